@@ -27,6 +27,7 @@
 #include "event_id.h"
 #include "feed.h"
 #include "guard.h"
+#include "handover.h"
 #include "log.h"
 #include "ring.h"
 #include "writer.h"
@@ -40,6 +41,7 @@ struct OutboxAppend
 	const OutboxCatalog *catalog;
 	OutboxDatabase *database;	/* NULL: not preloaded */
 	OutboxOnConflict on_conflict;
+	int			child;
 	OutboxWriter writer;
 };
 
@@ -282,6 +284,17 @@ insert_row(OutboxWriter *writer, const OutboxNewEvent *event)
 	outbox_writer_insert(writer, values, nulls, LOG_COLUMNS);
 }
 
+/* OutboxWriter.written */
+static void
+keep_row(void *arg, HeapTuple row)
+{
+	OutboxAppend *append = arg;
+	bool		isnull;
+	Datum		position = heap_getattr(row, LOG_POSITION, RelationGetDescr(append->writer.relation), &isnull);
+
+	outbox_handover_keep(DatumGetInt64(position), outbox_ring_home(append->database, append->child), row);
+}
+
 static void
 warn_not_preloaded(void)
 {
@@ -334,8 +347,10 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 	ids = lock_keys(count, name_event, arg);
 	if (append->database != NULL)
 		outbox_feed_announce(append->database);
-	child = outbox_ring_choose(append->database, append->catalog);
+	append->child = child = outbox_ring_choose(append->database, append->catalog);
 	outbox_writer_open(&append->writer, append->catalog->log[child], ids ? InvalidOid : append->catalog->log_event[child]);
+	append->writer.written = append->database != NULL ? keep_row : NULL;
+	append->writer.written_arg = append;
 	if (count > 1)
 		outbox_writer_sort_index(&append->writer, append->catalog->log_aggregate[child], count);
 	return append;

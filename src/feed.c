@@ -24,6 +24,7 @@
 #include "storage/procarray.h"
 
 #include "aggregate_lock.h"
+#include "handover.h"
 
 /* Runs closer than this are merged: reading a few strangers' rows is cheaper than a run. */
 #define MERGE_GAP 32
@@ -59,6 +60,7 @@ outbox_feed_announce(OutboxDatabase *database)
 	pg_memory_barrier();
 	run_count = 0;
 	drawn = 0;
+	outbox_handover_begin();
 	announced_at = GetCurrentTimestamp();
 	my_database = database;
 }
@@ -198,8 +200,11 @@ at_commit(void)
 
 	OUTBOX_TEST_POINT("visible");
 	now = GetCurrentTimestamp();
-	for (int i = 0; i < run_count; i++)
-		outbox_feed_push(database, &runs[i], now);
+	if (!outbox_handover_push(database, drawn, now))
+	{
+		for (int i = 0; i < run_count; i++)
+			outbox_feed_push(database, (OutboxFeedEntry) {runs[i], now});
+	}
 	OUTBOX_TEST_POINT("pushed");
 	outbox_aggregate_lock_release_all();
 	clear_bound();
@@ -258,7 +263,7 @@ free_prepared_entry(void)
 			continue;
 		database = outbox_shmem_find(entry->dboid);
 		for (int r = 0; database != NULL && r < entry->run_count; r++)
-			outbox_feed_push(database, &entry->runs[r], 0);
+			outbox_feed_push(database, (OutboxFeedEntry) {entry->runs[r]});
 		entry->xid = InvalidFullTransactionId;
 		return entry;
 	}
@@ -379,7 +384,7 @@ outbox_feed_collect_prepared(OutboxDatabase *database)
 		if (!FullTransactionIdIsValid(entry->xid) || entry->dboid != database->dboid || !is_over(entry))
 			continue;
 		for (int r = 0; r < entry->run_count; r++)
-			outbox_feed_push(database, &entry->runs[r], 0);
+			outbox_feed_push(database, (OutboxFeedEntry) {entry->runs[r]});
 		entry->xid = InvalidFullTransactionId;
 		any = true;
 	}

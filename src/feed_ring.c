@@ -29,9 +29,9 @@ make_room(OutboxDatabase *database, OutboxFeedReader *reader)
 	reader->overflow = true;
 }
 
-/* From commit callbacks, so it raises nothing. committed_at 0: not known. */
+/* From commit callbacks, so it raises nothing. */
 void
-outbox_feed_push(OutboxDatabase *database, const OutboxRange *range, TimestampTz committed_at)
+outbox_feed_push(OutboxDatabase *database, OutboxFeedEntry entry)
 {
 #ifdef OUTBOX_TEST_POINTS
 	uint32		size = outbox_test_feed_size;
@@ -47,7 +47,7 @@ outbox_feed_push(OutboxDatabase *database, const OutboxRange *range, TimestampTz
 		if (reader->attached && database->feed_head - reader->tail >= size)
 			make_room(database, reader);
 	}
-	database->feed[database->feed_head++ % OUTBOX_FEED_SIZE] = (OutboxFeedEntry) {*range, committed_at};
+	database->feed[database->feed_head++ % OUTBOX_FEED_SIZE] = entry;
 	SpinLockRelease(&database->feed_mutex);
 }
 

@@ -14,16 +14,21 @@
 #include "event.h"
 #include "held.h"
 
-/* outbox.cloudevents_source in UTF-8, or what stands for the database. Kept for good: an envelope may be older than a change of the setting. */
+/* What event_source() has made last, and of which setting. Kept for good: an envelope may be older than a change. */
+static char *source = NULL;
+static char *setting = NULL;
+
+static bool
+knows_source(void)
+{
+	return source != NULL && strcmp(setting, outbox_cloudevents_source) == 0;
+}
+
+/* outbox.cloudevents_source in UTF-8, or what stands for the database. */
 static const char *
 event_source(void)
 {
-	static char *source = NULL;
-	static char *setting = NULL;
-
-	if (outbox_cloudevents_source[0] != '\0' && GetDatabaseEncoding() == PG_UTF8)
-		return outbox_cloudevents_source;
-	if (source != NULL && strcmp(setting, outbox_cloudevents_source) == 0)
+	if (knows_source())
 		return source;
 	setting = MemoryContextStrdup(TopMemoryContext, outbox_cloudevents_source);
 	if (setting[0] != '\0')
@@ -37,6 +42,13 @@ event_source(void)
 		source = MemoryContextStrdup(TopMemoryContext, of_database);
 	}
 	return source;
+}
+
+/* Whether outbox_held_build() would look into the catalogs now: for a conversion, or for the database's name. */
+bool
+outbox_held_needs_transaction(void)
+{
+	return GetDatabaseEncoding() != PG_UTF8 || !knows_source();
 }
 
 /* Of a process that publishes; NULL: who gets the events knows nothing of schedules. */

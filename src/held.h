@@ -46,6 +46,7 @@ typedef struct OutboxLogRow
 } OutboxLogRow;
 
 extern void outbox_held_give_schedules(const char *prefix);
+extern bool outbox_held_needs_transaction(void);
 extern void outbox_held_envelope(OutboxEnvelope *envelope);
 extern OutboxEvent *outbox_held_build(OutboxLogRow *row);
 extern OutboxEvent *outbox_held_broken(int home, int64 position, uint64 agg_hash, const char *why);

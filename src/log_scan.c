@@ -21,6 +21,9 @@
 #include "log_scan.h"
 #include "ring.h"
 
+/* The columns of the log, from the first scan on. */
+static TupleDesc known_desc = NULL;
+
 static void
 begin(OutboxLogScan *scan, const ScanKeyData *keys, int key_count)
 {
@@ -40,7 +43,29 @@ outbox_log_scan_open(OutboxLogScan *scan, int home, Oid index, const ScanKeyData
 	scan->direction = direction;
 	scan->log = table_open(outbox_database_catalog(false)->log[outbox_home_child(home)], AccessShareLock);
 	scan->index = index_open(index, AccessShareLock);
+	scan->desc = RelationGetDescr(scan->log);
+	if (known_desc == NULL)
+	{
+		MemoryContext caller = MemoryContextSwitchTo(TopMemoryContext);
+
+		known_desc = CreateTupleDescCopy(scan->desc);
+		MemoryContextSwitchTo(caller);
+	}
 	begin(scan, keys, key_count);
+}
+
+/*
+ * A scan that stands on the copy of a row, and can't move; it needs no transaction and
+ * no close. Leaves garbage in the current context. False: an event can't be made like that now.
+ */
+bool
+outbox_log_scan_copy(OutboxLogScan *scan, OutboxRowCopy *copy)
+{
+	if (known_desc == NULL || outbox_held_needs_transaction())
+		return false;
+	*scan = (OutboxLogScan) {.home = copy->home, .desc = known_desc, .tuple = palloc(sizeof(HeapTupleData))};
+	*scan->tuple = (HeapTupleData) {.t_len = copy->length, .t_data = (HeapTupleHeader) copy->data};
+	return true;
 }
 
 /* The same once more with other keys. */
@@ -69,7 +94,7 @@ int64
 outbox_log_scan_int64(const OutboxLogScan *scan, HeapTuple tuple, int column, int64 if_null)
 {
 	bool		isnull;
-	Datum		value = heap_getattr(tuple, column, RelationGetDescr(scan->log), &isnull);
+	Datum		value = heap_getattr(tuple, column, scan->desc, &isnull);
 
 	return isnull ? if_null : DatumGetInt64(value);
 }
@@ -99,7 +124,7 @@ outbox_log_scan_head(const OutboxLogScan *scan, HeapTuple tuple, OutboxLogRow *r
 	bool		nulls[MaxHeapAttributeNumber];
 	OutboxRow  *event = &row->row;
 
-	heap_deform_tuple(tuple, RelationGetDescr(scan->log), values, nulls);
+	heap_deform_tuple(tuple, scan->desc, values, nulls);
 	row->home = scan->home;
 	row->agg_hash = outbox_log_hash(DatumGetInt64(values[LOG_AGG_KEY - 1]));
 	row->created_at = DatumGetTimestampTz(values[LOG_CREATED_AT - 1]);

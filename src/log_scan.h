@@ -21,12 +21,14 @@ typedef struct OutboxLogScan
 	ScanDirection direction;
 	Relation	log;
 	Relation	index;
+	TupleDesc	desc;
 	SysScanDesc scan;
 	HeapTuple	tuple;			/* where the scan stands, NULL at the end */
 } OutboxLogScan;
 
 extern void outbox_log_scan_open(OutboxLogScan *scan, int home, Oid index, const ScanKeyData *keys, int key_count,
 								 ScanDirection direction);
+extern bool outbox_log_scan_copy(OutboxLogScan *scan, OutboxRowCopy *copy);
 extern void outbox_log_scan_again(OutboxLogScan *scan, const ScanKeyData *keys, int key_count);
 extern void outbox_log_scan_next(OutboxLogScan *scan);
 extern void outbox_log_scan_close(OutboxLogScan *scan);

@@ -45,6 +45,12 @@
 /* Pushed ranges that wait for relays, per database. */
 #define OUTBOX_FEED_SIZE 1024
 
+/* Rows that wait for them in shared memory, and the bytes of one: about as many as a row has that isn't toasted. */
+#ifndef OUTBOX_HANDOVER_ROWS
+#define OUTBOX_HANDOVER_ROWS 32
+#endif
+#define OUTBOX_HANDOVER_BYTES 2032
+
 /*
  * Events that may be handed to the broker and not yet settled: by all relays
  * of the server together, and by each outside of it.
@@ -67,7 +73,23 @@ typedef struct OutboxFeedEntry
 {
 	OutboxRange range;
 	TimestampTz committed_at;	/* 0: not known, or of several */
+	bool		handed_over;	/* it is one position, whose row was left for the relays */
 } OutboxFeedEntry;
+
+/* A row of the log, outside of it. */
+typedef struct OutboxRowCopy
+{
+	int			home;			/* see ring.h */
+	uint32		length;			/* bytes of data */
+	uint64		data[OUTBOX_HANDOVER_BYTES / sizeof(uint64)];	/* a HeapTupleHeader and what follows it */
+} OutboxRowCopy;
+
+/* A place for a row that has just been committed: handover.c. */
+typedef struct OutboxHandover
+{
+	pg_atomic_uint64 position;
+	OutboxRowCopy row;
+} OutboxHandover;
 
 typedef enum OutboxRelayState
 {
@@ -214,6 +236,7 @@ typedef struct OutboxDatabase
 	uint32		feed_head;		/* next to write */
 	OutboxFeedEntry feed[OUTBOX_FEED_SIZE];
 	OutboxFeedReader readers[OUTBOX_MAX_RELAYS];
+	OutboxHandover handover[OUTBOX_HANDOVER_ROWS];
 
 	LWLock		status_lock;
 	pg_atomic_uint32 requests;	/* raised when operators have asked for something: store_requests.c */

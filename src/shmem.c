@@ -111,6 +111,8 @@ init_database(OutboxDatabase *database, int tranche)
 	pg_atomic_init_u64(&database->watermark, 0);
 	pg_atomic_init_u32(&database->leave_calls, 0);
 	SpinLockInit(&database->feed_mutex);
+	for (int i = 0; i < OUTBOX_HANDOVER_ROWS; i++)
+		pg_atomic_init_u64(&database->handover[i].position, 0);
 	LWLockInitialize(&database->slots_lock, tranche);
 	outbox_slots_reset(&database->slots);
 	LWLockInitialize(&database->status_lock, tranche);

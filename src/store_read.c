@@ -8,6 +8,9 @@
  * position below it and isn't visible yet will push it. Each relay keeps the
  * rule by itself: it reads all rows, and passes over those of others' slots.
  *
+ * A relay that has read all earlier pushes needs no snapshot if the new ones have
+ * all brought their rows (handover.c): they are what a snapshot must show.
+ *
  * Nothing is handed on that isn't durable: the commit log knows how far the
  * WAL must be flushed for a transaction that committed asynchronously.
  */
@@ -26,6 +29,7 @@
 
 #include "feed.h"
 #include "clock.h"
+#include "handover.h"
 #include "standing.h"
 #include "store_read.h"
 
@@ -38,10 +42,10 @@
 #define NOTHING PG_INT64_MAX
 
 /* What others have put into the log is never seen without the word that it isn't to be published. */
-static void
-leave_unless_armed(OutboxRelay *relay, int64 from)
+void
+outbox_store_leave_unless_armed(OutboxRelay *relay)
 {
-	if (from != NOTHING && !outbox_standing_is_armed())
+	if (!outbox_standing_is_armed())
 		outbox_relay_leave(relay, "the database is not armed any more");
 }
 
@@ -68,7 +72,8 @@ outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from)
 	{
 		lock_children(relay, outbox_database_catalog(false), from, wait_from);
 		PushActiveSnapshot(GetLatestSnapshot());
-		leave_unless_armed(relay, from);
+		if (from != NOTHING)
+			outbox_store_leave_unless_armed(relay);
 		return;
 	}
 	SetCurrentStatementStartTimestamp();
@@ -81,7 +86,8 @@ outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from)
 	}
 	lock_children(relay, catalog, from, wait_from);
 	PushActiveSnapshot(GetTransactionSnapshot());
-	leave_unless_armed(relay, from);
+	if (from != NOTHING)
+		outbox_store_leave_unless_armed(relay);
 }
 
 /* The same for a transaction that only records something. */
@@ -210,11 +216,14 @@ commit_time(const OutboxRelay *relay, int64 position)
 	return 0;
 }
 
-/* Steps 2 and 3 of the rule: what prepared array and ring hold, as far as the pass has gone by. */
-static void
-collect_late(OutboxRelay *relay)
+/*
+ * Steps 2 and 3 of the rule: what prepared array and ring hold, as far as the pass has gone by. Returns the
+ * number of pushes; if these are fewer than DRAIN_BATCH, entries has them.
+ */
+static int
+collect_late(OutboxRelay *relay, OutboxFeedEntry *entries)
 {
-	OutboxFeedEntry entries[DRAIN_BATCH];
+	int			total = 0;
 	int			count;
 
 	drop_samples(relay);
@@ -225,8 +234,10 @@ collect_late(OutboxRelay *relay)
 		count = outbox_feed_drain(relay->database, relay->member.place, entries, DRAIN_BATCH);
 		note_pushed(relay, entries, count);
 		sample_pushed(relay, entries, count);
+		total += count;
 	} while (count == DRAIN_BATCH);
 	sort_ranges(&relay->late);
+	return total;
 }
 
 /* ------------------------------------------------------------------ rows */
@@ -536,6 +547,55 @@ read_pass(OutboxReader *reader, int64 end)
 		relay->read_up_to = Max(relay->read_up_to, end);
 }
 
+/* Whether these pushes are all that is to be read up to end, and have all brought their rows. */
+static bool
+all_handed_over(const OutboxRelay *relay, const OutboxFeedEntry *entries, int count, int64 end)
+{
+	StaticAssertStmt(OUTBOX_HANDOVER_ROWS < DRAIN_BATCH, "entries has all of so many pushes");
+	if (count == 0 || count > OUTBOX_HANDOVER_ROWS || relay->more_to_read)
+		return false;
+	for (int i = 0; i < count; i++)
+	{
+		/* Above the end, a prepared predecessor may have committed since those were looked at. */
+		if (!entries[i].handed_over || entries[i].range.hi > end)
+			return false;
+	}
+	return true;
+}
+
+/*
+ * Whether only a transaction will do: outbox.flush() asks for what is visible, pushed or not;
+ * the database may have been disarmed; a row may be unreadable.
+ */
+static bool
+must_look(const OutboxRelay *relay, uint64 flush_calls)
+{
+	return relay->session || relay->careful || flush_calls != relay->flush_read ||
+		pg_atomic_read_u32(&relay->database->leave_calls) != relay->leave_calls;
+}
+
+/*
+ * Takes their rows in the order of the pushes, which is that of each aggregate; then nothing
+ * is left to read up to end. Where it must stop, the log is read as if it hadn't begun.
+ */
+static void
+read_handed_over(OutboxReader *reader, const OutboxFeedEntry *entries, int count, int64 end)
+{
+	OutboxRelay *relay = reader->relay;
+
+	for (int i = 0; i < count; i++)
+	{
+		OutboxRowCopy copy;
+		OutboxLogScan scan;
+
+		if (!outbox_schedule_has_room(relay->schedule) || !outbox_handover_take(relay->database, entries[i].range.lo, &copy) ||
+			!outbox_log_scan_copy(&scan, &copy) || !take_row(reader, &scan))
+			return;
+	}
+	relay->late.count = 0;
+	relay->read_up_to = Max(relay->read_up_to, end);
+}
+
 /* Reads what is new, by the rule in the head comment, as far as there is room. */
 void
 outbox_store_read(OutboxRelay *relay)
@@ -543,14 +603,18 @@ outbox_store_read(OutboxRelay *relay)
 	OutboxReader reader = {relay, OUTBOX_READ_BATCH, InvalidXLogRecPtr};
 	uint64		flush_calls = pg_atomic_read_u64(&relay->database->flush_calls);
 	int64		end = pg_atomic_read_u64(&relay->database->max_assigned);
-	TimestampTz started = GetCurrentTimestamp();
+	OutboxFeedEntry entries[DRAIN_BATCH];
+	int			count;
 
 	pg_memory_barrier();
-	collect_late(relay);
+	count = collect_late(relay, entries);
 	OUTBOX_TEST_POINT("drained");
+	if (all_handed_over(relay, entries, count, end) && !must_look(relay, flush_calls))
+		read_handed_over(&reader, entries, count, end);
 	if (relay->late.count > 0 || relay->read_up_to < end)
 	{
 		int64		from = relay->late.count > 0 ? relay->late.ranges[0].lo : relay->read_up_to + 1;
+		TimestampTz started = GetCurrentTimestamp();
 
 		/* Rows of a transaction are read together with its earlier ones. */
 		outbox_store_begin_reading(relay, Min(from, outbox_tracker_watermark(relay->tracker) + 1), from);
@@ -559,8 +623,8 @@ outbox_store_read(OutboxRelay *relay)
 			read_pass(&reader, end);
 		outbox_store_end(relay);
 		outbox_reader_log(&reader, "read", started);
-		outbox_reader_make_durable(&reader);
 	}
+	outbox_reader_make_durable(&reader);
 	/* A push may lie above the end that was read before it. */
 	relay->more_to_read = relay->late.count > 0 || relay->read_up_to < Max(end, relay->pushed_up_to);
 	relay->flush_read = flush_calls;

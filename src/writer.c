@@ -94,6 +94,7 @@ outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index)
 	writer->result = makeNode(ResultRelInfo);
 	writer->result->ri_RelationDesc = writer->relation;
 	open_indexes(writer, except_index);
+	writer->written = NULL;
 	writer->row_count = 0;
 	writer->row_bytes = 0;
 	writer->slot_count = 0;
@@ -261,6 +262,8 @@ outbox_writer_flush(OutboxWriter *writer)
 		outbox_insert_index_tuples(writer->result, writer->slots[i], writer->estate);
 		if (writer->sorted_index != NULL)
 			keep_entry(writer, writer->slots[i]);
+		if (writer->written != NULL)
+			writer->written(writer->written_arg, ExecFetchSlotHeapTuple(writer->slots[i], false, NULL));
 		ExecClearTuple(writer->slots[i]);
 		ResetPerTupleExprContext(writer->estate);
 	}

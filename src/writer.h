@@ -23,6 +23,8 @@ typedef struct OutboxWriter
 	Relation	relation;
 	EState	   *estate;
 	ResultRelInfo *result;
+	void		(*written) (void *arg, HeapTuple row);	/* the caller's to set: gets each row once it is in the table */
+	void	   *written_arg;
 	int			row_count;		/* that aren't written yet */
 	Size		row_bytes;
 	int			slot_count;

@@ -18,6 +18,7 @@
  * Faults:   CRASHES of the server, KILLS of a relay, FLUSHES by the WAL writer.
  * Switches: NO_PREPARE, NO_ABORT, PARTIAL (a read may stop after one row),
  *           MERGE (a transaction's positions are pushed as one range),
+ *           HANDOVER (a relay may take the rows that came with the pushes),
  *           SETTLE_AT_ONCE (what was handed on is published and recorded in the
  *           same step).
  * Each name in an #ifdef that begins with BREAK_ takes one rule away.
@@ -80,6 +81,7 @@ byte key_last[2];			/* last position drawn under the key */
 byte ring[RELAYS];			/* what each reader has before it */
 byte ring_entries[RELAYS];
 byte overflow[RELAYS];
+byte without_row;			/* positions that are pushed without their rows: prepared ones */
 byte prepared_tx[PREPARED_ENTRIES];
 byte prepared_runs[PREPARED_ENTRIES];
 byte own_watermark[RELAYS];
@@ -401,6 +403,9 @@ inline enter_prepared_array()
 		:: j < PREPARED_ENTRIES ->
 			prepared_tx[j] = t;
 			prepared_runs[j] = mine;
+#ifdef HANDOVER
+			without_row = without_row | mine;
+#endif
 			entered = true
 		:: else
 		fi;
@@ -545,7 +550,7 @@ inline collect_prepared()
 		{
 			if
 			:: prepared_tx[j] != 0 && !IN_PROGRESS(prepared_tx[j]) ->
-#if RELAYS > 1
+#if RELAYS > 1 || defined(HANDOVER)
 #ifdef BREAK_PREPARED_FOR_ALL
 				late = late | (prepared_runs[j] & UP_TO(read_up_to));
 #else
@@ -574,12 +579,32 @@ inline collect_prepared()
 #define collect_prepared() skip
 #endif
 
-/* feed.c, outbox_feed_drain(); store_read.c, note_pushed(). */
+/* store_read.c, all_handed_over() */
+#ifdef BREAK_HANDOVER_CAUGHT_UP
+#define CAUGHT_UP true
+#else
+#define CAUGHT_UP (!more)
+#endif
+#ifdef BREAK_HANDOVER_ALL_ROWS
+#define ALL_ROWS true
+#else
+#define ALL_ROWS (overflow[me] == 0 && (ring[me] & without_row) == 0)
+#endif
+#ifdef BREAK_HANDOVER_UP_TO_END
+#define UP_TO_END true
+#else
+#define UP_TO_END ((ring[me] & ~UP_TO(end)) == 0)
+#endif
+
+/* feed.c, outbox_feed_drain(); store_read.c, note_pushed(). Leaves the rows that may stand for a snapshot. */
 inline drain()
 {
 	d_step
 	{
 		set_of = ring[me] | overflow[me];
+#ifdef HANDOVER
+		snapshot = (CAUGHT_UP && ALL_ROWS && UP_TO_END -> ring[me] & ~without_row : 0);
+#endif
 		ring[me] = 0;
 		ring_entries[me] = 0;
 		overflow[me] = 0;
@@ -772,7 +797,14 @@ inline read()
 #endif
 	atomic
 	{
+#ifdef HANDOVER
+		if
+		:: snapshot != 0 -> end = (pushed_up_to > end -> pushed_up_to : end)	/* read_handed_over() takes them all */
+		:: take_snapshot()
+		fi;
+#else
 		take_snapshot();
+#endif
 #endif
 #endif
 #endif

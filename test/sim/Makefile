@@ -17,10 +17,10 @@ INCLUDES := -I. -I$(shell $(PG_CONFIG) --includedir-server) -I$(shell $(PG_CONFI
 OPTIMIZE = -O2 -g
 ALL_CFLAGS = -std=gnu11 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fno-pie -fno-strict-aliasing -fwrapv $(OPTIMIZE) \
 	-Wall -Werror -Wno-unused-parameter -Wno-dangling-pointer -DOUTBOX_TEST_POINTS -DOUTBOX_ASSERTIONS \
-	-DOUTBOX_MIN_RUN=2 -DOUTBOX_MAX_RUN=8 -DLOG_SPAN_BITS=4 -I$(SRC) $(INCLUDES) $(CFLAGS)
+	-DOUTBOX_MIN_RUN=2 -DOUTBOX_MAX_RUN=8 -DLOG_SPAN_BITS=4 -DOUTBOX_HANDOVER_ROWS=4 -I$(SRC) $(INCLUDES) $(CFLAGS)
 
 # The code under test: what every process of the server has, and the relay's.
-backend_sources = aggregate_lock append backlog clock database error_class feed feed_ring meter operators ownership ring \
+backend_sources = aggregate_lock append backlog clock database error_class feed feed_ring handover meter operators ownership ring \
 	$(basename $(notdir $(wildcard $(SRC)/sched*.c))) shmem slots tracker
 relay_sources = $(backend_sources) claims complaint count flow log_merge membership outcome pause publisher relay remedy \
 	store_load store_read store_refill store_requests store_settle

@@ -111,7 +111,14 @@ FlushErrorState(void)
 {
 }
 
-/* What is simulated of subtransactions: that a row is read in one. */
+/* Nothing is rolled back to a savepoint, but some rows are written behind one. */
+bool
+IsSubTransaction(void)
+{
+	return sim_one_in(20);
+}
+
+/* What else is simulated of subtransactions: that a row is read in one. */
 void
 BeginInternalSubTransaction(const char *name)
 {

@@ -41,6 +41,18 @@ outbox_log_scan_open(OutboxLogScan *scan, int home, Oid index, const ScanKeyData
 	outbox_log_scan_again(scan, keys, key_count);
 }
 
+bool
+outbox_log_scan_copy(OutboxLogScan *scan, OutboxRowCopy *copy)
+{
+	SimTuple   *tuple = palloc(sizeof(SimTuple));
+
+	sim_maybe_pass();
+	memcpy((char *) tuple + offsetof(SimTuple, header), copy->data, copy->length);
+	tuple->tuple.t_data = &tuple->header;
+	*scan = (OutboxLogScan) {.home = copy->home, .tuple = &tuple->tuple};
+	return true;
+}
+
 void
 outbox_log_scan_next(OutboxLogScan *scan)
 {
@@ -209,7 +221,7 @@ MakePerTupleExprContext(EState *estate)
 }
 
 static void
-insert_event(const Datum *values, const bool *nulls)
+insert_event(OutboxWriter *writer, const Datum *values, const bool *nulls)
 {
 	const Row  *given = (const Row *) DatumGetPointer(values[LOG_PAYLOAD - 1]);
 	Row			row = *given;
@@ -219,7 +231,7 @@ insert_event(const Datum *values, const bool *nulls)
 	row.follows = nulls[LOG_FOLLOWS - 1] ? 0 : DatumGetInt64(values[LOG_FOLLOWS - 1]);
 	row.created = DatumGetTimestampTz(values[LOG_CREATED_AT - 1]);
 	row.xact = sim_pg_xact();
-	(void) sim_log_add(&row);
+	writer->written(writer->written_arg, &sim_log_tuple(sim_log_add(&row))->tuple);
 	sim_trace("inserts position %lld, aggregate %llx, flaw %lld", row.position, row.hash & 0xFFFF, row.flaw);
 }
 
@@ -244,7 +256,7 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 {
 	sim_maybe_pass();
 	if (writer->relation->rd_id < OID_LEDGER)
-		insert_event(values, nulls);
+		insert_event(writer, values, nulls);
 	else
 		insert_ledger_row(values, nulls);
 }

@@ -200,6 +200,7 @@ make_tuple(TransactionId xmin)
 	SimTuple   *result = palloc0(sizeof(SimTuple));
 
 	result->tuple.t_data = &result->header;
+	result->tuple.t_len = sizeof(SimTuple) - offsetof(SimTuple, header);
 	HeapTupleHeaderSetXmin(&result->header, xmin);
 	HeapTupleHeaderSetNatts(&result->header, LOG_COLUMNS);
 	return result;
