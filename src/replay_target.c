@@ -14,6 +14,7 @@
 #include "encode.h"
 #include "replay_job.h"
 #include "replay_player.h"
+#include "scheduling.h"
 #include "signals.h"
 #include "worker.h"
 
@@ -52,7 +53,7 @@ give_way_to_others(void)
 
 	errno = 0;
 	nice = getpriority(PRIO_PROCESS, 0);
-	if (errno == 0)
+	if (errno == 0 && outbox_scheduling_may_change())
 		(void) setpriority(PRIO_PROCESS, 0, nice + NICER_BY);
 }
 

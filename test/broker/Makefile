@@ -16,7 +16,7 @@ SRC = ../../src
 BROKER_SOURCES = $(sort $(wildcard $(SRC)/broker*.c)) $(SRC)/ack.c $(SRC)/pause.c
 TEST_SOURCES = broker_test.c broker_test_access.c broker_test_batch.c broker_test_consume.c broker_test_faults.c broker_test_moves.c broker_test_tls.c \
 	harness.c keys.c
-HEADERS = $(sort $(wildcard $(SRC)/broker*.h)) $(SRC)/ack.h ../pack_headers.h harness.h keys.h broker_test.h
+HEADERS = $(sort $(wildcard $(SRC)/broker*.h)) $(SRC)/ack.h $(SRC)/scheduling.h ../pack_headers.h harness.h keys.h broker_test.h
 # A silent server is given up within seconds, not half a minute.
 PATIENCE = -DBROKER_PING_MS=1000 '-DBROKER_STALE_US=INT64_C(3000000)' -DBROKER_PONG_US=700000 -DBROKER_CONSUMER_PING_MS=1000
 CFLAGS_ALL = $(PATIENCE) -std=c11 -O2 -g -Wall -Wextra -Werror -I$(SRC) $(NATS_CFLAGS) $(CFLAGS)
