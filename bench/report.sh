@@ -14,6 +14,8 @@ spread() { tr ' ' '\n' <<<"${figures[$1]}" | grep . | spread_of "${2:-0}"; }
 
 median() { spread "$@" | cut -d' ' -f1; }
 
+highest() { tr ' ' '\n' <<<"${figures[$1]}" | sort -n | tail -n 1; }
+
 # table HEADING... -- then rows by table_row
 table_head() {
 	local cell

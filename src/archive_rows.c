@@ -303,7 +303,7 @@ make_room(Batch *batch)
 	OutboxArchiveRows *rows = batch->rows;
 	int64		begin = outbox_clock_now();
 	int64		now = begin;
-	bool		late = outbox_retention >= 0 && rows->paused_us >= outbox_retention * (USECS_PER_SEC / 24);
+	bool		late = outbox_retire_is_late(rows->paused_us);
 	bool		alone = late || outbox_live_traffic(&live, rows->retention->database, now) == OUTBOX_LIVE_IDLE;
 	int64		pause = alone ? 0 : Min(LIVE_PAUSE * (processor_time() - worked_until), MAX_PAUSE_US);
 

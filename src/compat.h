@@ -79,6 +79,25 @@
 #define outbox_qualified_names(text) stringToQualifiedNameList(text)
 #endif
 
+/* 16 renamed what tells a relation's files, 17 whose they are; 18 returns their path in a struct. */
+#if PG_VERSION_NUM >= 160000
+#define OutboxRelFile RelFileLocator
+#define outbox_drop_buffers(relations, count) DropRelationsAllBuffers(relations, count)
+#else
+#define OutboxRelFile RelFileNode
+#define outbox_drop_buffers(relations, count) DropRelFileNodesAllBuffers(relations, count)
+#endif
+#if PG_VERSION_NUM >= 170000
+#define OUTBOX_NO_BACKEND INVALID_PROC_NUMBER
+#else
+#define OUTBOX_NO_BACKEND InvalidBackendId
+#endif
+#if PG_VERSION_NUM >= 180000
+#define outbox_relation_path(file) pstrdup(relpathperm(file, MAIN_FORKNUM).str)
+#else
+#define outbox_relation_path(file) relpathperm(file, MAIN_FORKNUM)
+#endif
+
 /* 18 renamed the attribute of functions that don't return. */
 #if PG_VERSION_NUM >= 180000
 #define OUTBOX_NORETURN pg_noreturn

@@ -10,7 +10,8 @@
  * What must outlive its child (pending, retried, blocked and parked events,
  * dead letters) is copied into the current one, if it is little. The copy comes
  * before the exclusive lock, which is held for the TRUNCATE only; what may have
- * changed meanwhile is looked at again under it.
+ * changed meanwhile is looked at again under it. What takes longer the larger a
+ * range is, counting it and freeing its files, is done in steps, with pauses.
  */
 #include "retire.h"
 
@@ -22,7 +23,10 @@
 #include "utils/snapmgr.h"
 
 #include "archive.h"
+#include "clock.h"
+#include "reclaim.h"
 #include "ring.h"
+#include "worker.h"
 
 /* Carried over from one child at most; more than that holds it up. */
 #define MAX_CARRIED 10000
@@ -32,6 +36,14 @@
 
 /* Delivery rows looked at in one transaction. */
 #define SWEEP_BATCH 10000
+
+/* Events counted in one. */
+#define COUNT_BATCH 20000
+
+/* While others write, and for a while after, a step is followed by a pause of so many times its length. */
+#define PAUSE_FACTOR 15
+#define MAX_PAUSE_US INT64CONST(100000)
+#define BUSY_US INT64CONST(2000000)
 
 /* ------------------------------------------------------------ transactions */
 
@@ -248,6 +260,74 @@ outbox_retire_seal(const OutboxRetention *retention, int child)
 	return true;
 }
 
+/* ------------------------------------------------------------------- steps */
+
+bool
+outbox_retire_is_late(int64 paused_us)
+{
+	return outbox_retention >= 0 && paused_us >= outbox_retention * (USECS_PER_SEC / 24);
+}
+
+/* Of work that is done in steps. */
+typedef struct Pace
+{
+	int64		step_began;
+	TransactionId next_xid;		/* it moves when anybody writes, in any database: all share the disk */
+	int64		busy_until;
+	int64		paused_us;
+} Pace;
+
+static Pace
+begin_steps(void)
+{
+	return (Pace) {outbox_clock_now(), ReadNextTransactionId()};
+}
+
+/* Between two steps, outside of transactions: leaves processor and disk to those who write. */
+static void
+make_room(Pace *pace)
+{
+	int64		now = outbox_clock_now();
+	TransactionId next_xid = ReadNextTransactionId();
+
+	if (next_xid != pace->next_xid)
+		pace->busy_until = now + BUSY_US;
+	pace->next_xid = next_xid;
+	if (now < pace->busy_until && !outbox_retire_is_late(pace->paused_us))
+		outbox_worker_pause(Min(PAUSE_FACTOR * (now - pace->step_began), MAX_PAUSE_US) / 1000, OUTBOX_WAIT_EVENT("OutboxCleanerPause"));
+	outbox_worker_check(0);
+	pace->step_began = outbox_clock_now();
+	pace->paused_us += pace->step_began - now;
+}
+
+/* Of a sealed child. -1: the extension is gone. */
+static int64
+count_events(const OutboxRetention *retention, int child)
+{
+	Oid			types[] = {INT8OID, INT4OID};
+	Datum		values[] = {Int64GetDatum(PG_INT64_MIN), Int32GetDatum(COUNT_BATCH)};
+	int64		events = 0;
+
+	for (Pace pace = begin_steps(); outbox_retire_begin(retention); make_room(&pace))
+	{
+		int64		count;
+		int64		last;
+
+		outbox_retire_run(psprintf("SELECT pg_catalog.count(*), max(position)"
+								   " FROM (SELECT position FROM outbox.log_%d WHERE position > $1 ORDER BY position LIMIT $2) batch",
+								   child),
+						  lengthof(types), types, values);
+		count = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
+		last = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
+		outbox_retire_commit();
+		events += count;
+		if (count < COUNT_BATCH)
+			return events;
+		values[0] = Int64GetDatum(last);
+	}
+	return -1;
+}
+
 /* ------------------------------------------------------------------ retire */
 
 /* What is to stay of a child, as an array; settled: how many of those are in the ledger, which goes with the rest. */
@@ -299,17 +379,26 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
 }
 
-/* Empties child and ledger twin, which are locked, and notes it. */
+/* Notes that a child of so many events goes, but for those that are kept: outbox.range_figures(), without its count. */
 static void
-empty(const OutboxRetention *retention, int child, const OutboxArchived *archived, int kept)
+note_purge(const OutboxRetention *retention, int child, int64 events, int kept)
 {
-	Oid			types[] = {INT8OID, INT4OID, INT4OID};
-	Datum		values[] = {Int64GetDatum(retention->run), Int32GetDatum(child), Int32GetDatum(kept)};
+	Oid			types[] = {INT8OID, INT8OID, INT4OID};
+	Datum		values[] = {Int64GetDatum(retention->run), Int64GetDatum(events - kept), Int32GetDatum(kept)};
 
-	outbox_retire_run("INSERT INTO outbox.purges (run, child, generation, first_position, last_position, events, bytes, carried_over, oldest, newest)"
-					  " SELECT $1, r.child, r.generation, s.first_position, s.last_position, s.events - $3, s.bytes, $3, s.oldest, s.newest"
-					  " FROM outbox.ring r, outbox.range_figures($2) s WHERE r.child = $2",
+	outbox_retire_run(psprintf("INSERT INTO outbox.purges (run, events, carried_over, child, generation, first_position, last_position, oldest, newest, bytes)"
+							   " SELECT $1, $2, $3, child, generation, (SELECT min(position) FROM outbox.log_%1$d), (SELECT max(position) FROM outbox.log_%1$d),"
+							   " (SELECT created_at FROM outbox.log_%1$d ORDER BY position LIMIT 1), (SELECT max(settled_at) FROM outbox.ledger_%1$d),"
+							   " pg_catalog.pg_total_relation_size('outbox.log_%1$d') + pg_catalog.pg_total_relation_size('outbox.ledger_%1$d')"
+							   " FROM outbox.ring WHERE child = %1$d",
+							   child),
 					  lengthof(types), types, values);
+}
+
+/* Empties child and ledger twin, which are locked. */
+static void
+empty(int child, const OutboxArchived *archived)
+{
 	outbox_retire_run(psprintf("TRUNCATE ONLY outbox.log_%1$d, outbox.ledger_%1$d", child), 0, NULL, NULL);
 	/* As the install script does it, and says why. */
 	outbox_retire_run(psprintf("SELECT pg_catalog.brin_desummarize_range('outbox.log_%d_created', 0)", child), 0, NULL, NULL);
@@ -339,7 +428,7 @@ lock_child(const OutboxRetention *retention, const OutboxCatalog *catalog, int c
 
 /* Copies, locks, looks again, empties. In a transaction of its own. */
 static bool
-retire_now(const OutboxRetention *retention, int child, const OutboxArchived *archived)
+retire_now(const OutboxRetention *retention, int child, int64 events, const OutboxArchived *archived)
 {
 	const OutboxCatalog *catalog;
 	Oid			type = INT8ARRAYOID;
@@ -360,12 +449,14 @@ retire_now(const OutboxRetention *retention, int child, const OutboxArchived *ar
 		outbox_retire_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1)",
 								   pg_atomic_read_u32(&retention->database->current_child), child),
 						  1, &type, &kept);
+	note_purge(retention, child, events, count);
 	OUTBOX_TEST_POINT("retire-copied");
 	if (count < MAX_CARRIED && lock_child(retention, catalog, child))
 		done = is_still_right(retention, child, archived, kept, settled);
 	if (done)
 	{
-		empty(retention, child, archived, count);
+		empty(child, archived);
+		outbox_reclaim_at_commit();
 		OUTBOX_TEST_POINT("retire-emptied");
 		outbox_retire_commit();
 	}
@@ -383,6 +474,7 @@ outbox_retire(const OutboxRetention *retention, int child, TimestampTz *newest)
 					  TimestampTzGetDatum(retention->dead_before), Int32GetDatum(MAX_CARRIED)};
 	OutboxArchived archived;
 	bool		can_go;
+	int64		events;
 
 	if (!outbox_retire_begin(retention))
 		return OUTBOX_RETIRE_LATER;
@@ -394,10 +486,13 @@ outbox_retire(const OutboxRetention *retention, int child, TimestampTz *newest)
 		return *newest > retention->before ? OUTBOX_RETIRE_TOO_YOUNG : OUTBOX_RETIRE_LATER;
 
 	/* Nobody writes into the child any more, and its events are terminal but for the few that are carried over. */
-	if (!outbox_archive_range(retention, child, &archived) || !retire_now(retention, child, &archived))
+	events = count_events(retention, child);
+	if (events < 0 || !outbox_archive_range(retention, child, &archived) || !retire_now(retention, child, events, &archived))
 		return OUTBOX_RETIRE_LATER;
 	OUTBOX_TEST_POINT("retired");
 	follow_table(retention);
+	for (Pace pace = begin_steps(); outbox_reclaim_step(); make_room(&pace))
+		OUTBOX_TEST_POINT("reclaim");
 	return OUTBOX_RETIRED;
 }
 

@@ -43,6 +43,9 @@ extern void outbox_retire_run(const char *query, int count, Oid *types, Datum *v
 /* The column of its only row; if_null if there is none, or it is NULL. */
 extern Datum outbox_retire_result(int column, Datum if_null);
 
+/* Retention must keep up: whether the pauses of one job have taken a quarter of the time in which a range fills. */
+extern bool outbox_retire_is_late(int64 paused_us);
+
 /* Reads outbox.ring, in order of generation, into shared memory as well. Returns the number of rows. */
 extern int outbox_retire_ranges(const OutboxRetention *retention, OutboxRangeRow *rows);
 

@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# A drain while outbox.purge() removes a range of expired events, and the same
-# drain while that range is just there. A client that enqueues at a steady rate
-# goes on meanwhile: what it waits for at most says whether retention is in its way.
+# Drains while outbox.purge() removes a range of expired events, in turns with drains
+# for which the cleaner is stopped, until the range has gone: all of the cleaner's work
+# falls into a drain. A client that enqueues at a steady rate goes on meanwhile: what
+# it waits for at most says whether retention is in its way.
 
 # Published rows of a day ago, as a relay would have left them, in the child that is
 # current now; the next events go into another one. An open transaction that holds the
@@ -35,11 +36,27 @@ add_expired() {
 # purge TIME: how many events it removed.
 purge() { sql -c "SELECT coalesce(sum(events), 0) FROM outbox.purge(before => $1) WHERE action = 'removed'"; }
 
-timed_purge() {
-	local start
-	start=$(date +%s%N)
-	purge "now() - interval '1 hour'" >"$WORK/purged"
-	divide "$((($(date +%s%N) - start) / 1000))" 1000 1 >"$WORK/purge_ms"
+cleaner=
+purging=
+
+# Lets the cleaner go on, or begins a removal.
+let_cleaner_work() {
+	if [ -n "$cleaner" ]; then
+		kill -CONT "$cleaner"
+	else
+		purge "now() - interval '1 hour'" >"$WORK/purged" &
+		purging=$!
+	fi
+}
+
+# Stops it in one of its pauses, where it holds no lock. $cleaner is empty when it has finished.
+stop_cleaner() {
+	local row="FROM pg_stat_activity WHERE backend_type = 'outbox cleaner'"
+	while cleaner=$(sql -c "SELECT pid $row") && [ -n "$cleaner" ]; do
+		kill -STOP "$cleaner" 2>/dev/null || continue
+		[ "$(timeout 1 psql -XqAtc "SELECT wait_event_type $row")" != Extension ] || return 0
+		kill -CONT "$cleaner" 2>/dev/null || true
+	done
 }
 
 # Latencies of a steady client, in us: their 99th percentile and the longest.
@@ -51,59 +68,62 @@ record_waits() {
 	rm -f "$WORK"/waits.*
 }
 
-# drain_and NAME COMMAND: with the steady client and the command beside.
-drain_and() {
-	local steady beside
+# drain_beside purged|kept: with the steady client, and with the cleaner or without.
+drain_beside() {
+	local steady
 	enqueue_backlog "$events" 10000
 	fresh_stream
-	"$PG_BIN/pgbench" -n -M prepared -f "$WORK/steady.sql" -c 1 -R 100 -T "$steady_seconds" -l --log-prefix="$WORK/waits" -D "payload=$JSON_PAYLOAD" >"$WORK/pgbench.log" 2>&1 &
+	"$PG_BIN/pgbench" -n -M prepared -f "$WORK/steady.sql" -c 1 -R 100 -T 600 -l --log-prefix="$WORK/waits" -D "payload=$JSON_PAYLOAD" >"$WORK/pgbench.log" 2>&1 &
 	steady=$!
-	$2 &
-	beside=$!
+	[ "$1" = kept ] || let_cleaner_work
 	measure_drain "$1" "$events"
-	wait "$beside"
+	[ "$1" = kept ] || stop_cleaner
+	# its time is up
+	kill -ALRM "$steady"
 	wait "$steady" || die "pgbench: $(cat "$WORK/pgbench.log")"
 	record_waits "$1"
 }
 
-retention_round() {
+# Takes as many rounds as it lasts.
+remove_range() {
 	add_expired
-	if ((round % 2)); then
-		drain_and purged timed_purge
-		drain_and kept true
-	else
-		drain_and kept true
-		drain_and purged timed_purge
-	fi
+	while true; do
+		round=$((round + 1))
+		in_turns 'drain_beside purged' 'drain_beside kept'
+		[ -n "$cleaner" ] || break
+	done
+	wait "$purging"
 	[ "$(cat "$WORK/purged")" -ge "$expired" ] || die "only $(cat "$WORK/purged") of $expired events were removed"
-	record purge_ms "$(cat "$WORK/purge_ms")"
 }
 
 run_retention() {
 	events=$(pick 50000 200000 200000)
 	expired=$(pick 100000 1000000 10000000)
-	steady_seconds=$(pick 2 5 5)
+	trap '[ -z "$cleaner" ] || kill -CONT "$cleaner"' EXIT
 	echo "SELECT outbox.enqueue('steady', (random() * 1000)::integer::text, 'beaten', :payload);" >"$WORK/steady.sql"
 	fresh_postgres 'outbox.retention = -1' 'autovacuum = off'
 	new_database postgres
-	each_round retention_round
+	round=0
+	while [ "$round" -lt "$rounds" ]; do
+		remove_range
+	done
 	record_ratios ratio purged kept
-	record_ratios ratio_wait purged_enqueue_max_ms kept_enqueue_max_ms
+	record ratio_wait "$(divide "$(highest purged_enqueue_max_ms)" "$(highest kept_enqueue_max_ms)")"
 }
 
 report_retention() {
 	cat <<-TEXT
 		## retention: $expired expired events are removed during a drain
 
-		$events events of 256 bytes are drained while outbox.purge() removes a range of $expired, and while nothing is removed; an
-		enqueue each 10 ms beside.
+		$events events of 256 bytes are drained while outbox.purge() removes a range of $expired, and while the cleaner is stopped, in turns until
+		the range has gone: $round rounds. An enqueue each 10 ms beside.
 
 	TEXT
 	table_head '' 'events removed' without ratio
 	table_row 'drain, events/s' "$(spread purged)" "$(spread kept)" "$(spread ratio 2)"
 	table_row 'enqueue, p99, ms' "$(spread purged_enqueue_p99_ms 2)" "$(spread kept_enqueue_p99_ms 2)" ''
-	table_row 'enqueue, longest, ms' "$(spread purged_enqueue_max_ms 2)" "$(spread kept_enqueue_max_ms 2)" "$(spread ratio_wait 2)"
-	table_row 'outbox.purge(), ms' "$(spread purge_ms)" '' ''
+	table_row 'enqueue, longest, ms' "$(spread purged_enqueue_max_ms 2)" "$(spread kept_enqueue_max_ms 2)" ''
 	target "drain while $expired events are removed / without" ratio at_least 0.95
+	target 'the longest enqueue of all meanwhile / without' ratio_wait at_most 2
 	plot retention "Draining while $expired events are removed" 'events/s' 'with=purged' 'without=kept'
 }
