@@ -79,9 +79,9 @@ in_turns() {
 
 # --------------------------------------------------------------- processes
 
-# Microseconds of CPU that a process has used.
+# Microseconds of CPU that a process has used; 0 if it is gone.
 cpu_us() {
-	awk -v hz="$(getconf CLK_TCK)" '{ sub(/.*\) /, ""); print ($12 + $13) * 1000000 / hz }' "/proc/$1/stat"
+	awk -v hz="$(getconf CLK_TCK)" '{ sub(/.*\) /, ""); print ($12 + $13) * 1000000 / hz }' "/proc/$1/stat" 2>/dev/null || echo 0
 }
 
 memory_kb() { sed -n "s/^$2:[^0-9]*\([0-9]*\) kB/\1/p" "/proc/$1/status"; }

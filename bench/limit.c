@@ -8,6 +8,10 @@
  * headers if wanted, 10,000 aggregates. Only positive acks count, from the
  * first publish until the last ack.
  *
+ * Two more bound what any relay can reach. --unacked: messages made beforehand,
+ * no window, an ack for the last one only; the server does nothing but store.
+ * --sync with --rate: the time from the call to the stream's own time stamp.
+ *
  * The main thread publishes, the library's threads call on_ack(); what both
  * touch is in "progress", under its mutex. sent_at[] needs no lock: a slot is
  * written before its message is handed to the library. One line of key=value
@@ -39,9 +43,11 @@ static struct
 	long		size;
 	long		window;
 	long		sync;
+	long		rate;
+	bool		unacked;
 	bool		full_headers;
 	bool		send_asap;
-}			options = {"nats://127.0.0.1:4222", "LIMIT", 200000, 256, 1024, 0, false, false};
+}			options = {"nats://127.0.0.1:4222", "LIMIT", 200000, 256, 1024, 0, 0, false, false, false};
 
 static struct
 {
@@ -232,6 +238,55 @@ run_sync(jsCtx *js)
 	print_result("sync", options.sync, now_us() - start);
 }
 
+/* Into an empty stream, whose last sequence number tells that it has them all. */
+static void
+run_unacked(natsConnection *connection, jsCtx *js)
+{
+	natsMsg   **messages = allocate((size_t) options.count, sizeof(natsMsg *));
+	jsPubAck   *ack = NULL;
+	int64_t		start;
+
+	for (long number = 0; number < options.count; number++)
+		messages[number] = make_message(number);
+	start = now_us();
+	for (long number = 0; number < options.count - 1; number++)
+		check(natsConnection_PublishMsg(connection, messages[number]), "publish");
+	check(js_PublishMsg(&ack, js, messages[options.count - 1], NULL, NULL), "publish");
+	if (ack->Sequence != (uint64_t) options.count)
+		fail("store all messages", "the stream has another number of them");
+	progress.acked = options.count;
+	print_result("unacked", options.count, now_us() - start);
+}
+
+/* Into an empty stream, on this machine: the two have one clock. */
+static void
+run_paced(jsCtx *js)
+{
+	struct timespec pause = {.tv_nsec = 1000000000 / options.rate};
+
+	for (long number = 0; number < options.sync; number++)
+	{
+		natsMsg    *msg = make_message(number);
+		struct timespec now;
+
+		nanosleep(&pause, NULL);
+		clock_gettime(CLOCK_REALTIME, &now);
+		sent_at[number] = (int64_t) now.tv_sec * 1000000 + now.tv_nsec / 1000;
+		check(js_PublishMsg(NULL, js, msg, NULL, NULL), "publish");
+		natsMsg_Destroy(msg);
+	}
+	for (long number = 0; number < options.sync; number++)
+	{
+		natsMsg    *msg = NULL;
+
+		check(js_GetMsg(&msg, js, options.stream, (uint64_t) number + 1, NULL, NULL), "read a message back");
+		latency[number] = natsMsg_GetTime(msg) / 1000 - sent_at[number];
+		natsMsg_Destroy(msg);
+	}
+	qsort(latency, (size_t) options.sync, sizeof(latency[0]), compare_int64);
+	printf("mode=paced events=%ld stored_p50_us=%" PRId64 "\n", options.sync, latency[(options.sync - 1) / 2]);
+}
+
 static natsConnection *
 open_connection(void)
 {
@@ -287,7 +342,7 @@ static void
 usage(void)
 {
 	fputs("usage: limit [-s URL] [--stream S] [--count N] [--size BYTES] [--window N] [--headers none|full]\n"
-		  "             [--send-asap] [--sync N]\n", stderr);
+		  "             [--send-asap] [--unacked | --sync N [--rate N]]\n", stderr);
 	exit(2);
 }
 
@@ -298,7 +353,8 @@ parse_options(int argc, char **argv)
 		{"server", required_argument, NULL, 's'}, {"stream", required_argument, NULL, 'S'},
 		{"count", required_argument, NULL, 'c'}, {"size", required_argument, NULL, 'z'},
 		{"window", required_argument, NULL, 'w'}, {"headers", required_argument, NULL, 'h'},
-		{"sync", required_argument, NULL, 'y'}, {"send-asap", no_argument, NULL, 'a'}, {NULL, 0, NULL, 0},
+		{"sync", required_argument, NULL, 'y'}, {"send-asap", no_argument, NULL, 'a'},
+		{"rate", required_argument, NULL, 'r'}, {"unacked", no_argument, NULL, 'u'}, {NULL, 0, NULL, 0},
 	};
 
 	for (int c; (c = getopt_long(argc, argv, "s:", table, NULL)) != -1;)
@@ -311,6 +367,8 @@ parse_options(int argc, char **argv)
 			case 'z': options.size = parse_number(optarg, 0); break;
 			case 'w': options.window = parse_number(optarg, 1); break;
 			case 'y': options.sync = parse_number(optarg, 1); break;
+			case 'r': options.rate = parse_number(optarg, 2); break;
+			case 'u': options.unacked = true; break;
 			case 'a': options.send_asap = true; break;
 			case 'h':
 				if (strcmp(optarg, "full") != 0 && strcmp(optarg, "none") != 0)
@@ -343,8 +401,12 @@ main(int argc, char **argv)
 	connection = open_connection();
 	js = open_jetstream(connection);
 	make_stream(js);
-	if (options.sync > 0)
+	if (options.sync > 0 && options.rate > 0)
+		run_paced(js);
+	else if (options.sync > 0)
 		run_sync(js);
+	else if (options.unacked)
+		run_unacked(connection, js);
 	else
 		run_async(js);
 	if (progress.failed > 0)

@@ -1,7 +1,6 @@
 /*
  * The yardstick of bench/peers/run: what is in the stream.
  *
- *   node stream.js create             makes the stream OUTBOX anew
  *   node stream.js wait COUNT SILENCE [LIMIT]    until it has that many messages, or none came for
  *                                     SILENCE seconds, or LIMIT is over; prints how many it has
  *   node stream.js check [--log FILE] [--warm-up SECONDS] [--go NANOSECONDS]
@@ -25,11 +24,6 @@ const [command, ...rest] = process.argv.slice(2)
 const connection = await connect({ servers: process.env.NATS_URL })
 const manager = await jetstreamManager(connection)
 const countMessages = async () => (await manager.streams.info(STREAM)).state.messages
-
-async function create() {
-	await manager.streams.delete(STREAM).catch(() => {})
-	await manager.streams.add({ name: STREAM, subjects: ['outbox.>'] })
-}
 
 async function wait() {
 	const [wanted, silence, limit = Infinity] = rest.map(Number)
@@ -113,6 +107,6 @@ async function check() {
 		` p50_us=${at(latencies, 0.5)} p99_us=${at(latencies, 0.99)}`)
 }
 
-const commands = { create, wait, check }
+const commands = { wait, check }
 await commands[command]()
 await connection.close()

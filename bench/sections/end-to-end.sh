@@ -53,16 +53,21 @@ record_idle() {
 together() {
 	local size=$1 alone rate watcher idle
 	set_workers 0
+	fresh_stream
 	sql -c CHECKPOINT
 	idle=$(cpu_idle)
 	run_pgbench "$WORK/writers_$size.sql" "$CLIENTS" -T "$run_seconds"
 	record_idle "idle_alone_$size" "$idle"
 	alone=$(awk -v tps="$tps" -v n="$size" 'BEGIN { printf "%.0f", tps * n }')
 	record "alone_$size" "$alone"
+	rate=$(awk -v tps="$tps" -v share="$SHARE" 'BEGIN { printf "%.1f", tps * share }')
+	if [ "$size" = 1 ]; then
+		run_pgbench "$WORK/writers_1.sql" "$CLIENTS" -T "$run_seconds" --rate "$rate"
+		record control "$(divide "$tps" "$rate" 3)"
+	fi
 	set_workers 1
 	wait_drained
 	sql -c CHECKPOINT
-	rate=$(awk -v tps="$tps" -v share="$SHARE" 'BEGIN { printf "%.1f", tps * share }')
 	{
 		sleep 1
 		watch_flow "$((run_seconds - 1)).5"
@@ -81,7 +86,7 @@ together() {
 
 run_end_to_end() {
 	local size
-	run_seconds=$(pick 2 2 20)
+	run_seconds=$(pick 2 2 8)
 	fresh_postgres
 	new_database postgres
 	write_scripts
@@ -111,6 +116,7 @@ report_end_to_end() {
 	table_row 'published / offered' "$(spread kept_up_1 2)" "$(spread kept_up_100 2)"
 	table_row 'CPU left idle by the writers alone, %' "$(spread idle_alone_1)" "$(spread idle_alone_100)"
 	table_row 'CPU left idle with the relay, %' "$(spread idle_together_1)" "$(spread idle_together_100)"
+	printf '\n%s\n' "Without any relay, writers of one event a transaction write $(spread control 2) of what is offered."
 	for size in 1 100; do
 		target "$size a transaction: growth of the backlog / offered" "share_$size" at_most "$FLAT" 3
 		target "$size a transaction: written / offered" "reached_$size" at_least 0.97

@@ -3,8 +3,14 @@
 # same with a hand-written INSERT into a plain outbox table, and the same with
 # neither, from which the WAL of the event alone follows. Nobody publishes
 # meanwhile, on either side.
+#
+# The two differ by less than the machine does from one second to the next. So they
+# take turns within one run of pgbench, all clients together, by the clock.
 
 CLIENTS=(1 4 16)
+# Out of step with what a machine does every 100 ms, such as to pause a guest that has used up
+# its share: with 40, one of two equal statements came out 15 % faster than the other.
+TURNS_A_SECOND=46
 
 # An order as shops send it.
 ORDER='{"order_id": "5b0c1f6e-6f0e-4c0e-9d5b-0d6a3c1e7a42", "customer": {"id": 482913, "name": "Maria Keller", "email": "maria.keller@example.com"}, "placed_at": "2026-11-30T10:15:27.481Z", "currency": "EUR", "shipping_address": {"street": "Hauptstrasse 118", "city": "Berlin", "postcode": "10115", "country": "DE"}, "lines": [{"sku": "B48213", "name": "Espresso cup", "quantity": 2, "price": 14.50}, {"sku": "C1093", "name": "Wool blanket", "quantity": 1, "price": 89.00}, {"sku": "A77120", "name": "LED desk lamp", "quantity": 1, "price": 47.95}, {"sku": "F20418", "name": "Notebook A5 dotted", "quantity": 4, "price": 6.20}, {"sku": "D55310", "name": "USB-C cable 2 m", "quantity": 1, "price": 12.90}], "total": 203.65, "payment": {"method": "card", "reference": "ch_3PqL8kJ2eZvKYlo2C1f0Xb7t"}, "note": "Please leave the parcel with the neighbour on the second floor."}'
@@ -18,32 +24,42 @@ make_business() {
 	SQL
 }
 
-# write_script NAME STATEMENT
+# write_script NAME STATEMENT [END-OF-THE-UPDATE]
 write_script() {
 	cat >"$WORK/$1.sql" <<-SQL
 		\set a random(1, 100000)
 		BEGIN;
-		UPDATE account SET balance = balance + 5 WHERE id = :a;
+		UPDATE account SET balance = balance + 5 WHERE id = :a${3:-;}
 		INSERT INTO entry (account, amount) VALUES (:a, 5);
 		$2
 		COMMIT;
 	SQL
 }
 
-# A server with both outbox tables, and the scripts plain and outbox.
+# A server with both outbox tables, and the scripts plain, outbox and turns.
 begin_business() {
+	local plain="INSERT INTO plain_outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('account', :a::text, 'account.changed', :payload);"
+	local outbox="SELECT outbox.enqueue('account', :a::text, 'account.changed', :payload);"
 	fresh_postgres 'outbox.workers = 0' 'autovacuum = off'
 	sql -c 'CREATE EXTENSION outbox'
 	make_business
 	make_plain_table
-	write_script plain "INSERT INTO plain_outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('account', :a::text, 'account.changed', :payload);"
-	write_script outbox "SELECT outbox.enqueue('account', :a::text, 'account.changed', :payload);"
+	write_script plain "$plain"
+	write_script outbox "$outbox"
+	write_script turns "$(printf '%s\n' '\if :turn' "$outbox" '\else' "$plain" '\endif')" \
+		" RETURNING (date_part('epoch', now()) * $TURNS_A_SECOND)::bigint % 2 AS turn \\gset"
 }
 
-# run_variant NAME CLIENTS
-run_variant() {
-	run_pgbench "$WORK/$1.sql" "$2" -T "$run_seconds"
-	record "$1_$2" "$tps"
+enqueued() { sql -c 'SELECT last_value FROM outbox.position'; }
+
+# run_turns CLIENTS: each has half of the time.
+run_turns() {
+	local ours
+	ours=$(enqueued)
+	run_pgbench "$WORK/turns.sql" "$1" -T "$run_seconds"
+	ours=$(($(enqueued) - ours))
+	record "outbox_$1" "$(divide $((2 * ours)) "$run_seconds")"
+	record "plain_$1" "$(divide $((2 * (transactions - ours))) "$run_seconds")"
 }
 
 # measure_wal VARIANT [order]: WAL of so many transactions, without the full-page
@@ -65,23 +81,21 @@ full_page_writes() {
 
 enqueue_round() {
 	local clients
-	sql -c CHECKPOINT
-	# What the checkpoint makes to be written in full is written here.
-	for variant in none plain outbox; do
-		run_pgbench "$WORK/$variant.sql" 4 -T 1
-	done
 	for clients in "${CLIENTS[@]}"; do
-		in_turns "run_variant plain $clients" "run_variant outbox $clients"
+		run_turns "$clients"
 	done
-	run_variant none 4
+	run_pgbench "$WORK/none.sql" 4 -T 1
+	record none_4 "$tps"
 }
 
 run_enqueue() {
 	local clients variant payload
-	run_seconds=$(pick 1 2 6)
+	run_seconds=$(pick 2 3 12)
 	wal_transactions=$(pick 500 2000 5000)
 	begin_business
 	write_script none ''
+	# What is written in full after a checkpoint is written here.
+	run_pgbench "$WORK/turns.sql" 4 -T 2
 	each_round enqueue_round
 	full_page_writes off
 	# Once: it hardly varies.
@@ -105,14 +119,14 @@ report_enqueue() {
 	cat <<-TEXT
 		## enqueue: a business transaction with an event
 
-		An UPDATE, an INSERT and the event of 256 bytes, prepared statements, $run_seconds s per client count and round, nobody
+		An UPDATE, an INSERT and the event of 256 bytes, prepared statements, $run_seconds s per client count and round in turns of $((1000 / TURNS_A_SECOND)) ms, nobody
 		publishing. Plain: INSERT into a table with a bigint key and a partial index of the pending rows.
 
 	TEXT
 	table_head clients 'outbox.enqueue, tx/s' 'plain INSERT, tx/s' ratio
 	for clients in "${CLIENTS[@]}"; do
-		table_row "$clients" "$(spread "outbox_$clients")" "$(spread "plain_$clients")" "$(spread "ratio_$clients" 2)"
-		target "outbox.enqueue / plain INSERT, $clients at once" "ratio_$clients" at_least 1.0
+		table_row "$clients" "$(spread "outbox_$clients")" "$(spread "plain_$clients")" "$(spread "ratio_$clients" 3)"
+		target "outbox.enqueue / plain INSERT, $clients at once" "ratio_$clients" at_least 1.0 3
 	done
 	target 'WAL bytes of an event of 256 bytes, outbox / plain' ratio_wal at_most 0.8
 	target "WAL bytes of an order of ${#ORDER} bytes, outbox / plain" ratio_order_wal at_most 0.8

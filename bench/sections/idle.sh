@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A minute without work, with one database and with twenty: transactions in the
 # databases, WAL, wake-ups and CPU of the relays and the launcher. Autovacuum,
-# which has transactions of its own, is off.
+# which has transactions of its own, is off. The two have a server each, and the same minute.
 
 # The launcher's and the relays' processes.
 outbox_pids() {
@@ -62,25 +62,43 @@ watch_idle() {
 	record "cpu_$1" "$(divide "$cpu" "$((idle_seconds * 1000))" 3)"
 }
 
-# idle_databases FIRST LAST: something was done in each, as in real databases.
+# idle_databases COUNT: something was done in each, as in real databases.
 idle_databases() {
 	local i
-	for ((i = $1; i <= $2; i++)); do
+	for ((i = 1; i <= $1; i++)); do
 		sql -d template1 -c "CREATE DATABASE idle$i"
 		sql -d "idle$i" -c 'CREATE EXTENSION outbox' \
 			-c "SELECT count(outbox.enqueue('warm', i::text, 'E', '1')) FROM generate_series(1, 100) i" >/dev/null
 	done
-	PGDATABASE=idle1 wait_for 60 "SELECT count(*) = $2 FROM outbox.status() WHERE state = 'active' AND backlog = 0" ||
+	PGDATABASE=idle1 wait_for 60 "SELECT count(*) = $1 FROM outbox.status() WHERE state = 'active' AND backlog = 0" ||
 		die 'not all databases are drained'
 }
 
-run_idle() {
-	idle_seconds=$(pick 10 60 60)
+# idle_server DATABASES: in a shell of its own, so its figures are only printed.
+idle_server() {
+	WORK=$WORK/idle$1
+	PG_DATA=$WORK/pg
+	mkdir "$WORK"
+	trap stop_postgres EXIT
 	fresh_postgres 'autovacuum = off' 'max_worker_processes = 32' 'wal_level = minimal' 'max_wal_senders = 0'
-	idle_databases 1 1
-	watch_idle 1
-	idle_databases 2 20
-	watch_idle 20
+	idle_databases "$1"
+	watch_idle "$1"
+}
+
+run_idle() {
+	local count name value
+	local -a servers=()
+	idle_seconds=$(pick 10 60 60)
+	for count in 1 20; do
+		(idle_server "$count") >"$WORK/idle$count.figures" &
+		servers[count]=$!
+	done
+	for count in 1 20; do
+		wait "${servers[count]}"
+		while read -r name value; do
+			record "$name" "$value"
+		done <"$WORK/idle$count.figures"
+	done
 }
 
 report_idle() {

@@ -5,11 +5,11 @@
 
 run_peers() {
 	local line peer number
-	# pg-transactional-outbox, a thirtieth as fast, costs more time than it tells.
+	# The slower ones take most of the time, and change no verdict.
 	read -ra peers <<<"$(pick 'outbox outbox-bare logical-inbox' 'outbox outbox-bare polling-inbox logical-inbox pgq-inbox' \
-		'outbox outbox-bare polling-inbox pto-polling pto-replication logical-inbox pgq-inbox')"
+		'outbox outbox-bare tutorial polling polling-inbox pto-polling pto-replication logical logical-inbox pgq pgq-inbox')"
 	peer_events=$(pick 20000 50000 100000)
-	BUILT_COPY=$WORK/src "$WORK/src/bench/peers/run" --rounds "$rounds" --events "$peer_events" --seconds "$(pick 2 2 10)" --rate 500 --output "$WORK/peers" "${peers[@]}"
+	BUILT_COPY=$WORK/src "$WORK/src/bench/peers/run" --rounds "$rounds" --events "$peer_events" --seconds "$(pick 2 2 4)" --rate 500 --output "$WORK/peers" "${peers[@]}"
 	for ((number = 1; number <= rounds; number++)); do
 		for peer in "${peers[@]}"; do
 			line=$(grep "^peer=$peer round=$number " "$WORK/peers")
@@ -22,10 +22,15 @@ run_peers() {
 				record "${peer}_p50" 9999
 			fi
 		done
+		line=$(grep "^bounds round=$number " "$WORK/peers")
+		record bound "$(value_of per_s "$line")"
+		record bound_p50 "$(divide "$(value_of p50_us "$line")" 1000 3)"
 	done
 	record_best best_drain max ''
 	record_best best_cpu min _cpu
 	record_best best_p50 min _p50
+	record_ratios ratio_drain_bound bound best_drain
+	record_ratios ratio_p50_bound bound_p50 best_p50
 	for peer in outbox outbox-bare; do
 		record_ratios "ratio_drain_$peer" "$peer" best_drain
 		record_ratios "ratio_cpu_$peer" "${peer}_cpu" best_cpu
@@ -60,6 +65,12 @@ report_peers() {
 		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)" "$latency"
 		bars+=("$peer=$peer")
 	done
+	table_row 'no relay: libnats alone' "$(spread bound)" '' "$(spread bound_p50 2)"
+	cat <<-TEXT
+
+		The last row is the server's own part: messages that are ready in memory and want no acknowledgement, $(spread ratio_drain_bound 2) times the best peer's drain;
+		from the call of js_PublishMsg to the stream, $(spread ratio_p50_bound 2) of the best peer's latency.
+	TEXT
 	for peer in outbox outbox-bare; do
 		target "drain, $peer / best peer" "ratio_drain_$peer" at_least 4
 		target "CPU per event, $peer / best peer" "ratio_cpu_$peer" at_most 0.333

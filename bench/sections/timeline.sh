@@ -179,13 +179,13 @@ report_timeline() {
 	step_row backend 'visible; the relay is told' told
 	step_row kernel 'until the relay runs' woken
 	step_row relay 'the loop, up to reading' read
-	step_row relay 'read: transaction, snapshot, scan' got
-	step_row relay 'envelope, claim' publish
+	step_row relay 'read: the row that was handed over, envelope' got
+	step_row relay 'schedule, claim' publish
 	step_row relay 'publish: headers, into the buffer of the client' published
 	step_row relay 'until it is sent' sent
 	step_row kernel 'until nats-server has it' received
 	step_row nats-server 'stored; the acknowledgement is on its way to the relay' acked
-	step_row relay 'through the thread of the client, to the outcome' outcome
+	step_row relay 'through the client, to the outcome' outcome
 	step_row relay 'told until outcome' after_commit
 	step_row all 'called until outcome' all
 	printf '\nBeside that: the client has its answer %s us after the flush; the ledger is written once for all events that were acknowledged\n' "$(spread answered)"
