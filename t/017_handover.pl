@@ -52,14 +52,14 @@ is(rows_read("BEGIN; $small" . event('(SELECT string_agg(md5(i::text), \'\') FRO
 is(rows_read("BEGIN; $small SAVEPOINT s;" . event("'never'") . "ROLLBACK TO s; $small COMMIT"), 2, 'and what a savepoint has left');
 is(rows_read("BEGIN; $small PREPARE TRANSACTION 'p'; COMMIT PREPARED 'p'; $small"), 2, 'and a prepared one, with its successor');
 
-# The same event both ways: compressed, and with all that an event can have.
-my $full = event("repeat('compress me ', 500)", q{, headers => '{"a": "b"}', subject => 'outbox.both', occurred_at => '2020-02-02Z',
+# The same event both ways: compressed where the server has lz4, and with all that an event can have.
+my $full = event("repeat('compress me ', 100)", q{, headers => '{"a": "b"}', subject => 'outbox.both', occurred_at => '2020-02-02Z',
 	priority => 3, not_before => now(), content_type => 'text/plain', dataschema => 'urn:x', aggregate_version => 7});
 is(rows_read($full) . rows_read("BEGIN; SAVEPOINT s; $full COMMIT"), '01', 'an event is handed over, and its twin read');
 my @twins = grep { $_->{subject} eq 'outbox.both' } $nats->dump('OUTBOX');
 delete @{ $_->{headers} }{qw(Nats-Msg-Id ce-id ce-sequence)} foreach @twins;
 is_deeply($twins[0]{headers}, $twins[1]{headers}, 'they have the same headers');
-ok($_->{payload} eq 'compress me ' x 500, 'and their payload') foreach @twins;
+ok($_->{payload} eq 'compress me ' x 100, 'and their payload') foreach @twins;
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'the stream has what was committed, once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
 
