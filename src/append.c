@@ -332,7 +332,6 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 {
 	OutboxAppend *append = palloc(sizeof(OutboxAppend));
 	bool		ids;
-	int			child;
 
 	refuse_read_only();
 	PreventCommandIfParallelMode("outbox.enqueue()");
@@ -347,12 +346,12 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 	ids = lock_keys(count, name_event, arg);
 	if (append->database != NULL)
 		outbox_feed_announce(append->database);
-	append->child = child = outbox_ring_choose(append->database, append->catalog);
-	outbox_writer_open(&append->writer, append->catalog->log[child], ids ? InvalidOid : append->catalog->log_event[child]);
+	append->child = outbox_ring_choose(append->database, append->catalog);
+	outbox_writer_open(&append->writer, append->catalog->log[append->child], ids ? InvalidOid : append->catalog->log_event[append->child]);
 	append->writer.written = append->database != NULL ? keep_row : NULL;
 	append->writer.written_arg = append;
 	if (count > 1)
-		outbox_writer_sort_index(&append->writer, append->catalog->log_aggregate[child], count);
+		outbox_writer_sort_index(&append->writer, append->catalog->log_aggregate[append->child], count);
 	return append;
 }
 

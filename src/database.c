@@ -208,9 +208,9 @@ outbox_database_watermark(void)
 	return query_int64("SELECT max(position) FROM outbox.watermark");
 }
 
-/* The full id of a 32-bit id that is in progress. */
-static FullTransactionId
-full_xid(TransactionId xid)
+/* The full id of a 32-bit id that is in progress, or of a snapshot's xmin. */
+FullTransactionId
+outbox_full_xid(TransactionId xid)
 {
 	FullTransactionId next = ReadNextFullTransactionId();
 	uint32		epoch = EpochFromFullTransactionId(next);
@@ -269,9 +269,9 @@ restore_from_child(OutboxDatabase *database, int child, int64 watermark, const T
 			if (xids[i] != top)
 				continue;
 			outbox_aggregate_lock_restore(
-				outbox_log_hash(DatumGetInt64(heap_getattr(tuple, LOG_AGG_KEY, RelationGetDescr(log), &isnull))), full_xid(top));
+				outbox_log_hash(DatumGetInt64(heap_getattr(tuple, LOG_AGG_KEY, RelationGetDescr(log), &isnull))), outbox_full_xid(top));
 			outbox_feed_restore_prepared(
-				database, full_xid(top),
+				database, outbox_full_xid(top),
 				DatumGetInt64(heap_getattr(tuple, LOG_POSITION, RelationGetDescr(log), &isnull)));
 			break;
 		}
@@ -325,6 +325,8 @@ prepare_slot(OutboxDatabase *database, bool anew)
 
 		for (int child = 0; child < OUTBOX_CHILDREN; child++)
 			restore_from_child(database, child, watermark, xids, xid_count);
+		/* One of them may be a load. */
+		outbox_feed_note_disarming();
 	}
 
 	SPI_finish();

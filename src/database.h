@@ -32,5 +32,6 @@ extern const OutboxCatalog *outbox_database_lock_to_write(void);
 extern OutboxDatabase *outbox_database_attach(const OutboxCatalog *catalog);
 extern int64 outbox_database_watermark(void);
 extern void outbox_database_pin_session(void);
+extern FullTransactionId outbox_full_xid(TransactionId xid);
 
 #endif							/* OUTBOX_DATABASE_H */

@@ -172,6 +172,13 @@ outbox_feed_note_asynchronous(void)
 		raise_to(&outbox_shared->asynchronous_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
 }
 
+/* Before the commit of a transaction that may disarm a database can be seen: until it is over, relays take nothing without a snapshot. */
+void
+outbox_feed_note_disarming(void)
+{
+	raise_to(&outbox_shared->disarming_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
+}
+
 static void
 tell_extension_changes(void)
 {

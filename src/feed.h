@@ -15,6 +15,7 @@ extern void outbox_feed_announce(OutboxDatabase *database);
 extern int64 outbox_feed_next_position(OutboxDatabase *database, Oid sequence);
 extern void outbox_feed_raise_max_assigned(OutboxDatabase *database, int64 position);
 extern void outbox_feed_note_asynchronous(void);
+extern void outbox_feed_note_disarming(void);
 extern void outbox_feed_extension_changes(bool dropped);
 extern void outbox_feed_xact_callback(XactEvent event, void *arg);
 

@@ -37,7 +37,9 @@ place_of(OutboxDatabase *database, int64 position)
 static void
 copy_row(OutboxRowCopy *to, const OutboxRowCopy *from)
 {
-	memcpy(to, from, offsetof(OutboxRowCopy, data) + Min(from->length, sizeof(from->data)));
+	size_t		length = from->length;
+
+	memcpy(to, from, offsetof(OutboxRowCopy, data) + Min(length, sizeof(from->data)));
 }
 
 /* Before a transaction's first row. */

@@ -316,6 +316,7 @@ typedef struct OutboxShared
 	pg_atomic_uint32 database_hint; /* raised when some database may have gained the extension */
 	pg_atomic_uint32 settings_changes;	/* raised when ALTER DATABASE has changed some database's settings of ours */
 	pg_atomic_uint64 asynchronous_before;	/* FullTransactionId: who has enqueued under synchronous_commit = off has a lower one */
+	pg_atomic_uint64 disarming_before;	/* and so has who may disarm a database */
 	OutboxDatabase *databases;
 	OutboxBackend *backends;
 	OutboxPrepared *prepared;

@@ -194,7 +194,6 @@ extern void outbox_store_refill(OutboxRelay *relay);
 extern uint64 outbox_store_key(const OutboxRelay *relay, uint64 agg_hash, int64 position);
 extern void outbox_store_begin(OutboxRelay *relay);
 extern void outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from);
-extern void outbox_store_leave_unless_armed(OutboxRelay *relay);
 extern void outbox_store_end(OutboxRelay *relay);
 
 /* store_settle.c */

@@ -150,6 +150,7 @@ init_shared(OutboxShared *shared)
 	pg_atomic_init_u32(&shared->database_hint, 0);
 	pg_atomic_init_u32(&shared->settings_changes, 0);
 	pg_atomic_init_u64(&shared->asynchronous_before, 0);
+	pg_atomic_init_u64(&shared->disarming_before, 0);
 	for (int i = 0; i < OUTBOX_REPORTS; i++)
 		pg_atomic_init_u32(&shared->reports[i], OUTBOX_REPORT_NONE);
 

@@ -61,6 +61,9 @@ enum
 
 static bool own_writes = false;
 
+/* FullTransactionId: this process knows that no transaction with a lower one has disarmed the database. */
+static uint64 armed_before = 0;
+
 /* The current transaction */
 static bool has_loaded = false; /* has put rows into the log or the ring, other than by enqueue: shared memory is to follow */
 static bool has_changed = false;	/* has changed identity or version: all processes are to look */
@@ -153,7 +156,15 @@ outbox_standing_is_armed(void)
 	Identity	identity;
 
 	read_identity(&identity, GetActiveSnapshot());
+	if (is_armed(&identity) && outbox_standing_in_doubt())
+		armed_before = U64FromFullTransactionId(outbox_full_xid(GetActiveSnapshot()->xmin));
 	return is_armed(&identity);
+}
+
+bool
+outbox_standing_in_doubt(void)
+{
+	return armed_before < pg_atomic_read_u64(&outbox_shared->disarming_before);
 }
 
 void
@@ -364,6 +375,8 @@ outbox_standing_xact_callback(XactEvent event, void *arg)
 {
 	if (!has_loaded && !has_changed)
 		return;
+	if (has_changed && (event == XACT_EVENT_PRE_PREPARE || event == XACT_EVENT_PRE_COMMIT))
+		outbox_feed_note_disarming();
 	switch (event)
 	{
 		case XACT_EVENT_PRE_PREPARE:

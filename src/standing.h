@@ -32,6 +32,9 @@ extern void outbox_standing_require(void);
 /* The half that data can change, by the active snapshot: whoever sees loaded events sees that the database isn't armed. */
 extern bool outbox_standing_is_armed(void);
 
+/* Whether it could say no now, after it has said yes in this process. Needs no transaction. */
+extern bool outbox_standing_in_doubt(void);
+
 /* After pg_upgrade, the row that says which database this is gets the new cluster. In a transaction that may write. */
 extern void outbox_standing_renew(void);
 

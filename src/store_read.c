@@ -42,10 +42,10 @@
 #define NOTHING PG_INT64_MAX
 
 /* What others have put into the log is never seen without the word that it isn't to be published. */
-void
-outbox_store_leave_unless_armed(OutboxRelay *relay)
+static void
+leave_unless_armed(OutboxRelay *relay, int64 from)
 {
-	if (!outbox_standing_is_armed())
+	if (from != NOTHING && !outbox_standing_is_armed())
 		outbox_relay_leave(relay, "the database is not armed any more");
 }
 
@@ -72,8 +72,7 @@ outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from)
 	{
 		lock_children(relay, outbox_database_catalog(false), from, wait_from);
 		PushActiveSnapshot(GetLatestSnapshot());
-		if (from != NOTHING)
-			outbox_store_leave_unless_armed(relay);
+		leave_unless_armed(relay, from);
 		return;
 	}
 	SetCurrentStatementStartTimestamp();
@@ -86,8 +85,7 @@ outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from)
 	}
 	lock_children(relay, catalog, from, wait_from);
 	PushActiveSnapshot(GetTransactionSnapshot());
-	if (from != NOTHING)
-		outbox_store_leave_unless_armed(relay);
+	leave_unless_armed(relay, from);
 }
 
 /* The same for a transaction that only records something. */
@@ -565,12 +563,12 @@ all_handed_over(const OutboxRelay *relay, const OutboxFeedEntry *entries, int co
 
 /*
  * Whether only a transaction will do: outbox.flush() asks for what is visible, pushed or not;
- * the database may have been disarmed; a row may be unreadable.
+ * the database may have been disarmed, or the extension dropped; a row may be unreadable.
  */
 static bool
 must_look(const OutboxRelay *relay, uint64 flush_calls)
 {
-	return relay->session || relay->careful || flush_calls != relay->flush_read ||
+	return relay->session || relay->careful || flush_calls != relay->flush_read || outbox_standing_in_doubt() ||
 		pg_atomic_read_u32(&relay->database->leave_calls) != relay->leave_calls;
 }
 

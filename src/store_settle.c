@@ -442,9 +442,6 @@ write_watermark(OutboxRelay *relay, int64 watermark)
 	Datum		values[] = {Int64GetDatum(watermark)};
 
 	outbox_store_begin(relay);
-	/* With rows that were handed over, the pass may have gone by what others have put into the log. */
-	if (!relay->session)
-		outbox_store_leave_unless_armed(relay);
 	outbox_membership_fence(relay);
 	if (SPI_connect() != SPI_OK_CONNECT)
 		elog(ERROR, "could not connect to SPI");

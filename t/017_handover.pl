@@ -73,8 +73,23 @@ foreach my $source ('/shop', '')
 is(relay_pid($node, $db), $relay, 'all by one relay');
 
 # What a subscription prepares disarms the database and calls nobody back.
-$node->safe_psql($db, "BEGIN; INSERT INTO outbox.log_0 SELECT * FROM outbox.log_0 LIMIT 0; PREPARE TRANSACTION 'load'; COMMIT PREPARED 'load'; $small");
-ok(wait_state($node, $db, 'not armed'), 'a relay that never reads finds out that the database is not armed');
+my $load = "BEGIN; INSERT INTO outbox.log_0 SELECT * FROM outbox.log_0 LIMIT 0; PREPARE TRANSACTION 'load';";
+foreach my $when ('', ' before a restart')
+{
+	$node->safe_psql($db, $load);
+	$node->restart if $when;
+	$relay = wait_relay($node, $db);
+	is(rows_read($small) + rows_read($small), 2, "a load is prepared$when: events are read");
+	my $stored = $nats->info('OUTBOX')->{messages};
+	$node->safe_psql($db, "COMMIT PREPARED 'load'; $small");
+	ok(wait_state($node, $db, 'not armed'), '... and committed: not armed');
+	is($nats->info('OUTBOX')->{messages}, $stored, '... and the next one is not published');
+	$node->safe_psql($db, 'SELECT outbox.arm()');
+	wait_published($node, $db) or die 'not published';
+}
+$relay = wait_relay($node, $db);
+$node->safe_psql($db, "$load ROLLBACK PREPARED 'load'");
+ok(wait_until(10, sub { rows_read($small) == 0 }), 'one that is rolled back: they are handed over again');
 
 check_no_crash($node);
 done_testing();

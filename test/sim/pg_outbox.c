@@ -306,6 +306,12 @@ outbox_standing_is_armed(void)
 	return true;
 }
 
+bool
+outbox_standing_in_doubt(void)
+{
+	return false;
+}
+
 void
 outbox_standing_renew(void)
 {
