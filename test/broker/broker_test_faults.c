@@ -511,10 +511,10 @@ test_tls(void)
 	ok(works(broker), "TLS: it works again");
 	publish_many(broker, "outbox.t", 100, 100);
 	server_kill(&server);
-	ok(wait_quiet(broker, 4000) && accounts(), "TLS: server killed: one outcome each");
+	/* All may have been acknowledged before: then nothing in flight makes it poll until it sees the end. */
+	ok(wait_state(broker, BROKER_OFFLINE, 4000) && wait_quiet(broker, 4000) && accounts(), "TLS: server killed: one outcome each");
 	server_start(&server);
-	/* The stream reads its files first, which on a busy machine may take longer than the first ones wait. */
-	ok(works(broker) || works(broker), "TLS: it works again");
+	ok(works(broker), "TLS: it works again");
 	for (int i = 0; i < 20; i++)
 	{
 		publish_many(broker, "outbox.t", 5, 100);
