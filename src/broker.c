@@ -8,37 +8,17 @@
 #define _GNU_SOURCE
 #endif
 
-#include <sched.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 
 #include "broker_internal.h"
-#include "scheduling.h"
 
 static int64_t
 earlier(int64_t a, int64_t b)
 {
 	return a < b ? a : b;
-}
-
-/*
- * The library frees messages on a thread of its own, which it wakes for each.
- * On a busy machine that one took the CPU from us for every other message. So
- * its threads inherit SCHED_BATCH: as much time as before, but they wait their turn.
- */
-static bool
-open_library(void)
-{
-	struct sched_param none = {0};
-	bool		batch = outbox_scheduling_may_change() && sched_getscheduler(0) == SCHED_OTHER &&
-		sched_setscheduler(0, SCHED_BATCH, &none) == 0;
-	natsStatus	status = nats_Open(-1);
-
-	if (batch)
-		(void) sched_setscheduler(0, SCHED_OTHER, &none);
-	return status == NATS_OK;
 }
 
 Broker *
@@ -60,7 +40,7 @@ broker_create(void)
 	broker->post = broker_post_create();
 	if (broker_flight_create(&broker->flight) && broker->epoll_fd >= 0 && broker->post != NULL &&
 		epoll_ctl(broker->epoll_fd, EPOLL_CTL_ADD, broker->post->wake_fd, &event) == 0 &&
-		open_library())
+		nats_Open(-1) == NATS_OK)
 		return broker;
 
 	if (broker->epoll_fd >= 0)

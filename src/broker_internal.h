@@ -49,10 +49,11 @@
 
 /*
  * Up to 3.14 the library writes a header's name without a look at it (its natsMsgHeader_encode()), see
- * broker_message.c. Raise it after a look at a newer one; test/broker tells the difference.
+ * broker_message.c; and natsMsg_free() is all that its garbage collector does with a message, see broker_reply.c.
+ * Raise it after a look at a newer one; test/broker tells the difference.
  */
-#ifndef BROKER_PACKS_HEADERS_UP_TO
-#define BROKER_PACKS_HEADERS_UP_TO 0x030EFF
+#ifndef BROKER_LIBRARY_KNOWN_UP_TO
+#define BROKER_LIBRARY_KNOWN_UP_TO 0x030EFF
 #endif
 
 /* A token is 4 hexadecimal digits of slot and 8 of generation. */
@@ -419,6 +420,7 @@ extern void broker_reply_free(const BrokerReply *reply);
 extern bool broker_reply_token(const BrokerLink *link, const BrokerReply *reply,
 							   uint32_t *slot, uint32_t *generation);
 extern void broker_reply_read(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *outcome);
+extern bool broker_free_at_once(natsMsg *msg);
 extern void broker_trash_add(BrokerTrash *trash, natsMsg *msg);
 extern void broker_trash_empty(BrokerTrash *trash);
 

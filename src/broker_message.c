@@ -121,7 +121,7 @@ check_message(const BrokerLink *link, const BrokerMessage *message, int64_t size
 static natsStatus
 set_packed(natsMsg *msg, char *headers, char *end)
 {
-	bool		at_once = nats_GetVersionNumber() <= BROKER_PACKS_HEADERS_UP_TO;
+	bool		at_once = nats_GetVersionNumber() <= BROKER_LIBRARY_KNOWN_UP_TO;
 	char	   *at = headers;
 	natsStatus	status = NATS_OK;
 	BrokerHeader header;

@@ -90,7 +90,8 @@ publish_queue(BrokerLink *link, BrokerQueued *queue)
 				broker_wake(link->post->wake_fd);
 		}
 		bytes += queue->bytes;
-		natsMsg_Destroy(queue->msg);
+		if (!broker_free_at_once(queue->msg))
+			natsMsg_Destroy(queue->msg);
 		free(queue);
 		queue = next;
 	}

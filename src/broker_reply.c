@@ -3,8 +3,9 @@
  *	  The answers: the token that says whose an answer is, the way to the main
  *	  thread if another one has read it, and what an answer means.
  *
- * Every natsMsg_Destroy() wakes the library's garbage collector if it sleeps, so
- * broker_trash_*() saves up messages and destroys them together.
+ * natsMsg_Destroy() leaves a message to the library's garbage collector, a thread
+ * that it wakes for each. So messages are freed here where the library allows
+ * it; else broker_trash_*() saves them up and destroys them together.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -14,6 +15,9 @@
 
 /* More unread answers than this are not answers to us. */
 #define MAX_UNREAD_REPLIES (1 << 20)
+
+/* Exported by libnats, but no part of its interface: NULL in a build that hides it. */
+extern void natsMsg_free(void *msg) __attribute__((weak));
 
 static int
 hex_digit(char c)
@@ -171,6 +175,16 @@ broker_reply_read(const BrokerLink *link, const BrokerReply *reply, BrokerOutcom
 		read_answer(link, reply->msg, outcome);
 }
 
+/* Any thread. False, and the message is as it was, with a library that isn't known to allow it. */
+bool
+broker_free_at_once(natsMsg *msg)
+{
+	if (natsMsg_free == NULL || nats_GetVersionNumber() > BROKER_LIBRARY_KNOWN_UP_TO)
+		return false;
+	natsMsg_free(msg);
+	return true;
+}
+
 /* Destroys the messages saved up. */
 void
 broker_trash_empty(BrokerTrash *trash)
@@ -181,11 +195,11 @@ broker_trash_empty(BrokerTrash *trash)
 	trash->bytes = 0;
 }
 
-/* Saves a message up for destruction, as long as the heap isn't too large. */
+/* Frees a message, or saves it up for destruction, as long as the heap isn't too large. */
 void
 broker_trash_add(BrokerTrash *trash, natsMsg *msg)
 {
-	if (msg == NULL)
+	if (msg == NULL || broker_free_at_once(msg))
 		return;
 	trash->messages[trash->count++] = msg;
 	trash->bytes += natsMsg_GetDataLength(msg);

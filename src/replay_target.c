@@ -5,6 +5,7 @@
 #include "outbox.h"
 
 #include <signal.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 
 #include "miscadmin.h"
@@ -14,7 +15,6 @@
 #include "encode.h"
 #include "replay_job.h"
 #include "replay_player.h"
-#include "scheduling.h"
 #include "signals.h"
 #include "worker.h"
 
@@ -51,9 +51,12 @@ give_way_to_others(void)
 {
 	int			nice;
 
+	/* A filter like systemd's SystemCallFilter=~@resources kills who changes a priority, and what a filter allows can't be asked. */
+	if (prctl(PR_GET_SECCOMP, 0, 0, 0, 0) > 0)
+		return;
 	errno = 0;
 	nice = getpriority(PRIO_PROCESS, 0);
-	if (errno == 0 && outbox_scheduling_may_change())
+	if (errno == 0)
 		(void) setpriority(PRIO_PROCESS, 0, nice + NICER_BY);
 }
 

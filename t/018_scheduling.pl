@@ -1,9 +1,10 @@
-# What we ask of the kernel's scheduler, and that we don't ask where a filter of
-# system calls might answer by killing the process, and so restart the server.
+# The relay wakes no threads for its events; and nobody asks anything of the kernel's scheduler
+# where a filter of system calls might answer by killing the process, and so restart the server.
 
 use strict;
 use warnings;
 
+use List::Util qw(sum0);
 use OutboxReplay;
 use OutboxTest;
 use POSIX qw(uname);
@@ -23,11 +24,22 @@ my $node = new_cluster('main', nats => $nats);
 my $db = 'postgres';
 my $relay = wait_relay($node, $db);
 
-# Field 41 of a thread's stat: 0 is SCHED_OTHER, 3 SCHED_BATCH.
-sub policy { return (split(/ /, eval { slurp_file("$_[0]/stat") } // ''))[40] // -1 }
+# How often the threads beside the main one have gone to sleep.
+sub sleeps
+{
+	return sum0(map { (eval { slurp_file("$_/status") } // '') =~ /^voluntary_ctxt_switches:\s*(\d+)/m } grep { !m{/$relay$} } glob("/proc/$relay/task/*"));
+}
 
-is(policy("/proc/$relay"), 0, 'the relay is scheduled as usual');
-ok(scalar(grep { policy($_) == 3 } glob("/proc/$relay/task/*")), "the NATS client's own threads don't interrupt it");
+SKIP:
+{
+	my ($minor) = slurp_file("/proc/$relay/maps") =~ /libnats\.so\.3\.(\d+)/;
+
+	skip 'a libnats above BROKER_LIBRARY_KNOWN_UP_TO', 1 if !defined $minor || $minor > 14;
+	my $before = sleeps();
+	$node->safe_psql($db, "SELECT count(outbox.enqueue('many', i::text, 'e', '{}')) FROM generate_series(1, 20000) i");
+	wait_drained($node, $db) or die 'not published';
+	cmp_ok(sleeps() - $before, '<', 20, "the NATS client's own threads sleep through a drain");
+}
 
 # For this process and all that it starts. In BPF: load the call's number; if it is a forbidden one, kill; allow.
 my @program = ([ 0x20, 0, 0, 0 ], (map { ([ 0x15, 0, 1, $_ ], [ 0x06, 0, 0, 0x80000000 ]) } @forbidden), [ 0x06, 0, 0, 0x7fff0000 ]);
@@ -38,8 +50,8 @@ syscall($prctl, 38, 1, 0, 0, 0) == 0 or die "PR_SET_NO_NEW_PRIVS: $!";
 syscall($prctl, 22, 2, $filter, 0, 0) == 0 or die "PR_SET_SECCOMP: $!";
 $node->restart;
 $node->safe_psql($db, "SELECT outbox.enqueue('filtered', '1', 'e', '{}')");
-ok(wait_published($node, $db, 1), 'under a filter an event is published');
-ok(wait_replay($node, $db, start_replay($node, $db, "target_stream => 'OUTBOX'"), 'done', timeout => 20), 'and replayed');
+ok(wait_published($node, $db), 'under a filter an event is published');
+ok(wait_replay($node, $db, start_replay($node, $db, "target_stream => 'OUTBOX', aggregate_type => 'filtered'"), 'done', timeout => 20), 'and replayed');
 
 check_no_crash($node);
 done_testing();

@@ -16,7 +16,7 @@ SRC = ../../src
 BROKER_SOURCES = $(sort $(wildcard $(SRC)/broker*.c)) $(SRC)/ack.c $(SRC)/pause.c
 TEST_SOURCES = broker_test.c broker_test_access.c broker_test_batch.c broker_test_consume.c broker_test_faults.c broker_test_moves.c broker_test_tls.c \
 	harness.c keys.c
-HEADERS = $(sort $(wildcard $(SRC)/broker*.h)) $(SRC)/ack.h $(SRC)/scheduling.h ../pack_headers.h harness.h keys.h broker_test.h
+HEADERS = $(sort $(wildcard $(SRC)/broker*.h)) $(SRC)/ack.h ../pack_headers.h harness.h keys.h broker_test.h
 # A silent server is given up within seconds, not half a minute.
 PATIENCE = -DBROKER_PING_MS=1000 '-DBROKER_STALE_US=INT64_C(3000000)' -DBROKER_PONG_US=700000 -DBROKER_CONSUMER_PING_MS=1000
 CFLAGS_ALL = $(PATIENCE) -std=c11 -O2 -g -Wall -Wextra -Werror -I$(SRC) $(NATS_CFLAGS) $(CFLAGS)
@@ -25,8 +25,8 @@ PROGRAMS = ack_test flight_test broker_test broker_bench
 
 plain_FLAGS =
 asan_FLAGS = -DSANITIZED -fsanitize=address,undefined -fno-sanitize-recover=undefined -fno-omit-frame-pointer
-# ... where headers go one by one, as with a library that is newer than any known.
-tsan_FLAGS = -DSANITIZED -fsanitize=thread -DBROKER_PACKS_HEADERS_UP_TO=0
+# ... where headers go one by one and messages to the garbage collector, as with a library that is newer than any known.
+tsan_FLAGS = -DSANITIZED -fsanitize=thread -DBROKER_LIBRARY_KNOWN_UP_TO=0
 
 ASAN_ENV = ASAN_OPTIONS=detect_leaks=1:abort_on_error=0 UBSAN_OPTIONS=print_stacktrace=1
 # libnats is not instrumented, but its locks are intercepted and so its hand-overs

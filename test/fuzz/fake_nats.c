@@ -98,7 +98,7 @@ natsMsg_GetDataLength(const natsMsg *msg)
 uint32_t
 nats_GetVersionNumber(void)
 {
-	return BROKER_PACKS_HEADERS_UP_TO;
+	return BROKER_LIBRARY_KNOWN_UP_TO;
 }
 
 const char *
