@@ -151,12 +151,12 @@ release_relay() { sql -c 'SELECT outbox.resume()' >/dev/null; }
 
 # Until the relays have read what they have room for: none of them uses the CPU.
 wait_until_read() {
-	local pids pid before=-1 now=0
+	local pids pid before=-1 now=''
 	mapfile -t pids < <(sql -c 'SELECT pid FROM outbox.status() WHERE database = current_database() AND pid IS NOT NULL')
 	until [ "$now" = "$before" ]; do
+		[ -z "$now" ] || sleep 0.1
 		before=$now
 		now=0
-		sleep 0.2
 		for pid in "${pids[@]}"; do
 			now=$((now + $(cpu_us "$pid")))
 		done

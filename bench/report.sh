@@ -77,7 +77,7 @@ commit_id() {
 
 # Where the section's figures come from, below its heading.
 provenance() {
-	echo "\`bench/run$([ "$mode" = normal ] || echo " --$mode") $section\`, $(date -u +%Y-%m-%d), commit $(commit_id), $rounds rounds."
+	echo "\`bench/run$([ "$mode" = normal ] || echo " --$mode") --rounds $rounds $section\`, $(date -u +%Y-%m-%d), commit $(commit_id)."
 }
 
 # kept_targets SECTION, kept_section SECTION: of an earlier report, which this one completes.
