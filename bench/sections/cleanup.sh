@@ -25,6 +25,15 @@ keep_asking() {
 
 cleaners() { sql -c "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'outbox cleaner'"; }
 
+# Before that the cleaner counts, which it does gently.
+wait_for_archiving() {
+	local end=$((SECONDS + 120))
+	until [ -n "$(find "$WORK/archive" -type f -newer "$WORK/begun")" ]; do
+		[ "$SECONDS" -lt "$end" ] || die 'no cleaner begins to archive'
+		sleep 0.1
+	done
+}
+
 restart_at_once() {
 	quietly "${AS_POSTGRES[@]}" "$PG_BIN/pg_ctl" -D "$PG_DATA" -m immediate -w stop
 	quietly "${AS_POSTGRES[@]}" "$PG_BIN/pg_ctl" -D "$PG_DATA" -l "$PG_DATA/server.log" -w -t 600 start
@@ -44,9 +53,10 @@ cleanup_round() {
 	PGAPPNAME=reader sql -c 'BEGIN ISOLATION LEVEL REPEATABLE READ' -c 'SELECT count(*) FROM pg_class' -c 'SELECT pg_sleep(7200)' >/dev/null 2>&1 &
 	start=$(sql -c 'SELECT clock_timestamp()')
 	wal=$(wal_position)
+	touch "$WORK/begun"
 	keep_asking &
 	asker=$!
-	wait_for 60 "SELECT count(*) > 0 FROM pg_stat_activity WHERE backend_type = 'outbox cleaner'" || die 'no cleaner begins'
+	wait_for_archiving
 	live_beside beside
 	record in_the_middle "$([ "$(removed_so_far)" = "$before" ] && cleaners || echo 0)"
 	restart_at_once
