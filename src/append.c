@@ -234,7 +234,7 @@ event_id_exists(const OutboxCatalog *catalog, OutboxDatabase *database, const pg
 	{
 		if ((locked & 1U << child) == 0)
 			continue;
-		exists = exists || child_has_event_id(catalog, child, event_id, highest);
+		exists = exists || child_has_event_id(outbox_database_catalog(false), child, event_id, highest);
 		UnlockRelationOid(catalog->log[child], AccessShareLock);
 	}
 	return exists;

@@ -22,6 +22,7 @@
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "storage/procarray.h"
+#include "storage/sinval.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
@@ -44,8 +45,14 @@ static bool catalog_valid = false;
 static void
 invalidate(Datum arg, Oid relid)
 {
-	if (relid == InvalidOid || relid == catalog.sequence || relid == catalog.id_key)
+	if (relid == InvalidOid || relid == catalog.sequence || relid == catalog.id_key || relid == catalog.delivery)
 		catalog_valid = false;
+	/* A table is invalidated when one of its indexes is replaced. */
+	for (int i = 0; i < OUTBOX_CHILDREN; i++)
+	{
+		if (relid == catalog.log[i] || relid == catalog.ledger[i])
+			catalog_valid = false;
+	}
 }
 
 static Oid
@@ -57,38 +64,18 @@ relation_named(Oid schema, const char *format, int child)
 	return get_relname_relid(name, schema);
 }
 
-/*
- * The objects' oids, from a cache that follows DROP and CREATE EXTENSION.
- * Without the extension: NULL, or ERROR unless missing_ok. Needs a transaction.
- */
-const OutboxCatalog *
-outbox_database_catalog(bool missing_ok)
+/* False: the extension isn't there. */
+static bool
+look_up_objects(void)
 {
-	static bool registered = false;
-	Oid			schema;
+	Oid			schema = get_namespace_oid(OUTBOX_SCHEMA, true);
 
-	if (catalog_valid)
-		return &catalog;
-
-	if (!registered)
-	{
-		CacheRegisterRelcacheCallback(invalidate, (Datum) 0);
-		registered = true;
-	}
-
-	schema = get_namespace_oid(OUTBOX_SCHEMA, true);
 	catalog.sequence = InvalidOid;
 	if (OidIsValid(schema) && OidIsValid(get_extension_oid(OUTBOX_EXTENSION, true)))
 		catalog.sequence = relation_named(schema, "position", 0);
 	if (!OidIsValid(catalog.sequence))
-	{
-		if (missing_ok)
-			return NULL;
-		ereport(ERROR,
-				(errcode(ERRCODE_UNDEFINED_OBJECT),
-				 errmsg("extension \"%s\" is not installed in this database", OUTBOX_EXTENSION),
-				 errhint("Run CREATE EXTENSION %s. See docs/failures.md, \"Extension not installed\".", OUTBOX_EXTENSION)));
-	}
+		return false;
+	OUTBOX_TEST_POINT("sequence-found");
 	catalog.id_key = relation_named(schema, "id_key", 0);
 	for (int i = 0; i < OUTBOX_CHILDREN; i++)
 	{
@@ -104,6 +91,45 @@ outbox_database_catalog(bool missing_ok)
 	catalog.delivery = relation_named(schema, "delivery", 0);
 	catalog.delivery_position = relation_named(schema, "delivery_pkey", 0);
 	catalog.delivery_aggregate = relation_named(schema, "delivery_aggregate", 0);
+	return true;
+}
+
+/*
+ * The objects' oids, from a cache that follows DROP and CREATE EXTENSION. Ask for
+ * an index after its table is locked: until then REINDEX CONCURRENTLY may replace it.
+ * Without the extension: NULL, or ERROR unless missing_ok. Needs a transaction.
+ */
+const OutboxCatalog *
+outbox_database_catalog(bool missing_ok)
+{
+	static bool registered = false;
+	uint64		messages;
+	bool		found;
+
+	if (catalog_valid)
+		return &catalog;
+
+	if (!registered)
+	{
+		CacheRegisterRelcacheCallback(invalidate, (Datum) 0);
+		registered = true;
+	}
+
+	/* Each look-up may bring the news that the ones before it are out of date. */
+	do
+	{
+		messages = SharedInvalidMessageCounter;
+		found = look_up_objects();
+	} while (messages != SharedInvalidMessageCounter);
+	if (!found)
+	{
+		if (missing_ok)
+			return NULL;
+		ereport(ERROR,
+				(errcode(ERRCODE_UNDEFINED_OBJECT),
+				 errmsg("extension \"%s\" is not installed in this database", OUTBOX_EXTENSION),
+				 errhint("Run CREATE EXTENSION %s. See docs/failures.md, \"Extension not installed\".", OUTBOX_EXTENSION)));
+	}
 	catalog.generation++;
 	catalog_valid = true;
 	return &catalog;
@@ -246,7 +272,7 @@ static void
 restore_from_child(OutboxDatabase *database, int child, int64 watermark, const TransactionId *xids, int xid_count)
 {
 	Relation	log = table_open(catalog.log[child], AccessShareLock);
-	Relation	index = index_open(catalog.log_position[child], AccessShareLock);
+	Relation	index = index_open(outbox_database_catalog(false)->log_position[child], AccessShareLock);
 	SnapshotData dirty;
 	ScanKeyData key;
 	SysScanDesc scan;

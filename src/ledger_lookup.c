@@ -73,7 +73,7 @@ load(OutboxLedgerBucket *bucket, int64 number, Snapshot snapshot)
 	for (int child = 0; child < OUTBOX_CHILDREN; child++)
 	{
 		Relation	ledger = table_open(catalog->ledger[child], AccessShareLock);
-		Relation	index = index_open(catalog->ledger_bucket[child], AccessShareLock);
+		Relation	index = index_open(outbox_database_catalog(false)->ledger_bucket[child], AccessShareLock);
 		SysScanDesc scan = systable_beginscan_ordered(ledger, index, snapshot, 1, &key);
 		HeapTuple	tuple;
 

@@ -82,6 +82,7 @@ CacheRegisterRelcacheCallback(RelcacheCallbackFunction func, Datum arg)
 {
 }
 
+uint64		SharedInvalidMessageCounter = 0;
 bool		XactReadOnly = false;
 
 bool
