@@ -11,7 +11,6 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "common/hashfn.h"
-#include "executor/executor.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "tcop/utility.h"
@@ -350,8 +349,6 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 	outbox_writer_open(&append->writer, append->catalog->log[append->child], ids ? InvalidOid : append->catalog->log_event[append->child]);
 	append->writer.written = append->database != NULL ? keep_row : NULL;
 	append->writer.written_arg = append;
-	if (count > 1)
-		outbox_writer_sort_index(&append->writer, append->catalog->log_aggregate[append->child], count);
 	return append;
 }
 

@@ -212,6 +212,8 @@ check_headers(const OutboxNewEvent *event)
 	char	   *keys[MAX_HEADERS];
 	int			count = 0;
 
+	if (headers == NULL && outbox_traceparent[0] == '\0')
+		return NULL;
 	initStringInfo(&out);
 	if (headers != NULL)
 	{

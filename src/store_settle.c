@@ -12,7 +12,6 @@
 
 #include "access/xact.h"
 #include "catalog/pg_type.h"
-#include "executor/executor.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -70,7 +69,6 @@ bitmap_of(const OutboxAcked *entries, int count)
 static void
 insert_ledger_row(OutboxRelay *relay, OutboxWriter *writer, const OutboxAcked *entries, int count, TimestampTz now)
 {
-	MemoryContext caller = MemoryContextSwitchTo(GetPerTupleMemoryContext(writer->estate));
 	bytea	   *bits = bitmap_of(entries, count);
 	Datum		values[LEDGER_COLUMNS];
 	bool		nulls[LEDGER_COLUMNS] = {false};
@@ -83,8 +81,9 @@ insert_ledger_row(OutboxRelay *relay, OutboxWriter *writer, const OutboxAcked *e
 	values[LEDGER_HI - 1] = Int16GetDatum(entries[count - 1].position & (OUTBOX_BUCKET_SIZE - 1));
 	values[LEDGER_BITS - 1] = PointerGetDatum(bits);
 	nulls[LEDGER_BITS - 1] = bits == NULL;
-	MemoryContextSwitchTo(caller);
 	outbox_writer_insert(writer, values, nulls, LEDGER_COLUMNS);
+	if (bits != NULL)
+		pfree(bits);
 }
 
 /*

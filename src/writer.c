@@ -6,8 +6,11 @@
  * our tables is decided by EXECUTE on the functions that lead here. A table that
  * got triggers or row security is refused, because they would be bypassed.
  *
+ * To set up the executor costs a single row as much as an index does. So it is
+ * there only for what needs it: a CHECK, an error, an index that isn't simple.
+ *
  * Rows are collected and written together, as COPY does: one WAL record for all
- * that go onto a page. The entries of one index may wait for the end.
+ * that go onto a page.
  */
 #include "postgres.h"
 
@@ -18,11 +21,13 @@
 #include "access/toast_internals.h"
 #include "access/xact.h"
 #include "catalog/index.h"
+#include "catalog/pg_am.h"
 #include "executor/executor.h"
 #include "executor/tuptable.h"
-#include "miscadmin.h"
+#include "storage/predicate.h"
 
 #include "compat.h"
+#include "deferred.h"
 #include "writer.h"
 
 /* Bytes of a value. Below that little is won by compressing it. */
@@ -56,17 +61,66 @@ check_plain(Relation relation)
 				 errhint("Remove them from the tables of schema \"outbox\".")));
 }
 
-/* As ExecOpenIndices() does, but for one. */
+/* Sets the executor up, if it isn't yet. */
+static void
+need_executor(OutboxWriter *writer)
+{
+	MemoryContext caller;
+
+	if (writer->estate != NULL)
+		return;
+	caller = MemoryContextSwitchTo(writer->context);
+	writer->estate = CreateExecutorState();
+	/* All that InitResultRelInfo() would add is a copy of the triggers. */
+	writer->result = makeNode(ResultRelInfo);
+	writer->result->ri_RelationDesc = writer->relation;
+	MemoryContextSwitchTo(caller);
+}
+
+/* Of one column and all rows, checked at once, and of a kind that wants to know no more than that. */
+static bool
+is_simple(Relation index)
+{
+	Form_pg_index form = index->rd_index;
+
+	return (index->rd_rel->relam == BTREE_AM_OID || index->rd_rel->relam == BRIN_AM_OID) && form->indnatts == 1 &&
+		form->indkey.values[0] > 0 && form->indisready && form->indimmediate && !form->indisexclusion &&
+		heap_attisnull(index->rd_indextuple, Anum_pg_index_indpred, NULL);
+}
+
+static void
+add_simple_index(OutboxWriter *writer, Relation index)
+{
+	IndexInfo  *info = makeNode(IndexInfo);
+
+	info->ii_Context = writer->context;
+	writer->simple[writer->simple_count] = index;
+	writer->simple_info[writer->simple_count++] = info;
+}
+
+/* As ExecOpenIndices() does for each. room: for so many at most. */
+static void
+add_executor_index(OutboxWriter *writer, Relation index, int room)
+{
+	ResultRelInfo *result;
+
+	need_executor(writer);
+	result = writer->result;
+	if (result->ri_NumIndices == 0)
+	{
+		result->ri_IndexRelationDescs = palloc(sizeof(Relation) * room);
+		result->ri_IndexRelationInfo = palloc(sizeof(IndexInfo *) * room);
+	}
+	result->ri_IndexRelationDescs[result->ri_NumIndices] = index;
+	result->ri_IndexRelationInfo[result->ri_NumIndices++] = BuildIndexInfo(index);
+}
+
 static void
 open_indexes(OutboxWriter *writer, Oid except)
 {
-	ResultRelInfo *result = writer->result;
 	List	   *indexes = RelationGetIndexList(writer->relation);
 	ListCell   *cell;
 
-	result->ri_NumIndices = 0;
-	result->ri_IndexRelationDescs = palloc(sizeof(Relation) * (list_length(indexes) + 1));
-	result->ri_IndexRelationInfo = palloc(sizeof(IndexInfo *) * (list_length(indexes) + 1));
 	foreach(cell, indexes)
 	{
 		Relation	index;
@@ -74,8 +128,12 @@ open_indexes(OutboxWriter *writer, Oid except)
 		if (lfirst_oid(cell) == except)
 			continue;
 		index = index_open(lfirst_oid(cell), RowExclusiveLock);
-		result->ri_IndexRelationDescs[result->ri_NumIndices] = index;
-		result->ri_IndexRelationInfo[result->ri_NumIndices++] = BuildIndexInfo(index);
+		if (writer->simple_count < OUTBOX_WRITER_SIMPLE && is_simple(index))
+			add_simple_index(writer, index);
+		else if (writer->deferred == NULL && outbox_deferred_is(index) && index->rd_index->indisready)
+			writer->deferred = index;
+		else
+			add_executor_index(writer, index, list_length(indexes));
 	}
 	list_free(indexes);
 }
@@ -87,43 +145,11 @@ open_indexes(OutboxWriter *writer, Oid except)
 void
 outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index)
 {
+	memset(writer, 0, offsetof(OutboxWriter, slots));
+	writer->context = CurrentMemoryContext;
 	writer->relation = table_open(relid, RowExclusiveLock);
 	check_plain(writer->relation);
-	writer->estate = CreateExecutorState();
-	/* All that InitResultRelInfo() would add is a copy of the triggers. */
-	writer->result = makeNode(ResultRelInfo);
-	writer->result->ri_RelationDesc = writer->relation;
 	open_indexes(writer, except_index);
-	writer->written = NULL;
-	writer->row_count = 0;
-	writer->row_bytes = 0;
-	writer->slot_count = 0;
-	writer->sorted_index = NULL;
-}
-
-/*
- * After open: many rows will come, max_rows at most, that belong all over this index, which has two bigint columns and isn't
- * unique. Their entries are kept, and added by close, sorted: so a page is in the processor's cache for all that go onto it.
- */
-void
-outbox_writer_sort_index(OutboxWriter *writer, Oid index, int max_rows)
-{
-	ResultRelInfo *result = writer->result;
-	int			last = result->ri_NumIndices - 1;
-	int			i = 0;
-
-	while (i <= last && RelationGetRelid(result->ri_IndexRelationDescs[i]) != index)
-		i++;
-	/* One that is being replaced gets no more entries, which PostgreSQL's own function knows. */
-	if (i > last || !result->ri_IndexRelationInfo[i]->ii_ReadyForInserts)
-		return;
-	writer->sorted_index = result->ri_IndexRelationDescs[i];
-	writer->sorted_info = result->ri_IndexRelationInfo[i];
-	writer->entries = palloc_extended(sizeof(OutboxIndexEntry) * max_rows, MCXT_ALLOC_HUGE);
-	writer->entry_count = 0;
-	result->ri_IndexRelationDescs[i] = result->ri_IndexRelationDescs[last];
-	result->ri_IndexRelationInfo[i] = result->ri_IndexRelationInfo[last];
-	result->ri_NumIndices--;
 }
 
 /*
@@ -149,7 +175,7 @@ next_slot(OutboxWriter *writer)
 {
 	if (writer->row_count == writer->slot_count)
 	{
-		MemoryContext caller = MemoryContextSwitchTo(writer->estate->es_query_cxt);
+		MemoryContext caller = MemoryContextSwitchTo(writer->context);
 
 		writer->slots[writer->slot_count++] = table_slot_create(writer->relation, NULL);
 		MemoryContextSwitchTo(caller);
@@ -179,6 +205,20 @@ fit_columns(OutboxWriter *writer, TupleTableSlot *slot, const bool *nulls, int c
 	return Min(columns, count);
 }
 
+/* False: the row keeps all constraints of its table. */
+static bool
+may_be_refused(TupleTableSlot *slot)
+{
+	TupleDesc	desc = slot->tts_tupleDescriptor;
+
+	for (int i = 0; i < desc->natts; i++)
+	{
+		if (slot->tts_isnull[i] && TupleDescAttr(desc, i)->attnotnull)
+			return true;
+	}
+	return desc->constr != NULL && desc->constr->num_check > 0;
+}
+
 /*
  * Takes one row, which is copied; values and nulls have count entries, one for
  * every column. Nobody sees it, this transaction neither, before the flush.
@@ -194,8 +234,11 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 	memcpy(slot->tts_values, values, count * sizeof(Datum));
 	memcpy(slot->tts_isnull, nulls, count * sizeof(bool));
 	ExecStoreVirtualTuple(slot);
-	if (writer->relation->rd_att->constr != NULL)
+	if (may_be_refused(slot))
+	{
+		need_executor(writer);
 		ExecConstraints(writer->result, slot, writer->estate);
+	}
 	ExecMaterializeSlot(slot);
 	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
 	writer->row_count++;
@@ -204,71 +247,64 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 		outbox_writer_flush(writer);
 }
 
-/* Of a written row, for the sorted index. */
+/* Of a written row, into all indexes but the deferred one. */
 static void
-keep_entry(OutboxWriter *writer, TupleTableSlot *slot)
+insert_entries(OutboxWriter *writer, TupleTableSlot *slot)
 {
-	OutboxIndexEntry *entry = &writer->entries[writer->entry_count++];
-	bool		isnull;
-
-	for (int i = 0; i < 2; i++)
-		entry->keys[i] = DatumGetInt64(slot_getattr(slot, writer->sorted_info->ii_IndexAttrNumbers[i], &isnull));
-	entry->row = slot->tts_tid;
-}
-
-static int
-compare_entries(const void *a, const void *b)
-{
-	const OutboxIndexEntry *left = a;
-	const OutboxIndexEntry *right = b;
-	int			key = left->keys[0] == right->keys[0];	/* the first that differs */
-
-	return left->keys[key] < right->keys[key] ? -1 : left->keys[key] > right->keys[key];
-}
-
-/* Adds what was kept, and closes the index. */
-static void
-add_entries(OutboxWriter *writer)
-{
-	MemoryContext caller = MemoryContextSwitchTo(GetPerTupleMemoryContext(writer->estate));
-	bool		nulls[2] = {false, false};
-
-	qsort(writer->entries, writer->entry_count, sizeof(OutboxIndexEntry), compare_entries);
-	for (int i = 0; i < writer->entry_count; i++)
+	for (int i = 0; i < writer->simple_count; i++)
 	{
-		OutboxIndexEntry *entry = &writer->entries[i];
-		Datum		values[2] = {Int64GetDatum(entry->keys[0]), Int64GetDatum(entry->keys[1])};
+		Relation	index = writer->simple[i];
+		bool		isnull;
+		Datum		value = slot_getattr(slot, index->rd_index->indkey.values[0], &isnull);
 
-		CHECK_FOR_INTERRUPTS();
-		(void) index_insert(writer->sorted_index, values, nulls, &entry->row, writer->relation, UNIQUE_CHECK_NO, false, writer->sorted_info);
+		(void) index_insert(index, &value, &isnull, &slot->tts_tid, writer->relation,
+							index->rd_index->indisunique ? UNIQUE_CHECK_YES : UNIQUE_CHECK_NO, false, writer->simple_info[i]);
+	}
+	if (writer->estate != NULL)
+	{
+		outbox_insert_index_tuples(writer->result, slot, writer->estate);
 		ResetPerTupleExprContext(writer->estate);
 	}
-	MemoryContextSwitchTo(caller);
-	pfree(writer->entries);
-	outbox_index_insert_cleanup(writer->sorted_index, writer->sorted_info);
-	index_close(writer->sorted_index, NoLock);
 }
 
 /* Writes the rows taken so far, in their order. */
 void
 outbox_writer_flush(OutboxWriter *writer)
 {
+	OutboxDeferredEntry entries[OUTBOX_WRITER_ROWS];
+	int			entry_count = 0;
+
 	if (writer->row_count == 1)
 		table_tuple_insert(writer->relation, writer->slots[0], GetCurrentCommandId(true), 0, NULL);
 	else if (writer->row_count > 1)
 		table_multi_insert(writer->relation, writer->slots, writer->row_count, GetCurrentCommandId(true), 0, NULL);
 	for (int i = 0; i < writer->row_count; i++)
 	{
-		outbox_insert_index_tuples(writer->result, writer->slots[i], writer->estate);
-		if (writer->sorted_index != NULL)
-			keep_entry(writer, writer->slots[i]);
+		insert_entries(writer, writer->slots[i]);
+		if (writer->deferred != NULL && outbox_deferred_entry_of(writer->deferred, writer->slots[i], &entries[entry_count]))
+			entry_count++;
 		if (writer->written != NULL)
 			writer->written(writer->written_arg, ExecFetchSlotHeapTuple(writer->slots[i], false, NULL));
 		ExecClearTuple(writer->slots[i]);
-		ResetPerTupleExprContext(writer->estate);
+	}
+	/* As index_insert() would, but together: rows that other sessions have overtaken need their entries at once. */
+	if (entry_count > 0)
+	{
+		CheckForSerializableConflictIn(writer->deferred, NULL, InvalidBlockNumber);
+		outbox_deferred_insert(writer->deferred, entries, entry_count);
 	}
 	writer->row_count = 0;
 	writer->row_bytes = 0;
+}
+
+static void
+close_indexes(Relation *indexes, IndexInfo **infos, int count)
+{
+	for (int i = 0; i < count; i++)
+	{
+		outbox_index_insert_cleanup(indexes[i], infos[i]);
+		index_close(indexes[i], NoLock);
+	}
 }
 
 /* Flushes, and closes what open opened; the locks are kept to the end of the transaction. */
@@ -276,15 +312,15 @@ void
 outbox_writer_close(OutboxWriter *writer)
 {
 	outbox_writer_flush(writer);
-	if (writer->sorted_index != NULL)
-		add_entries(writer);
+	if (writer->deferred != NULL)
+		index_close(writer->deferred, NoLock);
 	for (int i = 0; i < writer->slot_count; i++)
 		ExecDropSingleTupleTableSlot(writer->slots[i]);
-	for (int i = 0; i < writer->result->ri_NumIndices; i++)
+	close_indexes(writer->simple, writer->simple_info, writer->simple_count);
+	if (writer->estate != NULL)
 	{
-		outbox_index_insert_cleanup(writer->result->ri_IndexRelationDescs[i], writer->result->ri_IndexRelationInfo[i]);
-		index_close(writer->result->ri_IndexRelationDescs[i], NoLock);
+		close_indexes(writer->result->ri_IndexRelationDescs, writer->result->ri_IndexRelationInfo, writer->result->ri_NumIndices);
+		FreeExecutorState(writer->estate);
 	}
-	FreeExecutorState(writer->estate);
 	table_close(writer->relation, NoLock);
 }

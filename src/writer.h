@@ -11,32 +11,28 @@
 /* Rows are written together, that many at most. */
 #define OUTBOX_WRITER_ROWS 256
 
-/* Of an index of two bigint columns. */
-typedef struct OutboxIndexEntry
-{
-	int64		keys[2];
-	ItemPointerData row;
-} OutboxIndexEntry;
+/* Indexes of a table that get their entries without the executor, at most. */
+#define OUTBOX_WRITER_SIMPLE 4
 
 typedef struct OutboxWriter
 {
 	Relation	relation;
-	EState	   *estate;
+	MemoryContext context;
+	EState	   *estate;			/* NULL, as result: not needed so far */
 	ResultRelInfo *result;
 	void		(*written) (void *arg, HeapTuple row);	/* the caller's to set: gets each row once it is in the table */
 	void	   *written_arg;
 	int			row_count;		/* that aren't written yet */
 	Size		row_bytes;
+	int			simple_count;	/* indexes; result has the others */
+	Relation	simple[OUTBOX_WRITER_SIMPLE];
+	IndexInfo  *simple_info[OUTBOX_WRITER_SIMPLE];
+	Relation	deferred;		/* one of deferred.h, or NULL */
 	int			slot_count;
-	TupleTableSlot *slots[OUTBOX_WRITER_ROWS];
-	Relation	sorted_index;	/* NULL: none, see outbox_writer_sort_index() */
-	IndexInfo  *sorted_info;
-	int			entry_count;	/* that it hasn't got yet */
-	OutboxIndexEntry *entries;
+	TupleTableSlot *slots[OUTBOX_WRITER_ROWS];	/* last: open leaves them as they are */
 } OutboxWriter;
 
 extern void outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index);
-extern void outbox_writer_sort_index(OutboxWriter *writer, Oid index, int max_rows);
 extern Datum outbox_writer_compress(const OutboxWriter *writer, int column, Datum value);
 extern void outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *nulls, int count);
 extern void outbox_writer_flush(OutboxWriter *writer);

@@ -247,17 +247,19 @@ my %straddle = (
 	'commits between ring and snapshot' => [ 'drained', 'COMMIT' ],
 	'is visible, not pushed' => [ 'visible', 'COMMIT' ],
 	'prepared, commits between ring and snapshot' => [ 'drained', "COMMIT PREPARED 'straddle'" ],
+	'prepared, with entries in the index on aggregates' => [ 'drained', "COMMIT PREPARED 'straddle'", 1000 ],
 );
 
 foreach my $what (sort keys %straddle)
 {
 	my $session = $node->background_psql($db);
-	my ($point, $end) = @{ $straddle{$what} };
+	my ($point, $end, $between) = @{ $straddle{$what} };
 	my ($frozen, $name) = (undef, "one transaction on both sides, $what");
 
 	$round++;
 	wait_relay($node, $db, timeout => 20);
 	$session->query_safe("BEGIN;\n" . events($db, "straddle $round", 1, 2));
+	$node->safe_psql($db, "SELECT count(outbox.enqueue_text('$db', 'between ' || i, 'e', '1')) FROM generate_series(1, $between) i") if $between;
 	others($db, "$round a");
 	ok(others_published($db, "$round a"), "$name: the relay is past its first positions");
 	if ($point eq 'visible')
@@ -296,8 +298,8 @@ foreach my $what (sort keys %straddle)
 my $session = $node->background_psql($db);
 $session->query_safe("BEGIN;\n" . events($db, 'prepared', 1, 2));
 my $low = $node->safe_psql($db, 'SELECT last_value FROM outbox.position') - 1;
-others($db, 20);
-ok(others_published($db, 20), 'the relay is past the positions to be prepared');
+others($db, 'last');
+ok(others_published($db, 'last'), 'the relay is past the positions to be prepared');
 $session->query_safe("PREPARE TRANSACTION 'p'");
 $session->quit;
 foreach my $mode (qw(fast immediate))
@@ -309,8 +311,8 @@ foreach my $mode (qw(fast immediate))
 	$pid = query_pid($session);
 	$session->query_until(qr/sent/, "\\echo sent\n" . events($db, 'prepared', 3, 3) . "\n");
 	ok(waits($pid), "the successor waits for the prepared transaction after a stop ($mode)");
-	others($db, "20 $mode");
-	ok(others_published($db, "20 $mode"), 'other aggregates do not');
+	others($db, "last $mode");
+	ok(others_published($db, "last $mode"), 'other aggregates do not');
 	ok(never_within(2.5, sub { watermark($db) >= $low }), 'nor does the watermark pass it');
 	if ($mode eq 'fast')
 	{

@@ -5,7 +5,6 @@
  */
 #include "table.h"
 
-#include "executor/executor.h"
 
 #include "encode.h"
 #include "event.h"
@@ -196,10 +195,6 @@ outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index)
 {
 	sim_maybe_pass();
 	writer->relation = sim_relation(relid);
-	writer->estate = palloc0(sizeof(EState));
-	/* Whoever works in the per-tuple context works in the transaction's. */
-	writer->estate->es_per_tuple_exprcontext = palloc0(sizeof(ExprContext));
-	writer->estate->es_per_tuple_exprcontext->ecxt_per_tuple_memory = sim_self->pg->transaction_context;
 	(void) sim_pg_xact();
 }
 
@@ -207,17 +202,6 @@ Datum
 outbox_writer_compress(const OutboxWriter *writer, int column, Datum value)
 {
 	return value;
-}
-
-void
-outbox_writer_sort_index(OutboxWriter *writer, Oid index, int max_rows)
-{
-}
-
-ExprContext *
-MakePerTupleExprContext(EState *estate)
-{
-	return estate->es_per_tuple_exprcontext;
 }
 
 static void
