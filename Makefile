@@ -20,14 +20,15 @@ TAP_TESTS = 1
 PG_CPPFLAGS = -DOUTBOX_VERSION='"$(EXTVERSION)"'
 PG_CFLAGS = -std=gnu11 -Wextra -Wno-unused-parameter -Wno-sign-compare -Wno-missing-field-initializers \
 	-Wno-declaration-after-statement
-PG_CPPFLAGS = -DOUTBOX_VERSION='"$(EXTVERSION)"'
+# Calls without a jump table between: a transaction finds the processor's caches cold, and the table took a tenth of enqueue()'s time.
+PG_CFLAGS += -fno-plt -fno-semantic-interposition
 ifdef TEST_POINTS
 PG_CPPFLAGS += -DOUTBOX_TEST_POINTS
 endif
 ifdef WERROR
 PG_CFLAGS += -Werror
 endif
-SHLIB_LINK = -lnats -lcrypto -lcurl -lz -lzstd -lpthread
+SHLIB_LINK = -Wl,-Bsymbolic -lnats -lcrypto -lcurl -lz -lzstd -lpthread
 
 EXTRA_CLEAN = outbox-replay outbox-top $(patsubst %.c,%.o,$(wildcard src/cli/*.c src/top/*.c))
 
