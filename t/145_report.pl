@@ -76,6 +76,18 @@ is(ask(q{SELECT string_agg(aggregate_type, ' ' ORDER BY pending DESC), bool_and(
 	FROM outbox.report_backlog() JOIN (VALUES ('most', 18000), ('some', 9000), ('rare', 3000)) e(t, expected) ON t = aggregate_type}, 'large'), 'most some rare|t|t|t', 'is estimated by type');
 is(ask(q{SELECT bool_and((SELECT sum(a) FROM unnest(ages) a) BETWEEN pending - 4 AND pending + 4) FROM outbox.report_backlog()}, 'large'), 't', 'and age');
 is(ask(q{SELECT count(*) FROM outbox.report_pending(100)}, 'large') <= 200, 1, 'from a bounded number of rows');
+my $rows_read = q{SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_all_tables WHERE relname = 'log_0'};
+my ($read_before, $shown, $read_after) = split(/\n/, ask(qq{
+	BEGIN;
+	INSERT INTO outbox.delivery (position, agg_hash, state, attempts, last_code, last_error)
+		SELECT position, outbox.aggregate_hash(aggregate_type, aggregate_id), 'b', 1, 0, 'x' FROM outbox.log WHERE position > 27000;
+	ANALYZE outbox.delivery, outbox.log_0;
+	$rows_read;
+	SELECT count(*) FROM outbox.report_blocked(5);
+	$rows_read;
+	ROLLBACK}, 'large'));
+is($shown, 5, 'the first of many blocked aggregates');
+cmp_ok($read_after - $read_before, '<', 10_000, 'are found without reading the log before them');
 my $best = ask(q{
 	DO $$ DECLARE t timestamptz; best interval := '1 h'; BEGIN
 		FOR i IN 1 .. 3 LOOP t := clock_timestamp(); PERFORM outbox.report_html(); best := least(best, clock_timestamp() - t); END LOOP;
