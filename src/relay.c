@@ -41,14 +41,14 @@
 #define IDLE_MS 5000
 #define WATERMARK_US INT64CONST(2000000)
 
-/* Reads follow each other at this distance while more is about to be committed. */
-#define READ_DISTANCE_US 1000
+/* Looks for news follow each other at this distance while more is about to be committed, or none can be taken. */
+#define LOOK_DISTANCE_US 1000
 
 /* Read ahead of the broker by so many windows, not further: it is only memory. */
 #define READ_AHEAD 4
 
 static OutboxRelay relay;
-static int64 last_read_at;
+static int64 last_look_at;
 static int64 busy_at;			/* when there was something to do last */
 static volatile sig_atomic_t terminated = false;
 static bool asked = false; /* nothing has failed: start another one at once, if one is wanted */
@@ -238,6 +238,8 @@ wait_for_standing(void)
 	{
 		outbox_membership_renew(&relay);
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, idle_ms(), PG_WAIT_EXTENSION);
+		/* While the latch stays set, those who commit needn't wake anybody. */
+		(void) ppoll(NULL, 0, &(struct timespec) {.tv_nsec = LOOK_DISTANCE_US * 1000}, NULL);
 		ResetLatch(MyLatch);
 		CHECK_FOR_INTERRUPTS();
 		if (ConfigReloadPending)
@@ -376,9 +378,18 @@ sleep_until_reply(int64 us)
 	return ppoll(&replies, counts.held > counts.in_flight || counts.deferred > 0, &timeout, NULL) > 0;
 }
 
+/* Whether others are about to commit, or it has no room for events anyway: paused, without a broker, far behind. */
+static bool
+news_can_wait(void)
+{
+	if (relay.changing)
+		return false;
+	return !should_read(true) || (!relay.more_to_read && outbox_feed_lowest_bound(relay.database) != PG_INT64_MAX);
+}
+
 /*
- * Somebody has committed. If others are about to, and the last read was a moment
- * ago, lets them come: events that are read and sent together cost half as much
+ * Somebody has committed. If that can wait, and the last look was a moment
+ * ago, lets others come: events that are read and sent together cost half as much
  * CPU time here and in the NATS server, which those who commit may need. The
  * latch stays set, so that they needn't wake anybody.
  */
@@ -387,10 +398,9 @@ let_others_come(void)
 {
 	int64		now = outbox_clock_now();
 
-	while (now < last_read_at + READ_DISTANCE_US && !relay.more_to_read && !relay.changing &&
-		   outbox_feed_lowest_bound(relay.database) != PG_INT64_MAX)
+	while (now < last_look_at + LOOK_DISTANCE_US && news_can_wait())
 	{
-		if (sleep_until_reply(last_read_at + READ_DISTANCE_US - now))
+		if (sleep_until_reply(last_look_at + LOOK_DISTANCE_US - now))
 		{
 			outbox_publisher_poll(&relay);
 			outbox_publisher_send(&relay);
@@ -465,6 +475,7 @@ static void
 work(bool woken)
 {
 	int64		now = outbox_clock_now();
+	bool		reading;
 
 	outbox_publisher_poll(&relay);
 	if (timer_work(now))
@@ -475,11 +486,11 @@ work(bool woken)
 		outbox_store_take_requests(&relay);
 	outbox_store_refill(&relay);
 	woken |= outbox_backlog_is_asked(&relay);
-	if (should_read(woken))
-	{
-		last_read_at = now;
+	reading = should_read(woken);
+	if (woken || reading)
+		last_look_at = now;
+	if (reading)
 		outbox_store_read(&relay);
-	}
 	outbox_publisher_send(&relay);
 
 	now = outbox_clock_now();

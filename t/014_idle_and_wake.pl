@@ -143,5 +143,25 @@ is( $nats->info('OUTBOX')->{messages},
 	$node->safe_psql('postgres', 'SELECT count(*) FROM outbox.log'),
 	'each event once in the stream');
 
+# ------------------------------------------------- a relay that has no use for news
+
+sub is_spared
+{
+	my ($state) = @_;
+
+	wait_for_query($node, 'postgres', "SELECT state = '$state' FROM outbox.status() WHERE database = 'postgres'") or die "the relay is not $state";
+	my $pid = own_status($node, 'postgres')->{pid};
+	my $began = time();
+	my ($at_first) = effort($pid);
+	$node->safe_psql('postgres', q{DO $$ BEGIN FOR i IN 1 .. 20000 LOOP PERFORM outbox.enqueue('spared', i::text, 'E', '1'); COMMIT; END LOOP; END $$});
+	my ($at_last) = effort($pid);
+	return cmp_ok($at_last - $at_first, '<', 100 + 3000 * (time() - $began), "$state: it wakes up by the millisecond, not for each commit");
+}
+
+$node->safe_psql('postgres', "SELECT outbox.pause(); SELECT count(outbox.enqueue('spared', i::text, 'E', '1')) FROM generate_series(1, 10000) i");
+is_spared('paused');
+$node->safe_psql('postgres', 'SELECT outbox.disarm()');
+is_spared('not armed');
+
 check_no_crash($node);
 done_testing();
