@@ -10,6 +10,7 @@
  *
  * Two more bound what any relay can reach. --unacked: messages made beforehand,
  * no window, an ack for the last one only; the server does nothing but store.
+ * With --rate they go in bursts, a millisecond apart.
  * --sync with --rate: the time from the call to the stream's own time stamp.
  *
  * The main thread publishes, the library's threads call on_ack(); what both
@@ -250,7 +251,11 @@ run_unacked(natsConnection *connection, jsCtx *js)
 		messages[number] = make_message(number);
 	start = now_us();
 	for (long number = 0; number < options.count - 1; number++)
+	{
+		while (options.rate > 0 && (now_us() - start) * options.rate < number * 1000000)
+			nanosleep(&(struct timespec) {.tv_nsec = 1000000}, NULL);
 		check(natsConnection_PublishMsg(connection, messages[number]), "publish");
+	}
 	check(js_PublishMsg(&ack, js, messages[options.count - 1], NULL, NULL), "publish");
 	if (ack->Sequence != (uint64_t) options.count)
 		fail("store all messages", "the stream has another number of them");
@@ -342,7 +347,7 @@ static void
 usage(void)
 {
 	fputs("usage: limit [-s URL] [--stream S] [--count N] [--size BYTES] [--window N] [--headers none|full]\n"
-		  "             [--send-asap] [--unacked | --sync N [--rate N]]\n", stderr);
+		  "             [--send-asap] [--unacked | --sync N] [--rate N]\n", stderr);
 	exit(2);
 }
 

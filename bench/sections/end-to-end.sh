@@ -49,24 +49,36 @@ record_idle() {
 	record "$1" "$(awk -v before="$2" -v now="$(cpu_idle)" 'BEGIN { split(before, b, " "); split(now, n, " "); printf "%.0f", (n[1] - b[1]) / (n[2] - b[2]) * 100 }')"
 }
 
+# offer SIZE SECONDS: the writers at $rate.
+offer() { run_pgbench "$WORK/writers_$1.sql" "$CLIENTS" -T "$2" --rate "$rate"; }
+
+# What no relay can better: the writers with none, and beside nothing but nats-server's storing of as many messages.
+measure_bounds() {
+	local publisher
+	offer 1 "$run_seconds"
+	record control "$(divide "$tps" "$rate" 3)"
+	"$bench/limit" -s "$NATS_URL" --stream OUTBOX --headers full --unacked --rate "${rate%.*}" --count "$((${rate%.*} * run_seconds))" >/dev/null &
+	publisher=$!
+	offer 1 "$run_seconds"
+	wait "$publisher"
+	record bound "$(divide "$tps" "$rate" 3)"
+}
+
 # together EVENTS-A-TRANSACTION
 together() {
-	local size=$1 alone rate watcher idle
+	local size=$1 rate watcher idle start
 	set_workers 0
 	fresh_stream
 	sql -c CHECKPOINT
 	idle=$(cpu_idle)
 	run_pgbench "$WORK/writers_$size.sql" "$CLIENTS" -T "$run_seconds"
 	record_idle "idle_alone_$size" "$idle"
-	alone=$(awk -v tps="$tps" -v n="$size" 'BEGIN { printf "%.0f", tps * n }')
-	record "alone_$size" "$alone"
+	record "alone_$size" "$(awk -v tps="$tps" -v n="$size" 'BEGIN { printf "%.0f", tps * n }')"
 	rate=$(awk -v tps="$tps" -v share="$SHARE" 'BEGIN { printf "%.1f", tps * share }')
-	if [ "$size" = 1 ]; then
-		run_pgbench "$WORK/writers_1.sql" "$CLIENTS" -T "$run_seconds" --rate "$rate"
-		record control "$(divide "$tps" "$rate" 3)"
-	fi
+	[ "$size" != 1 ] || measure_bounds
 	set_workers 1
 	wait_drained
+	fresh_stream
 	sql -c CHECKPOINT
 	{
 		sleep 1
@@ -74,14 +86,16 @@ together() {
 	} >"$WORK/flow" &
 	watcher=$!
 	idle=$(cpu_idle)
-	run_pgbench "$WORK/writers_$size.sql" "$CLIENTS" -T "$((run_seconds + 1))" --rate "$rate"
+	start=$(date +%s%N)
+	offer "$size" "$((run_seconds + 1))"
 	record_idle "idle_together_$size" "$idle"
 	wait "$watcher"
+	wait_drained
+	record "through_$size" "$(divide "$((transactions * size * 1000))" "$((($(date +%s%N) - start) / 1000000))" 0)"
 	record "offered_$size" "$(divide "$rate" "$(divide 1 "$size" 6)" 0)"
 	record "written_$size" "$(divide "$tps" "$(divide 1 "$size" 6)" 0)"
 	record "published_$size" "$(value_of published "$(cat "$WORK/flow")")"
 	record "growth_$size" "$(value_of growth "$(cat "$WORK/flow")")"
-	wait_drained
 }
 
 run_end_to_end() {
@@ -90,8 +104,9 @@ run_end_to_end() {
 	fresh_postgres
 	new_database postgres
 	write_scripts
-	each_round in_turns 'together 1' 'together 100'
+	# Not in turns: the first is to be measured before vacuum and the disk have the second's millions to deal with.
 	for size in 1 100; do
+		each_round together "$size"
 		record_ratios "reached_$size" "written_$size" "offered_$size"
 		record_ratios "share_$size" "growth_$size" "offered_$size"
 		record_ratios "kept_up_$size" "published_$size" "offered_$size"
@@ -113,10 +128,12 @@ report_end_to_end() {
 	table_row 'written, relay on' "$(spread written_1)" "$(spread written_100)"
 	table_row 'published meanwhile' "$(spread published_1)" "$(spread published_100)"
 	table_row 'growth of the backlog' "$(spread growth_1)" "$(spread growth_100)"
+	table_row 'written and published, until the last is' "$(spread through_1)" "$(spread through_100)"
 	table_row 'published / offered' "$(spread kept_up_1 2)" "$(spread kept_up_100 2)"
 	table_row 'CPU left idle by the writers alone, %' "$(spread idle_alone_1)" "$(spread idle_alone_100)"
 	table_row 'CPU left idle with the relay, %' "$(spread idle_together_1)" "$(spread idle_together_100)"
-	printf '\n%s\n' "Without any relay, writers of one event a transaction write $(spread control 2) of what is offered."
+	printf '\n%s\n' "Without any relay, writers of one event a transaction write $(spread control 2) of what is offered; while libnats alone sends nats-server as many
+messages, which are ready in memory and want no acknowledgement, $(spread bound 2)."
 	for size in 1 100; do
 		target "$size a transaction: growth of the backlog / offered" "share_$size" at_most "$FLAT" 3
 		target "$size a transaction: written / offered" "reached_$size" at_least 0.97
