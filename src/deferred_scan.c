@@ -173,7 +173,7 @@ take_keys(Scan *scan, const ScanKeyData *condition)
 	scan->key_count = qunique(scan->keys, scan->key_count, sizeof(int64), compare_falling);
 }
 
-/* From "position >= value" or "position <= value". False: the condition is another one. */
+/* From "position >= value", ">" or "<=". False: the condition is left to the executor. */
 static bool
 take_bound(Scan *scan, const ScanKeyData *condition)
 {
@@ -181,6 +181,8 @@ take_bound(Scan *scan, const ScanKeyData *condition)
 		return false;
 	if (condition->sk_strategy == BTGreaterEqualStrategyNumber)
 		scan->from = Max(scan->from, DatumGetInt64(condition->sk_argument));
+	else if (condition->sk_strategy == BTGreaterStrategyNumber && DatumGetInt64(condition->sk_argument) < PG_INT64_MAX)
+		scan->from = Max(scan->from, DatumGetInt64(condition->sk_argument) + 1);
 	else if (condition->sk_strategy == BTLessEqualStrategyNumber)
 		scan->to = Min(scan->to, DatumGetInt64(condition->sk_argument));
 	else

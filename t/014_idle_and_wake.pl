@@ -149,7 +149,7 @@ sub is_spared
 {
 	my ($state) = @_;
 
-	wait_for_query($node, 'postgres', "SELECT state = '$state' FROM outbox.status() WHERE database = 'postgres'") or die "the relay is not $state";
+	wait_state($node, 'postgres', $state) or die "the relay is not $state";
 	my $pid = own_status($node, 'postgres')->{pid};
 	my $began = time();
 	my ($at_first) = effort($pid);

@@ -102,7 +102,8 @@ is(sql("SELECT differences('t', \$\$$_\$\$)"), 0, $_) foreach
   'agg_key = 1::bigint', 'agg_key = 4::bigint', 'agg_key = (SELECT NULL::bigint)', 'agg_key = ANY ((SELECT NULL::bigint[])::bigint[])',
   "agg_key = ANY ('{}')", "agg_key = ANY ('{3, NULL, 2, 3}')", "agg_key = ANY ('{1, 2}') AND agg_key = ANY ('{2, 3}')",
   "agg_key = $rare AND position BETWEEN '3035' AND '66059'", "agg_key = $rare AND position >= ANY ('{9000, 20000}')",
-  "agg_key = $rare AND position <= (SELECT NULL::bigint)";
+  "agg_key = $rare AND position <= (SELECT NULL::bigint)", "agg_key = $rare AND position > '3236'", "agg_key = $rare AND position > '3237'",
+  "agg_key = 1::bigint AND position > '9223372036854775807'";
 is(sql(q{SET enable_seqscan = off; SELECT bool_and(a = ARRAY(SELECT unnest(a) ORDER BY 1))
 		 FROM (SELECT ARRAY(SELECT position FROM t WHERE agg_key = k) AS a FROM (SELECT DISTINCT agg_key FROM t) d (k) OFFSET 0) s}),
 	't', 'the rows of a key come in the order of their positions');

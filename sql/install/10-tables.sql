@@ -81,7 +81,7 @@ COMMENT ON ACCESS METHOD outbox_deferred IS 'index of outbox.log by aggregate, w
 CREATE OPERATOR CLASS outbox.key_ops DEFAULT FOR TYPE bigint USING outbox_deferred AS OPERATOR 3 =;
 COMMENT ON OPERATOR CLASS outbox.key_ops USING outbox_deferred IS 'for the first column, agg_key';
 COMMENT ON OPERATOR FAMILY outbox.key_ops USING outbox_deferred IS 'of the operator class of that name';
-CREATE OPERATOR CLASS outbox.position_ops FOR TYPE bigint USING outbox_deferred AS OPERATOR 2 <=, OPERATOR 4 >=;
+CREATE OPERATOR CLASS outbox.position_ops FOR TYPE bigint USING outbox_deferred AS OPERATOR 2 <=, OPERATOR 4 >=, OPERATOR 5 >;
 COMMENT ON OPERATOR CLASS outbox.position_ops USING outbox_deferred IS 'for the second column, position';
 COMMENT ON OPERATOR FAMILY outbox.position_ops USING outbox_deferred IS 'of the operator class of that name';
 

@@ -26,7 +26,7 @@ SELECT l.aggregate_type, l.aggregate_id, h.position AS head_position, l.event_id
        pg_catalog.clock_timestamp() - l.created_at AS age,
        (SELECT pg_catalog.count(*) FROM outbox.log s
         WHERE s.agg_key = ANY ((SELECT outbox.aggregate_keys(l.aggregate_type, l.aggregate_id, h.position))::bigint[])
-          AND s.position >= h.position + 1) AS depth,
+          AND s.position > h.position) AS depth,
        h.attempts, h.next_attempt_at, h.last_code AS error_code, h.last_error
 FROM (SELECT DISTINCT ON (d.agg_hash) d.* FROM outbox.delivery d WHERE d.state IN ('r', 'b', 'p') ORDER BY d.agg_hash, d.position) h
 JOIN outbox.log l ON l.position = h.position;

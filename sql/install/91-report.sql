@@ -118,7 +118,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_c
 BEGIN ATOMIC
     SELECT h.created_at, h.aggregate_type, h.aggregate_id,
            (SELECT count(*) FROM (SELECT FROM outbox.log s WHERE s.agg_key = ANY ((SELECT outbox.aggregate_keys(h.aggregate_type, h.aggregate_id, h.position))::bigint[])
-                                    AND s.position >= h.position + 1 LIMIT 10000) b),
+                                    AND s.position > h.position LIMIT 10000) b),
            h.attempts, h.next_attempt_at, CASE h.state WHEN 'r' THEN 'retrying' WHEN 'b' THEN 'blocked' ELSE 'parked' END, h.last_code, h.last_error, h.event_id
     FROM (SELECT d.*, l.created_at, l.aggregate_type, l.aggregate_id, l.event_id
           FROM (SELECT DISTINCT ON (x.agg_hash) x.* FROM outbox.delivery x WHERE x.state IN ('r', 'b', 'p') ORDER BY x.agg_hash, x.position) d,
