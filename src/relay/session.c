@@ -147,16 +147,34 @@ show(const OutboxRelay *relay)
 	LWLockRelease(&relay->database->status_lock);
 }
 
+/* A blank relay, but for the buffers of the session's last membership: nothing else would free them. */
+static OutboxRelay *
+blank_memory(void)
+{
+	static OutboxRelay *memory = NULL;
+	MemoryContext row_context;
+	OutboxRangeList late;
+	OutboxPauseList pauses;
+
+	if (memory == NULL)
+		memory = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxRelay));
+	row_context = memory->row_context;
+	late = memory->late;
+	pauses = memory->pauses;
+	memset(memory, 0, sizeof(OutboxRelay));
+	memory->row_context = row_context;
+	memory->late = late;
+	memory->pauses = pauses;
+	return memory;
+}
+
 /* Takes a place for relays outside the server. */
 static void
 join(OutboxDatabase *database, Oid sequence)
 {
-	static OutboxRelay *memory = NULL;
+	OutboxRelay *memory = blank_memory();
 	bool		joined = false;
 
-	if (memory == NULL)
-		memory = MemoryContextAlloc(TopMemoryContext, sizeof(OutboxRelay));
-	memset(memory, 0, sizeof(OutboxRelay));
 	set_up_memory(memory);
 	memory->database = database;
 	memory->sequence = sequence;

@@ -192,6 +192,19 @@ $one->quit;
 $node->safe_psql($db, q{SELECT outbox.enqueue('f', i::text, 'e', '{}') FROM generate_series(1, 30) i});
 is($node->safe_psql($db, q{SELECT outbox.flush('20 s')}), 't', 'the relay process goes on alone');
 
+# ---- a session that joins and leaves again and again
+
+sub bytes_after_joins
+{
+	my ($count) = @_;
+	$three->query_safe(q{SELECT count(*) FROM outbox.claim(1, '0'); SELECT outbox.release();} x $count);
+	return $three->query_safe(q{SELECT sum(used_bytes) FROM pg_backend_memory_contexts WHERE name IN ('TopMemoryContext', 'outbox row')});
+}
+
+$node->safe_psql($db, q{SELECT outbox.pause(aggregate_type => repeat('p', 200))});
+my $before = bytes_after_joins(5);
+cmp_ok(bytes_after_joins(40) - $before, '<', 2000, 'joining again leaves no memory behind');
+
 # ---- privileges
 
 $node->safe_psql($db, 'CREATE ROLE worker LOGIN; GRANT USAGE ON SCHEMA outbox TO worker');
