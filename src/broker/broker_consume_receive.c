@@ -12,10 +12,13 @@
 
 #include "broker/broker_consume_internal.h"
 
+/* New in libnats 3.14; NULL with an older one. */
+extern int	natsMsgHeader_EncodedLength(const natsMsg *msg) __attribute__((weak));
+
 /*
  * Finds the headers as they came, which libnats keeps between the reply subject and the data.
  * Its own parser takes the line after an empty header for that header's value, or
- * gives up on all headers, and it does not tell their size. Returns false if the layout is another one.
+ * gives up on all headers. Returns false if the layout is another one.
  */
 bool
 broker_find_headers(const natsMsg *msg, const char **block, size_t *size)
@@ -25,8 +28,16 @@ broker_find_headers(const natsMsg *msg, const char **block, size_t *size)
 	uintptr_t data = (uintptr_t) natsMsg_GetData(msg);
 
 	*block = reply + strlen(reply) + 1;
+	if (reply != subject + strlen(subject) + 1)
+		return false;
+	/* Since 3.14 an empty payload has no address, but the library tells the size. */
+	if (data == 0 && natsMsgHeader_EncodedLength != NULL)
+	{
+		*size = (size_t) natsMsgHeader_EncodedLength(msg);
+		return true;
+	}
 	*size = data > (uintptr_t) *block ? data - (uintptr_t) *block - 1 : 0;
-	return reply == subject + strlen(subject) + 1 && data >= (uintptr_t) *block && *size <= INT32_MAX;
+	return data >= (uintptr_t) *block && *size <= INT32_MAX;
 }
 
 static bool
@@ -108,7 +119,7 @@ copy_message(const natsMsg *msg, const char *block, size_t block_size)
 	message->header_count = read_headers(block, block_size, headers, at);
 	message->subject = at + block_size;
 	at = stpcpy(at + block_size, subject) + 1;
-	message->data = memcpy(at, natsMsg_GetData(msg), data_len);
+	message->data = memcpy(at, broker_payload(msg), data_len);
 	message->data_len = (int) data_len;
 	message->size = (int64_t) (size + strlen(message->reply));
 	return message;

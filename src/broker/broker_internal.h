@@ -467,6 +467,15 @@ extern int	broker_side_measure_line(BrokerSide *side, int suspect, int known);
 extern BrokerSight broker_stream_look(BrokerSide *side, const BrokerWish *wish, bool glance, BrokerStream *stream, char *text);
 extern bool broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed *named, BrokerStream *stream);
 
+/* Never NULL, which libnats gives for an empty payload since 3.14. */
+static inline const char *
+broker_payload(const natsMsg *msg)
+{
+	const char *data = natsMsg_GetData(msg);
+
+	return data == NULL ? "" : data;
+}
+
 /* broker_consume_receive.c */
 extern bool broker_find_headers(const natsMsg *msg, const char **block, size_t *size);
 

@@ -152,7 +152,7 @@ read_answer(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *out
 {
 	AckReply	ack;
 
-	ack_parse(natsMsg_GetData(reply->msg), (size_t) natsMsg_GetDataLength(reply->msg), &ack);
+	ack_parse(broker_payload(reply->msg), (size_t) natsMsg_GetDataLength(reply->msg), &ack);
 	outcome->kind = BROKER_BAD_REPLY;
 	if (ack.kind == ACK_ERROR)
 		read_error(link, &ack, outcome);

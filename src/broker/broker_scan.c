@@ -89,8 +89,8 @@ look(BrokerScan *scan)
 	natsStatus status = ask_for_info(scan, &answer);
 	AckReply refusal;
 	bool refused = broker_side_read_refusal(&scan->side, answer, &refusal);
-	bool seen = !refused && outbox_stream_info_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &result->facts, &subjects) &&
-		outbox_stream_extent_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &result->extent);
+	bool seen = !refused && outbox_stream_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->facts, &subjects) &&
+		outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->extent);
 
 	natsMsg_Destroy(answer);
 	if (seen && before.created[0] != '\0' && (strcmp(before.created, result->extent.created) != 0 || result->extent.last_sequence < before.last_sequence))

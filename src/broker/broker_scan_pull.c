@@ -71,7 +71,7 @@ create_consumer(BrokerScan *scan)
 	OutboxConsumerFacts facts;
 	AckReply refusal;
 	bool refused = broker_side_read_refusal(&scan->side, answer, &refusal);
-	bool created = !refused && outbox_consumer_info_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &facts);
+	bool created = !refused && outbox_consumer_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &facts);
 
 	natsMsg_Destroy(answer);
 	if (!created)

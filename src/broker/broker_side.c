@@ -153,7 +153,7 @@ broker_side_read_refusal(const BrokerSide *side, natsMsg *answer, AckReply *refu
 		snprintf(refusal->description, sizeof(refusal->description), "%.*s", ACK_DESCRIPTION_SIZE - 1, side->error);
 		return true;
 	}
-	ack_parse(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), refusal);
+	ack_parse(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), refusal);
 	return refusal->kind == ACK_ERROR;
 }
 

@@ -44,9 +44,9 @@ look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *te
 	natsStatus status = broker_side_ask(side, "STREAM.INFO.", wish->name, "", side->settings->config.connect_timeout_ms, &answer);
 	AckReply refusal;
 	bool refused = broker_side_read_refusal(side, answer, &refusal);
-	bool seen = !refused && outbox_stream_info_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts, &stream->subjects);
+	bool seen = !refused && outbox_stream_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts, &stream->subjects);
 
-	if (seen && !outbox_stream_extent_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &stream->extent))
+	if (seen && !outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->extent))
 		stream->extent = (OutboxStreamExtent) {.leaderless = true};
 	natsMsg_Destroy(answer);
 	if (seen)
@@ -149,7 +149,7 @@ look_at_account(BrokerSide *side, BrokerStream *stream)
 
 	stream->account_denied = status == NATS_NOT_PERMITTED;
 	if (answer != NULL)
-		(void) outbox_account_info_read(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
+		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
 	natsMsg_Destroy(answer);
 }
 
@@ -189,7 +189,7 @@ broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed
 		return false;
 	snprintf(json, sizeof(json), "{\"seq\":%llu}", (unsigned long long) named->sequence);
 	stream->message_denied = broker_side_ask(side, "STREAM.MSG.GET.", name, json, side->settings->config.connect_timeout_ms, &answer) == NATS_NOT_PERMITTED;
-	replaced = answer != NULL && outbox_stored_message_lacks(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), named->id);
+	replaced = answer != NULL && outbox_stored_message_lacks(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), named->id);
 	natsMsg_Destroy(answer);
 	return replaced;
 }

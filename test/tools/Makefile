@@ -19,10 +19,10 @@ build/clockshift.so: clockshift.c Makefile
 	mkdir -p build
 	$(CC) -std=c11 $(WARNINGS) $(CFLAGS) -shared -fPIC clockshift.c -o $@ $(LDFLAGS) -ldl
 
-# For LD_PRELOAD: libnats claims a version that we don't know.
+# For LD_PRELOAD: libnats acts as a version that we don't know.
 build/newer_nats.so: newer_nats.c Makefile
 	mkdir -p build
-	$(CC) -std=c11 $(WARNINGS) $(CFLAGS) -shared -fPIC newer_nats.c -o $@ $(LDFLAGS)
+	$(CC) -std=c11 $(WARNINGS) $(CFLAGS) -shared -fPIC newer_nats.c -o $@ $(LDFLAGS) -Wl,-z,lazy -ldl
 
 clean:
 	rm -rf build
