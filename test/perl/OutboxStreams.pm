@@ -42,6 +42,9 @@ sub make_stream
 {
 	my ($nats, $name, %config) = @_;
 	my $verb = delete $config{verb} // 'CREATE';
+
+	# The relay turns this on where the server has it, and no update may turn it off.
+	$config{allow_msg_ttl} = \1 if $verb eq 'UPDATE' && stream_config($nats, $name)->{allow_msg_ttl};
 	my $answer = ask($nats, "STREAM.$verb.$name", { name => $name, %config });
 
 	croak "$verb $name: $answer->{error}{description}" if $answer->{error};

@@ -7,7 +7,7 @@ use OutboxSubscribe;
 use OutboxTest;
 use Test::More;
 
-my $nats = OutboxNats->start;
+my $nats = OutboxNats->start(monitor => 1);
 my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
 
 # The handler refuses a payload that mentions "first" until the table "gate" is emptied.
@@ -93,13 +93,15 @@ receive('one event in four spellings',
 is(effects(q{((m).event_type, (m).aggregate_id, (m).aggregate_version, (m).event_id = md5('/s n' || convert_from('\xc2ba', 'UTF8') || ' 1')::uuid)}),
 	'(t,,7,t)', 'it has one effect');
 
+# From 2.12 on, the server refuses a message with a schedule that it cannot read.
+my $schedule = $nats->monitor('varz')->{version} =~ /^2\.(?:9|10|11)\./ ? "Nats-Schedule: daily\r\n" : '';
 receive('odd headers',
 	[ 's.a', "Empty:\r\nce-id: 2\r\nce-type: \"a \\\"b\\\"\"\r\nLast: \r\n", '' ],
 	[ 's.b', "ce-id:\r\nce-id: 2\r\n", '' ],
 	[ 's.c', "ce-id:\r\nTag: x\r\nStatus: 404\r\nno colon\r\nTag: y\r\n z\r\n", '' ],
 	[ 's.d', "ce-id:\r\nContent-Type: application/JSON\r\n", '[1]' ],
 	[ 's.e', "Content-Type: application/cloudevents+json\r\n", '{"id": "2", ' ],
-	[ 's.f', "Nats-Schedule: daily\r\n", "1\0" ]);
+	[ 's.f', $schedule, "1\0" ]);
 is(effects(q{concat_ws('|', (m).subject, (m).event_type, (m).headers -> 'Empty', (m).headers ->> 'Tag', (m).payload)}),
 	's.a|a "b"|"", s.c|x, y z, s.d|[1], s.e, s.f', 'empty, repeated, quoted and broken ones');
 
