@@ -381,6 +381,15 @@ sub api
 	return;
 }
 
+# 10 for nats-server 2.10.3, as its greeting tells.
+sub minor_version
+{
+	my ($self) = @_;
+	my $socket = IO::Socket::INET->new(PeerAddr => $self->{host}, PeerPort => $self->{port}) or croak "could not connect: $!";
+
+	return (readline($socket) =~ /"version":"2\.(\d+)/)[0] // croak 'no version in the greeting';
+}
+
 # What the monitoring port tells: "connz", "jsz?streams=true&config=true", ...
 sub monitor
 {

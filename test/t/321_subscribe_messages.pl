@@ -7,7 +7,7 @@ use OutboxSubscribe;
 use OutboxTest;
 use Test::More;
 
-my $nats = OutboxNats->start(monitor => 1);
+my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
 
 # The handler refuses a payload that mentions "first" until the table "gate" is emptied.
@@ -94,7 +94,7 @@ is(effects(q{((m).event_type, (m).aggregate_id, (m).aggregate_version, (m).event
 	'(t,,7,t)', 'it has one effect');
 
 # From 2.12 on, the server refuses a message with a schedule that it cannot read.
-my $schedule = $nats->monitor('varz')->{version} =~ /^2\.(?:9|10|11)\./ ? "Nats-Schedule: daily\r\n" : '';
+my $schedule = $nats->minor_version < 12 ? "Nats-Schedule: daily\r\n" : '';
 receive('odd headers',
 	[ 's.a', "Empty:\r\nce-id: 2\r\nce-type: \"a \\\"b\\\"\"\r\nLast: \r\n", '' ],
 	[ 's.b', "ce-id:\r\nce-id: 2\r\n", '' ],

@@ -34,7 +34,8 @@ foreach my $case ([ 'limits', 2, 'keeps' ], [ 'limits', 2, 'loses' ], [ 'limits'
 	publish('s.new');
 	resume();
 	shows("position = $count + 1", "$name: goes on");
-	isnt(created(), $created, "$name: the time of creation has changed");
+	# Later versions are not known to change it.
+	isnt(created(), $created, "$name: the time of creation has changed") if $nats->minor_version <= 10;
 	is(sql('SELECT coalesce(doubts, 0), coalesce(missed, 0) FROM outbox.subscriptions'), '0|0', "$name: nothing is in doubt");
 	end_case();
 }

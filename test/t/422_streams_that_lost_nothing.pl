@@ -64,7 +64,11 @@ $nats->tool('update', 'OUTBOX', 'outbox.>,more.>');
 # From here on, the relay lacks a permission that version 1.0.0 did not need.
 $nats->write_config(config => 'no_auth_user: u', authorization => 'users: [ { user: u, password: p, permissions: { publish: { deny: "$JS.API.STREAM.MSG.GET.>" } } } ]');
 $nats->restart;
-isnt(created(), $created, 'after an update and a restart, nats-server 2.9 reports another time of creation');
+SKIP:
+{
+	skip('only nats-server 2.9 and 2.10 are known to change the time of creation', 1) if $nats->minor_version > 10;
+	isnt(created(), $created, 'after an update and a restart, the server reports another time of creation');
+}
 ok(has_looked($nats), 'the relay has looked');
 is(losses(), '', 'that is no loss');
 like($nats->log_content, qr/Publish Violation.*STREAM\.MSG\.GET\.OUTBOX/, 'the relay was not permitted to read a message');
