@@ -484,7 +484,7 @@ OutboxConsumerMain(Datum main_arg)
 		/* Nothing is under way that could be cancelled. */
 		QueryCancelPending = false;
 		outbox_worker_check(0);
-		if (ConfigReloadPending)
+		if (outbox_worker_reload_is_due())
 			reload_settings();
 		if (must_leave())
 			proc_exit(0);

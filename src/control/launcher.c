@@ -681,6 +681,7 @@ OutboxLauncherMain(Datum main_arg)
 
 			ConfigReloadPending = false;
 			ProcessConfigFile(PGC_SIGHUP);
+			pg_atomic_fetch_add_u32(&outbox_shared->reloads, 1);
 			outbox_config_note_load(true);
 			if (outbox_retention != retention || outbox_dead_letter_retention != dead_letter_retention)
 				clean_anew();

@@ -208,7 +208,7 @@ wait_idle(void)
 	(void) ppoll(NULL, 0, &(struct timespec) {.tv_nsec = LOOK_DISTANCE_US * 1000}, NULL);
 	ResetLatch(MyLatch);
 	CHECK_FOR_INTERRUPTS();
-	if (ConfigReloadPending)
+	if (outbox_worker_reload_is_due())
 	{
 		ConfigReloadPending = false;
 		ProcessConfigFile(PGC_SIGHUP);
@@ -618,7 +618,7 @@ OutboxRelayMain(Datum main_arg)
 	{
 		outbox_worker_check(0);
 		outbox_membership_check(&relay);
-		if (ConfigReloadPending)
+		if (outbox_worker_reload_is_due())
 			reload_settings();
 		if (must_leave())
 			proc_exit(0);

@@ -84,6 +84,7 @@ typedef struct OutboxShared
 	pg_atomic_uint32 reports[OUTBOX_REPORTS];	/* OutboxReport, written by relays */
 	pg_atomic_uint32 database_hint; /* raised when some database may have gained the extension */
 	pg_atomic_uint32 settings_changes;	/* raised when ALTER DATABASE has changed some database's settings of ours */
+	pg_atomic_uint32 reloads;	/* of the configuration, as the launcher has seen them */
 	pg_atomic_uint64 asynchronous_before;	/* FullTransactionId: who has enqueued under synchronous_commit = off has a lower one */
 	pg_atomic_uint64 disarming_before;	/* and so has who may disarm a database */
 	pg_atomic_uint64 borrower_until; /* a session waits for a background worker, see pool.c */

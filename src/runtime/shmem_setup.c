@@ -126,6 +126,7 @@ init_shared(OutboxShared *shared)
 	pg_atomic_init_u32(&shared->launcher_procno, 0);
 	pg_atomic_init_u32(&shared->database_hint, 0);
 	pg_atomic_init_u32(&shared->settings_changes, 0);
+	pg_atomic_init_u32(&shared->reloads, 0);
 	pg_atomic_init_u64(&shared->asynchronous_before, 0);
 	pg_atomic_init_u64(&shared->disarming_before, 0);
 	pg_atomic_init_u64(&shared->borrower_until, 0);

@@ -5,12 +5,14 @@
 #include "runtime/worker.h"
 
 #include "runtime/fixed_settings.h"
+#include "runtime/shmem.h"
 
 #include <openssl/crypto.h>
 #include <unistd.h>
 
 #include "miscadmin.h"
 #include "pgstat.h"
+#include "postmaster/interrupt.h"
 #include "storage/ipc.h"
 #include "storage/latch.h"
 #include "utils/guc.h"
@@ -19,6 +21,9 @@
 #define RESTART_MAX_US INT64CONST(30000000)
 /* A worker that ran so long has not failed at its start. */
 #define HEALTHY_US INT64CONST(30000000)
+
+/* The last bytes of bgw_extra tell how many reloads there had been when the worker was registered. */
+#define RELOADS_OFFSET (BGW_EXTRALEN - sizeof(uint32))
 
 /* Sets when a worker that has ended may start again: at once if it was asked to leave, and later with each early failure. */
 void
@@ -38,7 +43,10 @@ outbox_worker_back_off(OutboxWorker *worker, bool asked, int64 now)
 void
 outbox_worker_prepare(BackgroundWorker *worker, const char *function, const char *name)
 {
+	uint32		reloads = outbox_shared == NULL ? 0 : pg_atomic_read_u32(&outbox_shared->reloads);
+
 	memset(worker, 0, sizeof(*worker));
+	memcpy(worker->bgw_extra + RELOADS_OFFSET, &reloads, sizeof(reloads));
 	worker->bgw_flags = BGWORKER_SHMEM_ACCESS | BGWORKER_BACKEND_DATABASE_CONNECTION;
 	worker->bgw_start_time = BgWorkerStart_RecoveryFinished;
 	worker->bgw_restart_time = BGW_NEVER_RESTART;
@@ -46,6 +54,27 @@ outbox_worker_prepare(BackgroundWorker *worker, const char *function, const char
 	strlcpy(worker->bgw_function_name, function, sizeof(worker->bgw_function_name));
 	strlcpy(worker->bgw_name, name, sizeof(worker->bgw_name));
 	strlcpy(worker->bgw_type, name, sizeof(worker->bgw_type));
+}
+
+/*
+ * Instead of ConfigReloadPending. PostgreSQL has a new worker ignore SIGHUP for
+ * a moment, which discards the signal of a reload that came just after the fork.
+ * So until its first signal, a worker also goes by the launcher's count.
+ */
+bool
+outbox_worker_reload_is_due(void)
+{
+	static bool	caught_up = false;
+	uint32		reloads;
+
+	if (!caught_up)
+	{
+		memcpy(&reloads, MyBgworkerEntry->bgw_extra + RELOADS_OFFSET, sizeof(reloads));
+		if (reloads != pg_atomic_read_u32(&outbox_shared->reloads))
+			ConfigReloadPending = true;
+		caught_up = ConfigReloadPending;
+	}
+	return ConfigReloadPending;
 }
 
 /*

@@ -5,6 +5,7 @@
  */
 #include "table.h"
 
+#include "postmaster/interrupt.h"
 #include "utils/guc.h"
 
 #include "enqueue/enqueued.h"
@@ -415,6 +416,12 @@ outbox_worker_connect(Oid dboid, Oid role)
 {
 	BackgroundWorkerInitializeConnectionByOid(dboid, role, 0);
 	SetConfigOption("synchronous_commit", "off", PGC_SUSET, PGC_S_OVERRIDE);
+}
+
+bool
+outbox_worker_reload_is_due(void)
+{
+	return ConfigReloadPending;
 }
 
 void
