@@ -57,19 +57,6 @@ sub _single
 	};
 }
 
-# Servers that dial each other at the same moment sometimes elect no leader, until they start again.
-sub _await_leader
-{
-	my @servers = @_;
-
-	foreach my $try (1 .. 5)
-	{
-		return if !OutboxTest::never_within(30, sub { ($servers[0]->try_tool('leader', 'OUTBOX'))[0] == 0 });
-		$_->restart foreach @servers;
-	}
-	croak 'the NATS cluster elects no leader';
-}
-
 sub _cluster
 {
 	my @servers = OutboxServer->start_cluster(3, @program, monitor => 1);
@@ -77,7 +64,7 @@ sub _cluster
 	return {
 		servers => \@servers,
 		settings => { nats_url => join(',', map { $_->url } @servers) },
-		recover => sub { _await_leader(@servers) },
+		recover => sub { OutboxNats->await_leader(@servers) },
 	};
 }
 

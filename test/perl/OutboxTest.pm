@@ -111,6 +111,19 @@ sub await_cluster
 	croak 'the NATS cluster elects no leader';
 }
 
+# The same for the leader of the stream OUTBOX, after these servers were restarted. They keep their data.
+sub await_leader
+{
+	my ($class, @servers) = @_;
+
+	foreach my $try (1 .. 5)
+	{
+		return if !OutboxTest::never_within(30, sub { ($servers[0]->try_tool('leader', 'OUTBOX'))[0] == 0 });
+		$_->restart foreach @servers;
+	}
+	croak 'the NATS cluster elects no leader';
+}
+
 # A server that has missed the election never logs its result. Only the leader says that a stream doesn't exist.
 sub _all_know_leader
 {

@@ -107,6 +107,7 @@ untouched_attempts($node, $db, 'majority lost, still');
 relay_keeps_nothing_open($node, $db, $status->{pid}, 'majority lost');
 relay_obeys($node, $db, $status->{pid}, 'majority lost');
 $_->restart foreach @gone;
+OutboxNats->await_leader(@gone);
 goes_on('majority back');
 
 stop_load($load);

@@ -100,6 +100,7 @@ is(published(), 20, 'and publishes nothing');
 $survivor->kill9;
 my @followers = grep { $_ != $survivor } @servers;
 $_->restart foreach @followers;
+OutboxNats->await_leader(@followers);
 ok(wait_for_query($node, $db, q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_id = 'alone'}),
 	'the leader is lost and the followers return: the event is published');
 ok(wait_until(60, sub { eval { !stream_differences($followers[0], 'OUTBOX', $node, $db, copies => 1) } }), 'and stored');
