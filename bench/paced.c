@@ -12,9 +12,11 @@
  * process. The latency may be negative, as the relay doesn't wait for the session
  * to learn of its commit.
  *
- * A session writes the slots of its own events only; the subscription's thread
- * owns "ack_times", and counts under the mutex of "progress". One
- * line of key=value on stdout; exit 1 if an event wasn't acknowledged.
+ * Others, such as a replay, may publish into the stream meanwhile, on other subjects.
+ *
+ * A session writes the slots of its own events only; the mutex of "progress"
+ * guards "ack_times", too. One line of key=value on stdout; exit 1 if an
+ * event wasn't acknowledged.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -59,14 +61,29 @@ static int64_t start_us;
 
 /* By the message's sequence number in the stream, from that of the first one on. */
 static int64_t *ack_times;
+static uint64_t ack_room;
 static uint64_t first_sequence;
 
 static struct
 {
 	pthread_mutex_t mutex;
 	pthread_cond_t all_acked;
-	long		acked;
+	long		acked;			/* those of other publishers included */
 }			progress = {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZER, 0};
+
+static void
+make_room_for(uint64_t index)
+{
+	uint64_t	room = 2 * index + 1;
+
+	if (index < ack_room)
+		return;
+	ack_times = reallocarray(ack_times, room, sizeof(int64_t));
+	if (ack_times == NULL)
+		fail("note an ack", "out of memory");
+	memset(ack_times + ack_room, 0, (room - ack_room) * sizeof(int64_t));
+	ack_room = room;
+}
 
 /* On the subscription's thread. Other replies have no sequence number. */
 static void
@@ -74,19 +91,43 @@ on_ack(natsConnection *connection, natsSubscription *sub, natsMsg *msg, void *cl
 {
 	int64_t		now = now_us();
 	const char *sequence = natsMsg_GetDataLength(msg) > 0 ? strstr(natsMsg_GetData(msg), "\"seq\":") : NULL;
-	uint64_t	index = sequence == NULL ? UINT64_MAX : strtoull(sequence + 6, NULL, 10) - first_sequence;
+	uint64_t	number = sequence == NULL ? 0 : strtoull(sequence + 6, NULL, 10);
+	uint64_t	index = number - first_sequence;
 
 	(void) connection;
 	(void) sub;
 	(void) closure;
 	natsMsg_Destroy(msg);
-	if (index >= (uint64_t) total || ack_times[index] != 0)
+	if (number < first_sequence)
 		return;
-	ack_times[index] = now;
 	pthread_mutex_lock(&progress.mutex);
-	if (++progress.acked == total)
-		pthread_cond_signal(&progress.all_acked);
+	make_room_for(index);
+	if (ack_times[index] == 0)
+	{
+		ack_times[index] = now;
+		if (++progress.acked >= total)
+			pthread_cond_signal(&progress.all_acked);
+	}
 	pthread_mutex_unlock(&progress.mutex);
+}
+
+/* Waits for it: beside another publisher, the count of acks doesn't tell that ours have come. */
+static int64_t
+ack_time_of(uint64_t sequence)
+{
+	uint64_t	index = sequence - first_sequence;
+	struct timespec until;
+	int64_t		when;
+
+	clock_gettime(CLOCK_REALTIME, &until);
+	until.tv_sec += GIVE_UP_SECONDS;
+	pthread_mutex_lock(&progress.mutex);
+	make_room_for(index);
+	while ((when = ack_times[index]) == 0)
+		if (pthread_cond_timedwait(&progress.all_acked, &progress.mutex, &until) != 0)
+			fail("read the stream", "an event was not acknowledged");
+	pthread_mutex_unlock(&progress.mutex);
+	return when;
 }
 
 /* Which event is which message of the stream. */
@@ -111,9 +152,9 @@ assign_acks(jsCtx *js)
 		check(natsSubscription_NextMsg(&msg, sub, GIVE_UP_SECONDS * 1000), "read the stream");
 		check(natsMsg_GetMetaData(&about, msg), "read the stream");
 		number = strtol(natsMsg_GetData(msg), NULL, 10);
-		if (number < 0 || number >= total || about->Sequence.Stream - first_sequence >= (uint64_t) total)
-			fail("read the stream", "others have published, too");
-		acked[number] = ack_times[about->Sequence.Stream - first_sequence];
+		if (number < 0 || number >= total)
+			fail("read the stream", "others have published on " SUBJECTS ", too");
+		acked[number] = ack_time_of(about->Sequence.Stream);
 		jsMsgMetaData_Destroy(about);
 		natsMsg_Destroy(msg);
 	}
@@ -313,11 +354,11 @@ main(int argc, char **argv)
 
 	parse_options(argc, argv);
 	total = options.warm_up + options.count;
-	ack_times = calloc((size_t) total, sizeof(int64_t));
+	make_room_for((uint64_t) total);
 	called = calloc((size_t) total, sizeof(int64_t));
 	returned = calloc((size_t) total, sizeof(int64_t));
 	acked = calloc((size_t) total, sizeof(int64_t));
-	if (ack_times == NULL || called == NULL || returned == NULL || acked == NULL)
+	if (called == NULL || returned == NULL || acked == NULL)
 		fail("start", "out of memory");
 
 	for (long i = 0; i < options.sessions; i++)
