@@ -46,7 +46,7 @@ cleanup_round() {
 	add_expired
 	set_workers 2
 	release_relay
-	fresh_stream
+	purge_stream
 	live_beside alone
 	before=$(removed_so_far)
 	rm -f "$WORK/enough" "$WORK"/asked*

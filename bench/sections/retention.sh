@@ -36,6 +36,9 @@ add_expired() {
 # purge TIME: how many events it removed.
 purge() { sql -c "SELECT coalesce(sum(events), 0) FROM outbox.purge(before => $1) WHERE action = 'removed'"; }
 
+# Not fresh_stream: a stream that is created again counts as a loss, for which retention keeps the events.
+purge_stream() { quietly "$natstool" purge OUTBOX; }
+
 cleaner=
 purging=
 
@@ -72,7 +75,7 @@ record_waits() {
 drain_beside() {
 	local steady
 	enqueue_backlog "$events" 10000
-	fresh_stream
+	purge_stream
 	"$PG_BIN/pgbench" -n -M prepared -f "$WORK/steady.sql" -c 1 -R 100 -T 600 -l --log-prefix="$WORK/waits" -D "payload=$JSON_PAYLOAD" >"$WORK/pgbench.log" 2>&1 &
 	steady=$!
 	[ "$1" = kept ] || let_cleaner_work
