@@ -1,0 +1,40 @@
+# The README and the manual stay short, and the README's figures are those of bench/RESULTS.md.
+
+use strict;
+use warnings;
+
+use List::Util qw(max min sum);
+use OutboxDocs;
+use Test::More;
+
+sub count_words { return scalar(() = $_[0] =~ /\S+/g) }
+
+my $readme = page_text('README.md');
+my @manual = grep { m{^docs/} && $_ ne 'docs/reference.md' } pages();
+
+cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words of the README beside its code');
+cmp_ok(sum(map { count_words(page_text($_)) } @manual), '<=', 28_000, 'words of the manual beside the reference');
+
+# Each relay's medians. One that falls behind has no latency.
+my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;
+my %medians;
+
+foreach my $line (split /\n/, $peers)
+{
+	my ($relay) = $line =~ /^\| ([a-z-]+) \|/ or next;
+
+	$medians{$relay} = [ $line =~ /\| ([\d.]+) \(/g ];
+}
+
+my @others = @medians{ grep { !/^outbox/ } keys %medians };
+my @rows = ([ 'events per second from a backlog', \&max, 1000 ], [ 'CPU time per event', \&min, 1 ], [ 'from commit to stream', \&min, 0.01 ]);
+
+foreach my $column (0 .. $#rows)
+{
+	my ($label, $best, $rounded_to) = @{ $rows[$column] };
+	my ($ours, $theirs) = map { tr/,//dr } $readme =~ /^\| $label[^|]*\| ([\d.,]+)[^|]*\| ([\d.,]+)/m;
+
+	cmp_ok(abs($ours - $medians{outbox}[$column]), '<=', $rounded_to / 2, "$label: outbox");
+	cmp_ok(abs($theirs - $best->(map { $_->[$column] // () } @others)), '<=', $rounded_to / 2, "$label: the best other relay");
+}
+done_testing();
