@@ -57,7 +57,7 @@ $(shlib): $(ARCHIVES)
 $(OBJS): override CFLAGS += -MMD -MP
 $(OBJS:.o=.bc): %.bc: %.o
 -include $(OBJS:.o=.d)
-src/log/version.o: outbox.control
+src/log/version.o src/control/stats.o src/tools/top/top_options.o src/tools/cli/cli_options.o: outbox.control
 
 # The install script is made of parts.
 sql/outbox--$(EXTVERSION).sql: $(sort $(wildcard sql/install/*.sql)) outbox.control

@@ -310,21 +310,23 @@ make_extension() {
 	quietly make -C "$WORK/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" "$@"
 }
 
-# Builds the last release from the history, for the tests of updates: OUTBOX_RELEASE is the folder. Without
-# the history, as in a source archive, the variable stays unset and those tests skip.
-build_release() {
-	local version commit
-	[ -z "${OUTBOX_RELEASE:-}" ] || return 0
-	read -r version commit <"$ROOT/sql/update/RELEASED"
-	if ! git -C "$ROOT" cat-file -e "$commit" 2>/dev/null; then
-		say "tests of the update skip: the history has no commit of release $version"
-		return 0
-	fi
-	mkdir "$WORK/release"
-	git -C "$ROOT" archive "$commit" | tar -C "$WORK/release" --no-same-owner -xf -
-	quietly make -C "$WORK/release" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no COPT=-O0 outbox.so "sql/outbox--$version.sql" || return 1
-	chmod -R a+rX "$WORK/release"
-	export OUTBOX_RELEASE=$WORK/release
+# Builds the releases from the history, for the tests of updates: OUTBOX_RELEASES has a folder for each version.
+# Without the history, as in a source archive, the variable stays unset and those tests skip.
+build_releases() {
+	local version commit folder
+	[ -z "${OUTBOX_RELEASES:-}" ] || return 0
+	while read -r version commit; do
+		if ! git -C "$ROOT" cat-file -e "$commit" 2>/dev/null; then
+			say "tests of the update skip: the history has no commit of release $version"
+			return 0
+		fi
+		folder=$WORK/releases/$version
+		mkdir -p "$folder"
+		git -C "$ROOT" archive "$commit" | tar -C "$folder" --no-same-owner -xf -
+		quietly make -C "$folder" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no COPT=-O0 outbox.so "sql/outbox--$version.sql" || return 1
+	done <"$ROOT/sql/update/RELEASED"
+	chmod -R a+rX "$WORK/releases"
+	export OUTBOX_RELEASES=$WORK/releases
 }
 
 # ---------------------------------------------------------------- servers

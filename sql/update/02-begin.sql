@@ -1,6 +1,7 @@
 -- The parts that follow name all privileges again.
-ALTER TABLE outbox.privileges ADD since text NOT NULL DEFAULT '1.0.0';
+ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept;
 DELETE FROM outbox.privileges;
+ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 -- Functions that aren't in this list at the end are new.
 SELECT pg_catalog.set_config('outbox_update.functions', pg_catalog.array_agg(oid)::text, true)
 FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace;

@@ -1,4 +1,4 @@
--- Most columns have a new comment, and 98-columns.sql describes only those that have none.
+-- A column may have a new comment, and 98-columns.sql describes only those that have none.
 DO $$
 DECLARE
     c record;

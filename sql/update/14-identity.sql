@@ -1,2 +1,2 @@
-ALTER TABLE outbox.identity ADD version text;
-UPDATE outbox.identity SET version = '1.1.0' WHERE database <> 0;
+-- The row of an older dump keeps its version, so that outbox.arm() still grants what has been added since.
+UPDATE outbox.identity SET version = '1.2.0' WHERE version = '1.1.0';

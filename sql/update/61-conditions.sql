@@ -1,4 +1,5 @@
--- Conditions of existing captures run as the table's owner from now on. Under the old library outbox.lint() reports them instead.
+-- Conditions of 1.0.0 run as the table's owner from now on. The update to 1.1.0 skips this step under a later library.
+-- Under an older library, outbox.lint() reports them instead.
 DO $$
 BEGIN
     IF outbox.library_fits() THEN

@@ -1,4 +1,4 @@
--- New functions are not for PUBLIC. Those of 1.0.0 keep the grants that they have.
+-- New functions are not for PUBLIC. Those of the release keep the grants that they have.
 DO $$
 DECLARE
     added pg_catalog.regprocedure;

@@ -1,8 +1,8 @@
 # OutboxRelease.pm
 #
-# An installation of PostgreSQL with the last release of outbox, and the way from there to this tree.
+# An installation of PostgreSQL with a release of outbox, and the way from there to this tree.
 #
-#   my $install = release_install();        # or skips the file
+#   my $install = release_install('1.1.0');        # or skips the file
 #   my $node = new_cluster('main', nats => $nats, install_path => $install->{path});
 #   ... what users of the release did ...
 #   update_node($node, $install, 'postgres');
@@ -30,13 +30,16 @@ sub _replace
 	return;
 }
 
-# Like private_install(), but with the release that scripts/test has built in OUTBOX_RELEASE. Call it before the first check.
+# Like private_install(), but with a release that scripts/test has built in OUTBOX_RELEASES. Call it before the first check.
 sub release_install
 {
-	my $release = $ENV{OUTBOX_RELEASE} or plan skip_all => 'no build of the last release: that needs the history';
+	my ($version) = @_;
+
+	plan skip_all => 'no build of the releases: that needs the history' if !$ENV{OUTBOX_RELEASES};
+	my $release = "$ENV{OUTBOX_RELEASES}/$version";
 	my $install = private_install() or plan skip_all => 'this build of PostgreSQL finds its files only where it was installed';
 	my %files = ('outbox.so' => $install->{library}, 'outbox.control' => "$install->{scripts}/outbox.control");
-	my ($script) = grep { !/--.*--/ } map { s{.*/}{}r } glob("$release/sql/outbox--*.sql");
+	my $script = "outbox--$version.sql";
 
 	foreach my $name (keys %files)
 	{

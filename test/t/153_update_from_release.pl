@@ -17,7 +17,9 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $install = release_install();
+# 154_update_from_first_release.pl runs this file for another release.
+my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.1.0';
+my $install = release_install($release);
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
 $nats->tool('create', 'IN', 'in.>');
@@ -201,7 +203,7 @@ SQL
 	is_stored_once($nats, "$name: once", ids_of($server, $db, q{publish_state = 'published' AND aggregate_type IN ('held', 'between', 'published')}));
 	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.history('held', '1')}), 200, "$name: the index on aggregates has all events");
 	is($server->safe_psql($db, q{SELECT outbox.inbox_accept('consumer', md5('1')::uuid)}), 'f', "$name: the inbox remembers");
-	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.lint() WHERE problem ~ 'adopted by version'}), $name =~ /dump|restore/ ? 1 : 0,
+	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.lint() WHERE problem ~ 'adopted by version'}), $release eq '1.0.0' && $name =~ /dump|restore/ ? 1 : 0,
 		"$name: only an update gives an adoption the fixed settings");
 	check_roles($server, $db, $name);
 	return;
@@ -214,7 +216,7 @@ sql('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', map { "a_$_" } @ki
 $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(library_first sql_first dumped upgraded);
-isnt(sql('dumped', 'SELECT outbox.library_version()'), $install->{version}, 'this is the release');
+is(sql('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
 my $stored_query = stored_query('dumped');
 my %stored = map { $_ => sql($_, $stored_query) } qw(library_first sql_first dumped upgraded);
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
@@ -262,11 +264,14 @@ $upgraded->stop;
 check_works($node, 'sql_first', 'SQL first');
 is(sql('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
 check_in_between($node, 'library_first', 'library first');
-my ($recipe) = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/upgrading.md") =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
-sql('library_first', $recipe);
+if ($release eq '1.0.0')
+{
+	my ($recipe) = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/upgrading.md") =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
+	sql('library_first', $recipe);
+}
 my $btrees = q{SELECT count(*), array_agg(indexrelid ORDER BY 1) FROM (SELECT indexrelid FROM pg_index WHERE pg_get_indexdef(indexrelid) ~ 'btree \((agg_key|event_id\)$)' ORDER BY 1) i};
 my $built = sql('library_first', $btrees);
-like($built, qr/^16\|/, 'library first: btrees are built beforehand');
+like($built, qr/^16\|/, 'library first: the btrees are there before the update');
 $stored{library_first} = sql('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
 sql('library_first', 'ALTER EXTENSION outbox UPDATE');
 is(sql('library_first', $btrees), $built, '... and the update takes them');
@@ -301,7 +306,7 @@ sql('fresh', 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LE
 my $fresh = catalog($node, 'fresh');
 cmp_ok(scalar(@$fresh), '>', 1000, 'the catalog of a new installation');
 is(join("\n", @{ differences(catalog($node, $_), $fresh) }), '', "$_: the catalog is the same") foreach qw(library_first sql_first);
-is(sql('fresh', "$privileges AND since = '1.0.0' ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
+is(sql('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
 
 run_quietly($node, 'pg_dump of an updated database', 'pg_dump', '-Fc', '-f', "$dir/again", 'sql_first');
 sql('postgres', 'CREATE DATABASE again');

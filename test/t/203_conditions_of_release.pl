@@ -10,7 +10,7 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $install = release_install();
+my $install = release_install('1.0.0');
 my $node = new_cluster('main', install_path => $install->{path}, create_extension => 0, extra => 'outbox.workers = 0');
 my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump.sql';
 

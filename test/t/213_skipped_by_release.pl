@@ -9,7 +9,7 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $install = release_install();
+my $install = release_install('1.0.0');
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path});

@@ -1,1 +1,0 @@
-ALTER TABLE outbox.subscription ADD COLUMN route text COLLATE "C";
