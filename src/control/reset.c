@@ -6,6 +6,7 @@
 
 #include "fmgr.h"
 #include "miscadmin.h"
+#include "storage/lmgr.h"
 #include "utils/inval.h"
 
 #include "control/give_way.h"
@@ -44,7 +45,11 @@ outbox_reset_begin(PG_FUNCTION_ARGS)
 				 errdetail("It removes all events, including those that are not published yet."),
 				 errhint("In a test database, a superuser can allow it with ALTER DATABASE ... SET outbox.allow_reset = on.")));
 	PreventCommandIfReadOnly("outbox.reset()");
-	outbox_give_way_until_commit();
+	/* Without the preloaded library there are no workers to send away, so only writers must wait. */
+	if (outbox_shared != NULL)
+		outbox_give_way_until_commit();
+	else
+		LockRelationOid(outbox_database_catalog(false)->sequence, AccessExclusiveLock);
 	/* Sessions must look at outbox.resets again. */
 	CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->id_key);
 	database = outbox_database_attach(outbox_database_catalog(false));
