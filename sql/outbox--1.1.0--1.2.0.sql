@@ -74,6 +74,9 @@ END $$;
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{position, id_key, id_key_changed, ledger, ring, request, request_id_seq}'::name[]);
+ALTER TABLE outbox.ledger ADD CONSTRAINT ledger_positions CHECK (
+    bucket BETWEEN 0 AND 9007199254740991 AND lo BETWEEN 0 AND hi AND hi < 1024
+    AND pg_catalog.length(bits) = (hi::integer - lo) / 8 + 1) NOT VALID;
 
 -- ---- sql/update/14-identity.sql
 

@@ -112,6 +112,11 @@ BEGIN
     END LOOP;
 END $$;
 
+-- NOT VALID spares the update a scan of the ledger. Readers check each row, see src/log/ledger_lookup.c.
+ALTER TABLE outbox.ledger ADD CONSTRAINT ledger_positions CHECK (
+    bucket BETWEEN 0 AND 9007199254740991 AND lo BETWEEN 0 AND hi AND hi < 1024
+    AND pg_catalog.length(bits) = (hi::integer - lo) / 8 + 1) NOT VALID;
+
 -- One row per child in use; the one with the highest generation takes new events. Without a row that is child 0: a
 -- dump brings its own rows, so the script makes none.
 CREATE TABLE outbox.ring (

@@ -10,6 +10,7 @@
 #include "executor/spi.h"
 #include "utils/memutils.h"
 
+#include "log/ledger_lookup.h"
 #include "log/log.h"
 #include "relay/backlog.h"
 #include "relay/claims.h"
@@ -30,28 +31,23 @@ static uint32 seen_generation;
 static int64
 load_ledger_row(OutboxRelay *relay, HeapTuple tuple, TupleDesc desc, int64 watermark)
 {
-	bool		isnull;
+	OutboxLedgerRow row = outbox_ledger_row(tuple, desc);
+	int64		last = row.first + (row.count - 1);
 	int64		count = 0;
-	int64		start = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull)) << OUTBOX_BUCKET_SHIFT;
-	int			lo = DatumGetInt16(SPI_getbinval(tuple, desc, 2, &isnull));
-	int			hi = DatumGetInt16(SPI_getbinval(tuple, desc, 3, &isnull));
-	Datum		bits = SPI_getbinval(tuple, desc, 4, &isnull);
-	bytea	   *bytes;
 
-	if (isnull)
+	if (row.bits == NULL)
 	{
-		if (!outbox_tracker_settle_range(relay->tracker, start + lo, start + hi))
+		if (!outbox_tracker_settle_range(relay->tracker, row.first, last))
 			outbox_relay_out_of_memory();
-		return Max(start + hi - Max(start + lo - 1, watermark), 0);
+		return Max(last - Max(row.first - 1, watermark), 0);
 	}
-	bytes = DatumGetByteaPP(bits);
-	for (int n = 0; n < VARSIZE_ANY_EXHDR(bytes) * 8; n++)
+	for (int n = 0; n < row.count; n++)
 	{
-		if ((VARDATA_ANY(bytes)[n / 8] & (1 << (n % 8))) == 0)
+		if (!outbox_ledger_has(&row, n))
 			continue;
-		if (!outbox_tracker_settle(relay->tracker, start + lo + n))
+		if (!outbox_tracker_settle(relay->tracker, row.first + n))
 			outbox_relay_out_of_memory();
-		count += start + lo + n > watermark;
+		count += row.first + n > watermark;
 	}
 	return count;
 }
@@ -62,7 +58,7 @@ load_ledger(OutboxRelay *relay, int64 watermark)
 {
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum(watermark >> OUTBOX_BUCKET_SHIFT)};
-	const char *query = "SELECT bucket, lo, hi, bits FROM outbox.ledger WHERE bucket >= $1";
+	const char *query = "SELECT * FROM outbox.ledger WHERE bucket >= $1";
 	Portal		portal = SPI_cursor_open_with_args(NULL, query, 1, types, values, NULL, true, 0);
 	int64		count = 0;
 
