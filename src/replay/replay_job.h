@@ -11,9 +11,8 @@
 #include "access/tupdesc.h"
 #include "utils/uuid.h"
 
-#include "broker/broker.h"
 #include "history/replay_filter.h"
-#include "history/replay_source.h"
+#include "history/replay_run.h"
 #include "log/catalog.h"
 #include "log/held.h"
 #include "runtime/shmem.h"
@@ -66,6 +65,12 @@ typedef enum OutboxReplayWord
 	OUTBOX_REPLAY_CEASE /* cancelled */
 } OutboxReplayWord;
 
+static inline bool
+outbox_replay_is_verify(const OutboxReplayJob *job)
+{
+	return strcmp(job->source, "verify") == 0;
+}
+
 /* replay_job.c: each is a transaction of its own but the ones that say so */
 extern const OutboxCatalog *outbox_replay_begin_transaction(void);
 extern void outbox_replay_begin(void);
@@ -81,8 +86,7 @@ extern void outbox_replay_read_job(HeapTupleHeader row, OutboxReplayJob *job);
 
 /* replay_target.c */
 extern void outbox_replay_give_way(void);
-extern const char *outbox_replay_stream(const OutboxReplayJob *job, const OutboxRoute *route);
-extern Broker *outbox_replay_connect(const OutboxReplayJob *job, const OutboxRouteList *routes, const char *stream);
+extern void outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, Broker **broker);
 
 /* replay_log.c */
 static inline bool

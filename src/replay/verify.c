@@ -1,6 +1,7 @@
 /*
  * verify.c
- *	  The steps of outbox.verify() in the replay's worker.
+ *	  The worker of outbox.verify(): it makes its own job, compares the streams
+ *	  with the log, and replays what is missing if it was asked to.
  *
  * The log is read before the streams. So each event that counts was acknowledged
  * before its stream is looked at, and one that is in flight can't seem to be missing.
@@ -18,6 +19,7 @@
 #include "utils/guc.h"
 #include "utils/memutils.h"
 
+#include "replay/replay_send.h"
 #include "replay/verify_private.h"
 #include "runtime/test_points.h"
 
@@ -27,16 +29,18 @@
 /* The deadlock detector can't see that the caller waits for this worker, while it may hold locks that the worker needs. */
 #define LOCK_TIMEOUT "30s"
 
-OutboxVerify *
-outbox_verify_attach(void)
+PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
+
+static OutboxVerify *current;
+
+static OutboxVerify *
+attach(void)
 {
 	OutboxVerify *verify;
 	dsm_segment *segment;
 	dsm_handle handle;
 
 	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
-	if (handle == DSM_HANDLE_INVALID)
-		return NULL;
 	segment = dsm_attach(handle);
 	/* The caller has gone already. */
 	if (segment == NULL)
@@ -83,8 +87,9 @@ create_job(VerifyOrder *order)
 		elog(ERROR, "could not create the job of a verify");
 }
 
-void
-outbox_verify_begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
+/* Creates the job and claims it. */
+static void
+begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
 {
 	VerifyOrder *order = verify->order;
 
@@ -102,8 +107,9 @@ outbox_verify_begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplay
 	outbox_replay_end();
 }
 
-bool
-outbox_verify_check(OutboxVerify *verify, const OutboxEnvelope *envelope, int64 *to_repair)
+/* Compares log and streams, and records the result. Returns false if the job was cancelled. */
+static bool
+compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
 {
 	MemoryContextSwitchTo(TopMemoryContext);
 	verify->envelope = envelope;
@@ -121,8 +127,7 @@ outbox_verify_check(OutboxVerify *verify, const OutboxEnvelope *envelope, int64 
 	}
 	outbox_verify_compare(verify);
 	outbox_verify_record(verify);
-	*to_repair = verify->repair_count;
-	return outbox_replay_tell(verify->job, &(OutboxReplayFigures) {.total = *to_repair}) != OUTBOX_REPLAY_CEASE;
+	return outbox_replay_tell(verify->job, &(OutboxReplayFigures) {.total = verify->repair_count}) != OUTBOX_REPLAY_CEASE;
 }
 
 static void
@@ -136,26 +141,65 @@ answer(VerifyOrder *order, int sqlstate, const char *message, const char *detail
 	order->sqlstate = sqlstate;
 }
 
-void
-outbox_verify_note_error(OutboxVerify *verify, const ErrorData *error)
-{
-	const char *hint = error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE ? "Call outbox.verify() in a transaction of its own." : error->hint;
-
-	answer(verify->order, error->sqlerrcode, error->message, error->detail, hint);
-}
-
-void
-outbox_verify_finish(OutboxVerify *verify, const OutboxReplayFigures *figures, const char *state)
+/* Leaves the caller its answer, and ends the job. The first error counts. */
+static void
+finish(OutboxVerify *verify, OutboxJobWorker *worker, const char *state, const char *error)
 {
 	bool done = strcmp(state, "done") == 0;
+	OutboxReplayFigures figures;
 
+	outbox_replay_last_figures(worker, error, &figures);
+	if (verify->recorded)
+		figures.total = verify->repair_count;
 	if (strcmp(state, "cancelled") == 0)
 		answer(verify->order, ERRCODE_QUERY_CANCELED, "outbox.verify() was cancelled", "Events that it has repaired stay repaired.", "Call outbox.verify() again.");
 	else if (!done)
-		answer(verify->order, ERRCODE_EXTERNAL_ROUTINE_EXCEPTION, psprintf("the repair has stopped: %s", figures->error != NULL ? figures->error : state),
-			   psprintf("It has repaired %lld of %lld events.", (long long) figures->done, (long long) verify->repair_count),
+		answer(verify->order, ERRCODE_EXTERNAL_ROUTINE_EXCEPTION, psprintf("the repair has stopped: %s", figures.error != NULL ? figures.error : state),
+			   psprintf("It has repaired %lld of %lld events.", (long long) figures.done, (long long) verify->repair_count),
 			   "Remove the cause, and call outbox.verify() again.");
 	if (verify->recorded)
-		outbox_verify_record_end(verify, figures->reached, done);
+		outbox_verify_record_end(verify, figures.reached, done);
 	verify->order->done = done;
+	outbox_job_worker_finish(worker, &figures, state);
+}
+
+static OutboxReplaySource *
+open_repairs(int64 after)
+{
+	return outbox_verify_repair_open(current, after);
+}
+
+static void
+work(OutboxJobWorker *worker)
+{
+	const char *state = "done";
+
+	begin(current, worker->database, &worker->job);
+	worker->claimed = true;
+	if (!compare(current, outbox_replay_prepare(worker)))
+		state = "cancelled";
+	else if (current->repair_count > 0)
+		state = outbox_replay_send(open_repairs, current->repair_count);
+	if (state != NULL)
+		finish(current, worker, state, NULL);
+}
+
+static void
+stop(OutboxJobWorker *worker, const ErrorData *error)
+{
+	const char *hint = error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE ? "Call outbox.verify() in a transaction of its own." : error->hint;
+
+	answer(current->order, error->sqlerrcode, error->message, error->detail, hint);
+	if (worker->claimed && !worker->finished)
+		finish(current, worker, "stopped", error->message);
+}
+
+void
+OutboxVerifyMain(Datum main_arg)
+{
+	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
+
+	outbox_job_worker_connect(DatumGetObjectId(main_arg));
+	current = attach();
+	outbox_job_worker_run(&kind);
 }

@@ -1,6 +1,6 @@
 /*
  * verify_call.c
- *	  The session's side of outbox.verify(): it starts a replay worker and waits.
+ *	  The session's side of outbox.verify(): it starts a worker and waits.
  *
  * A job's row would stay invisible until the caller commits, so the order goes
  * through dynamic shared memory, and so does an error on its way back.
@@ -57,7 +57,7 @@ run_worker(dsm_handle order)
 	BackgroundWorker worker;
 	BackgroundWorkerHandle *handle;
 
-	outbox_worker_prepare(&worker, "OutboxReplayMain", "outbox replay");
+	outbox_worker_prepare(&worker, "OutboxVerifyMain", "outbox replay");
 	worker.bgw_main_arg = ObjectIdGetDatum(MyDatabaseId);
 	memcpy(worker.bgw_extra, &order, sizeof(order));
 	if (!outbox_pool_borrow(&worker, &handle))

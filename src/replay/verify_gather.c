@@ -121,7 +121,7 @@ set_streams(OutboxVerify *verify, VerifyEvent *event, const OutboxLogVisit *visi
 {
 	const OutboxRow *row = &visit->log.row;
 
-	event->routed = find_stream(verify, outbox_replay_stream(verify->job, outbox_route_choose(&verify->envelope->routes, row->aggregate_type, row->aggregate_id)));
+	event->routed = find_stream(verify, outbox_run_routed_stream(verify->envelope, row));
 	if (visit->published && visit->settled_at != DT_NOEND && !visit->outside)
 	{
 		event->stream = find_stream(verify, visit->stream != NULL ? visit->stream : outbox_stream);

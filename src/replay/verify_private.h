@@ -5,13 +5,15 @@
 #ifndef OUTBOX_VERIFY_PRIVATE_H
 #define OUTBOX_VERIFY_PRIVATE_H
 
-#include "replay/verify.h"
+#include "replay/replay_job.h"
 
 #include "storage/buffile.h"
 
 #include "broker/broker_scan.h"
 #include "runtime/extension.h"
 #include "runtime/live_traffic.h"
+
+typedef struct OutboxVerify OutboxVerify;
 
 /* The view has at most so many findings of each kind. */
 #define VERIFY_LISTED 1000
@@ -251,5 +253,8 @@ outbox_verify_id(const uint8 *uuid)
 	memcpy(&id.halves[1], uuid, 8);
 	return id;
 }
+
+/* verify_repair.c: the missing events after a position. */
+extern OutboxReplaySource *outbox_verify_repair_open(OutboxVerify *verify, int64 behind);
 
 #endif /* OUTBOX_VERIFY_PRIVATE_H */

@@ -7,7 +7,7 @@
 
 #include "broker/broker.h"
 #include "history/replay_filter.h"
-#include "history/replay_source.h"
+#include "history/replay_run.h"
 #include "tools/cli_common.h"
 
 /* Exit codes; they are in the manual. */
@@ -73,11 +73,8 @@ extern void cli_choose_topic(CliOptions *options, const OutboxEnvelope *envelope
 /* Says on stderr that no event matches, and the likely cause. */
 extern void cli_explain_nothing(const CliOptions *options, const OutboxEnvelope *envelope);
 
-/* cli_target.c: the stream that an event goes to. */
-extern const char *cli_target_stream(const CliOptions *options, const OutboxEnvelope *envelope, const OutboxRow *row);
-
-/* Creates the connection to a stream. If it returns NULL, the error says why. */
-extern Broker *cli_target_connect(const CliOptions *options, const OutboxEnvelope *envelope, const char *stream, const char **error);
+/* cli_target.c: creates the connection to a stream. Returns NULL when memory runs out. */
+extern Broker *cli_target_connect(const CliOptions *options, const OutboxRunTarget *target);
 
 /* Without the routes, these two complain of a source or an event that may need them. The first one returns an exit code. */
 extern int	cli_target_check_source(CliOptions *options);

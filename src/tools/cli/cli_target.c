@@ -1,6 +1,6 @@
 /*
  * cli_target.c
- *	  Decides which stream an event goes to, and connects to that stream.
+ *	  Connects to the streams of a replay, and checks that their routes are known.
  *
  * The routes come from a database. An archive only shows that its database had
  * routes, which is enough to refuse a replay that would ignore them.
@@ -10,56 +10,17 @@
 
 #include "history/replay_clickhouse.h"
 #include "tools/cli/cli.h"
-#include "wire/encode.h"
-
-const char *
-cli_target_stream(const CliOptions *options, const OutboxEnvelope *envelope, const OutboxRow *row)
-{
-	const OutboxRoute *route;
-
-	if (options->broker.stream != NULL)
-		return options->broker.stream;
-	route = outbox_route_choose(&envelope->routes, row->aggregate_type, row->aggregate_id);
-	return route != NULL ? route->stream : envelope->stream;
-}
-
-static const OutboxRoute *
-route_to(const OutboxEnvelope *envelope, const char *stream)
-{
-	for (int i = 0; i < envelope->routes.count && strcmp(stream, envelope->stream) != 0; i++)
-	{
-		if (strcmp(envelope->routes.routes[i].stream, stream) == 0)
-			return &envelope->routes.routes[i];
-	}
-	return NULL;
-}
 
 Broker *
-cli_target_connect(const CliOptions *options, const OutboxEnvelope *envelope, const char *stream, const char **error)
+cli_target_connect(const CliOptions *options, const OutboxRunTarget *target)
 {
-	const OutboxRoute *route = route_to(envelope, stream);
-	const char *template = route != NULL ? route->subject_template : envelope->subject_template;
-	char		subjects[CLI_MAX_PREFIX + OUTBOX_MAX_TEMPLATE + 3] = "";
-	size_t		prefix = 0;
 	BrokerConfig config = options->broker;
-	Broker	   *broker;
+	Broker	   *broker = broker_create();
 
-	if (options->subject_prefix != NULL)
-	{
-		prefix = (size_t) snprintf(subjects, sizeof(subjects), "%s.", options->subject_prefix);
-		/* One stream for the events of several routes takes all that has the prefix. */
-		if (options->broker.stream != NULL && envelope->routes.count > 0)
-			template = "{aggregate_type}";
-	}
-	else if (route != NULL && config.stream_config == NULL)
-		config.stream_config = route->stream_config;
-	*error = "a subject template is too long";
-	if (outbox_encode_stream_subjects(template, subjects + prefix, sizeof(subjects) - prefix) < 0)
-		return NULL;
-	config.stream = stream;
-	config.stream_subjects = subjects;
-	*error = "out of memory";
-	broker = broker_create();
+	if (options->subject_prefix == NULL && target->route != NULL && config.stream_config == NULL)
+		config.stream_config = target->route->stream_config;
+	config.stream = target->stream;
+	config.stream_subjects = target->subjects;
 	if (broker == NULL || broker_configure(broker, &config))
 		return broker;
 	(void) broker_destroy(broker, 0);

@@ -1,0 +1,306 @@
+/*
+ * replay_run.c
+ *	  The loop of a replay: reads events, builds their messages, gives them to
+ *	  the player, and decides when to try again and when to end.
+ *
+ * Signals are blocked around the calls that reach libnats, and never while a
+ * function of the owner runs.
+ */
+#include "history/replay_run.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/signals.h"
+#include "wire/encode.h"
+
+#define BATCH_BYTES (1024 * 1024)
+
+/* When it isn't known whether a message is stored: pauses between tries, doubled, and how many in a row. */
+#define RETRY_BASE_US INT64_C(200000)
+#define MAX_TRIES 10
+
+/* Room for a prefix and a template's subjects. */
+#define SUBJECTS_SIZE (2 * OUTBOX_MAX_SUBJECT + OUTBOX_MAX_TEMPLATE)
+
+void
+outbox_run_end(OutboxRun *run, OutboxRunState state, const char *text)
+{
+	if (run->state != OUTBOX_RUN_RUNNING)
+		return;
+	run->state = state;
+	snprintf(run->text, sizeof(run->text), "%s", text);
+}
+
+/* -------------------------------------------------------------- connections */
+
+static const OutboxRoute *
+route_to(const OutboxEnvelope *envelope, const char *stream)
+{
+	for (int i = 0; i < envelope->routes.count && strcmp(stream, envelope->stream) != 0; i++)
+	{
+		if (strcmp(envelope->routes.routes[i].stream, stream) == 0)
+			return &envelope->routes.routes[i];
+	}
+	return NULL;
+}
+
+/* What a created stream listens to. One target for the events of several routes takes all that has the prefix. */
+static bool
+name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[SUBJECTS_SIZE])
+{
+	const OutboxEnvelope *envelope = run->envelope;
+	const char *template = route != NULL ? route->subject_template : envelope->subject_template;
+	int prefix = 0;
+
+	if (envelope->subject_prefix != NULL)
+	{
+		prefix = snprintf(subjects, SUBJECTS_SIZE, "%s.", envelope->subject_prefix);
+		if (run->target_stream != NULL && envelope->routes.count > 0)
+			template = "{aggregate_type}";
+	}
+	return prefix < SUBJECTS_SIZE && outbox_encode_stream_subjects(template, subjects + prefix, (size_t) (SUBJECTS_SIZE - prefix)) >= 0;
+}
+
+/* A stream is connected to when its first event comes, so that no other one can stop the replay. Returns NULL if the run has ended. */
+static Broker *
+broker_of(OutboxRun *run, const char *stream)
+{
+	OutboxPlayer *player = &run->player;
+	char subjects[SUBJECTS_SIZE] = "";
+	OutboxRunTarget target = {stream, NULL, subjects};
+	int at = player->broker_count;
+
+	for (int i = 0; i < player->broker_count; i++)
+	{
+		if (strcmp(run->streams[i], stream) == 0)
+			return player->brokers[i];
+	}
+	target.route = route_to(run->envelope, stream);
+	if (at > OUTBOX_MAX_ROUTED_STREAMS)
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "the routes lead to too many streams");
+	else if (!name_subjects(run, target.route, subjects))
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "the prefix or a subject template is too long");
+	else
+	{
+		run->streams[at] = stream;
+		run->owner->connect(run, &target, &player->brokers[at]);
+		player->broker_count += player->brokers[at] != NULL;
+	}
+	return run->state == OUTBOX_RUN_RUNNING ? player->brokers[at] : NULL;
+}
+
+/* Any other trouble of a stream may pass, or shows in the answers to messages. */
+bool
+outbox_run_find_trouble(const OutboxRun *run, BrokerState state, BrokerStatus *status)
+{
+	sigset_t saved;
+	bool found = false;
+
+	outbox_signals_block(&saved);
+	for (int i = 0; i < run->player.broker_count && !found; i++)
+	{
+		broker_get_status(run->player.brokers[i], status);
+		found = status->state == state && status->text[0] != '\0' && (state != BROKER_ONLINE || status->facts.no_ack);
+	}
+	outbox_signals_restore(&saved);
+	return found;
+}
+
+int64_t
+outbox_run_wait_limit(const OutboxRun *run, int64_t wait_us)
+{
+	sigset_t saved;
+
+	outbox_signals_block(&saved);
+	for (int i = 0; i < run->player.broker_count; i++)
+	{
+		int64_t limit_us = broker_poll_within(run->player.brokers[i]) * INT64_C(1000);
+
+		if (limit_us >= 0 && (wait_us < 0 || limit_us < wait_us))
+			wait_us = limit_us;
+	}
+	outbox_signals_restore(&saved);
+	return wait_us;
+}
+
+/* ------------------------------------------------------------------ reading */
+
+void
+outbox_run_close(OutboxRun *run)
+{
+	while (run->batch_at < run->batch_count)
+		free(run->batch[run->batch_at++].block);
+	if (run->source != NULL)
+		run->source->close(run->source);
+	run->source = NULL;
+}
+
+/* Reading continues after the position that is reached. */
+static void
+open_source(OutboxRun *run)
+{
+	outbox_run_close(run);
+	run->source_ended = false;
+	run->source = run->owner->open(run, run->player.reached);
+}
+
+/* Adds an event's message to the batch, and returns its size. */
+static size_t
+add_message(OutboxRun *run, OutboxRow *row)
+{
+	OutboxRunMessage *next = &run->batch[run->batch_count];
+	OutboxEnvelope envelope = *run->envelope;
+	const char *error;
+	char text[OUTBOX_SOURCE_TEXT_SIZE];
+	size_t size = 0;
+
+	envelope.stream = run->target_stream != NULL ? run->target_stream : outbox_run_routed_stream(run->envelope, row);
+	next->broker = broker_of(run, envelope.stream);
+	if (next->broker == NULL)
+		return 0;
+	next->position = row->position;
+	next->created_at = row->created_at;
+	next->aggregate = outbox_source_aggregate(row);
+	next->block = outbox_envelope_make(&envelope, row, 0, &next->message, &size, &error);
+	if (next->block != NULL)
+	{
+		run->batch_count++;
+		return size;
+	}
+	snprintf(text, sizeof(text), "could not build the message of position %lld: %s", (long long) row->position, error);
+	outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, text);
+	return 0;
+}
+
+static void
+read_batch(OutboxRun *run)
+{
+	OutboxSourceResult got = OUTBOX_SOURCE_ROW;
+	size_t bytes = 0;
+	OutboxRow row;
+
+	run->batch_at = run->batch_count = 0;
+	while (got == OUTBOX_SOURCE_ROW && run->state == OUTBOX_RUN_RUNNING && run->batch_count < OUTBOX_RUN_BATCH && bytes < BATCH_BYTES)
+	{
+		got = run->owner->next(run->source, &row);
+		if (got == OUTBOX_SOURCE_ROW)
+			bytes += add_message(run, &row);
+	}
+	if (got == OUTBOX_SOURCE_FAILED)
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, run->source->error);
+	run->source_ended = got == OUTBOX_SOURCE_END;
+	if (run->source->rest != NULL)
+		run->source->rest(run->source);
+}
+
+/* ------------------------------------------------------------------ sending */
+
+static bool
+all_is_sent(const OutboxRun *run)
+{
+	return run->source_ended && run->batch_at == run->batch_count;
+}
+
+/* Returns what outbox_run_step() does. */
+static int64_t
+send_batch(OutboxRun *run)
+{
+	OutboxPlayer *player = &run->player;
+	int64_t wait_us = -1;
+	sigset_t saved;
+
+	if (run->paused || run->cancelled || all_is_sent(run))
+		return -1;
+	if (run->batch_at == run->batch_count)
+		read_batch(run);
+	outbox_signals_block(&saved);
+	while (run->state == OUTBOX_RUN_RUNNING && run->batch_at < run->batch_count)
+	{
+		OutboxRunMessage *next = &run->batch[run->batch_at];
+
+		if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), &wait_us) ||
+			!outbox_player_send_to(player, next->broker, &next->message, next->position, next->created_at, next->aggregate))
+			break;
+		free(next->block);
+		run->batch_at++;
+	}
+	for (int i = 0; i < player->broker_count; i++)
+		broker_flush(player->brokers[i]);
+	outbox_signals_restore(&saved);
+	return run->batch_at == run->batch_count ? 0 : wait_us;
+}
+
+/* What may or may not be stored is sent again, after a pause. */
+static void
+retry(OutboxRun *run, int64_t now_us)
+{
+	OutboxPlayer *player = &run->player;
+
+	run->tries = player->done > run->tried_at_done ? 1 : run->tries + 1;
+	run->tried_at_done = player->done;
+	if (run->tries > MAX_TRIES)
+	{
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, player->text);
+		return;
+	}
+	if (run->owner->before_retry != NULL)
+		run->owner->before_retry(run);
+	run->ahead += outbox_player_ahead(player);
+	outbox_player_rewind(player);
+	run->retry_at = now_us + (RETRY_BASE_US << (run->tries - 1));
+	open_source(run);
+}
+
+/* Call this only when nothing is in flight. */
+static void
+judge(OutboxRun *run, int64_t now_us)
+{
+	int64_t done = run->done_before + run->player.done;
+	BrokerStatus status;
+
+	if (run->cancelled)
+		outbox_run_end(run, OUTBOX_RUN_CANCELLED, "interrupted");
+	else if (run->player.trouble == OUTBOX_PLAYER_UNKNOWN)
+		retry(run, now_us);
+	else if (run->player.trouble == OUTBOX_PLAYER_REFUSED)
+		outbox_run_end(run, OUTBOX_RUN_REFUSED, run->player.text);
+	else if (outbox_run_find_trouble(run, BROKER_ONLINE, &status))
+		outbox_run_end(run, OUTBOX_RUN_REFUSED, status.text);
+	else if (all_is_sent(run) && done < run->expected)
+	{
+		run->state = OUTBOX_RUN_BAD_SOURCE;
+		snprintf(run->text, sizeof(run->text), "the source has changed: it has yielded only %lld of the %lld events that it had at first",
+				 (long long) done, (long long) run->expected);
+	}
+	else if (all_is_sent(run))
+		outbox_run_end(run, OUTBOX_RUN_DONE, "");
+}
+
+void
+outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after)
+{
+	outbox_player_begin(&run->player, NULL, rate, OUTBOX_PLAYER_WINDOW);
+	run->player.reached = after;
+	open_source(run);
+	if (run->state == OUTBOX_RUN_RUNNING && (run->target_stream != NULL || run->envelope->routes.count == 0))
+		(void) broker_of(run, run->target_stream != NULL ? run->target_stream : run->envelope->stream);
+}
+
+int64_t
+outbox_run_step(OutboxRun *run, OutboxLiveTraffic live)
+{
+	int64_t now_us = run->owner->now();
+	int64_t wait_us = -1;
+	sigset_t saved;
+
+	outbox_signals_block(&saved);
+	outbox_player_poll(&run->player, now_us, live);
+	outbox_signals_restore(&saved);
+	if (now_us >= run->retry_at)
+		wait_us = send_batch(run);
+	if (run->state == OUTBOX_RUN_RUNNING && outbox_player_in_flight(&run->player) == 0)
+		judge(run, now_us);
+	return now_us < run->retry_at ? run->retry_at - now_us : wait_us;
+}

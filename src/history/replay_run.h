@@ -1,0 +1,115 @@
+/*
+ * replay_run.h
+ *	  One run of a replay, from its source to its streams.
+ *
+ * The server's worker and the command outbox-replay both fill in an OutboxRun,
+ * call outbox_run_begin(), and then alternate between outbox_run_step() and a
+ * wait for the connections, until the run has ended.
+ */
+#ifndef OUTBOX_REPLAY_RUN_H
+#define OUTBOX_REPLAY_RUN_H
+
+#include "history/replay_player.h"
+#include "history/replay_source.h"
+
+/* Messages are built in batches, so that a source in the database needs one transaction for each batch. */
+#define OUTBOX_RUN_BATCH 256
+
+typedef enum OutboxRunState
+{
+	OUTBOX_RUN_RUNNING,
+	OUTBOX_RUN_DONE,
+	OUTBOX_RUN_CANCELLED,
+	OUTBOX_RUN_BAD_SOURCE,
+	OUTBOX_RUN_UNREACHABLE,
+	OUTBOX_RUN_REFUSED
+} OutboxRunState;
+
+/* A stream that the run needs a connection to. */
+typedef struct OutboxRunTarget
+{
+	const char *stream;
+	const OutboxRoute *route; /* NULL: none leads there */
+	const char *subjects; /* what the stream listens to if it is created */
+} OutboxRunTarget;
+
+typedef struct OutboxRunMessage
+{
+	void *block; /* holds the message, and is freed when that is sent */
+	BrokerMessage message;
+	Broker *broker;
+	int64_t position;
+	int64_t created_at;
+	uint64_t aggregate;
+} OutboxRunMessage;
+
+typedef struct OutboxRun OutboxRun;
+
+/* What the run asks of its owner. A function that fails calls outbox_run_end() or does not return. */
+typedef struct OutboxRunOwner
+{
+	int64_t (*now)(void); /* microseconds of a clock that is never set back */
+	OutboxReplaySource *(*open)(OutboxRun *run, int64_t after);
+	OutboxSourceResult (*next)(OutboxReplaySource *source, OutboxRow *row);
+	/* Stores a new connection in *broker, which is one of the player's. */
+	void (*connect)(OutboxRun *run, const OutboxRunTarget *target, Broker **broker);
+	void (*before_retry)(OutboxRun *run); /* optional; the player still shows its trouble */
+} OutboxRunOwner;
+
+struct OutboxRun
+{
+	/* The owner sets these before the run begins. */
+	const OutboxRunOwner *owner;
+	const OutboxEnvelope *envelope;
+	const char *target_stream; /* NULL: each event goes where its route leads */
+	int64_t done_before; /* events that earlier runs have sent */
+	int64_t ahead; /* stored messages that are sent again, also those of earlier runs */
+
+	/* The owner may change these between two steps. */
+	int64_t expected; /* events of all runs; a source with fewer has changed. -1: not known */
+	bool paused;
+	bool cancelled; /* the run ends when nothing is in flight */
+
+	OutboxRunState state;
+	char text[OUTBOX_SOURCE_TEXT_SIZE]; /* why it has ended */
+	OutboxPlayer player;
+
+	/* The rest is private. */
+	const char *streams[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* of the player's brokers */
+	OutboxReplaySource *source;
+	bool source_ended;
+	OutboxRunMessage batch[OUTBOX_RUN_BATCH];
+	int batch_at;
+	int batch_count;
+	int tries;
+	int64_t tried_at_done;
+	int64_t retry_at;
+};
+
+/* The stream that an event's route leads to, or else the default one. */
+static inline const char *
+outbox_run_routed_stream(const OutboxEnvelope *envelope, const OutboxRow *row)
+{
+	const OutboxRoute *route = outbox_route_choose(&envelope->routes, row->aggregate_type, row->aggregate_id);
+
+	return route != NULL ? route->stream : envelope->stream;
+}
+
+extern void outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after);
+
+/* Takes answers and sends what may be sent. Returns the microseconds until there is more to send; -1: after an answer. */
+extern int64_t outbox_run_step(OutboxRun *run, OutboxLiveTraffic live);
+
+/* Shortens a wait to what the connections need. -1 is a wait without end. */
+extern int64_t outbox_run_wait_limit(const OutboxRun *run, int64_t wait_us);
+
+/* The first reason counts. */
+extern void outbox_run_end(OutboxRun *run, OutboxRunState state, const char *text);
+
+/* Whether a connection is offline or, for BROKER_ONLINE, has a stream that acknowledges nothing. */
+extern bool outbox_run_find_trouble(const OutboxRun *run, BrokerState state, BrokerStatus *status);
+
+/* Closes the source. The connections are the owner's to close. */
+extern void outbox_run_close(OutboxRun *run);
+
+#endif /* OUTBOX_REPLAY_RUN_H */
