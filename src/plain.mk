@@ -4,7 +4,7 @@
 #   $(eval $(call plain_rules,SRC,BUILD,COMPILE))   the rules: SRC is this folder, COMPILE a compiler with its flags
 #   $(call plain_archives,BUILD)                    all archives, in the order in which they are linked
 
-PLAIN_FOLDERS = history broker schedule wire
+PLAIN_FOLDERS = history publish receive scan broker schedule wire
 
 plain_archives = $(PLAIN_FOLDERS:%=$(1)/lib%.a)
 plain_objects = $(patsubst $(1)/%.c,$(2)/%.o,$(sort $(wildcard $(3:%=$(1)/%/*.c))))

@@ -1,5 +1,5 @@
 -- ------------------------------------------------ streams that lose events
--- See src/relay/loss.c and src/broker/broker_mark.c. A dump has both tables, so a copy holds its streams against them once it is armed.
+-- See src/relay/loss.c and src/publish/broker_mark.c. A dump has both tables, so a copy holds its streams against them once it is armed.
 
 CREATE TABLE outbox.stream_mark (
     stream           text    PRIMARY KEY,

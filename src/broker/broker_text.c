@@ -212,3 +212,32 @@ broker_thread_start(pthread_t *thread, void *(*start)(void *), void *argument)
 	outbox_signals_restore(&before);
 	return failed == 0;
 }
+
+/* The server's limit for a protocol line, less the verb and the sizes in it. */
+#define MAX_SUBJECT_LEN (4096 - 48 - BROKER_REPLY_SUBJECT_SIZE)
+
+static bool
+valid_token(const char *token, size_t len)
+{
+	return len > 0 && !(len == 1 && (token[0] == '*' || token[0] == '>'));
+}
+
+/* Tokens of visible characters with dots between them, no wildcard. */
+bool
+broker_subject_valid(const char *subject)
+{
+	const char *token = subject;
+	const char *c;
+
+	for (c = subject; *c != '\0'; c++)
+	{
+		if ((unsigned char) *c <= ' ' || *c == 0x7f)
+			return false;
+		if (*c != '.')
+			continue;
+		if (!valid_token(token, (size_t) (c - token)))
+			return false;
+		token = c + 1;
+	}
+	return valid_token(token, (size_t) (c - token)) && c - subject <= MAX_SUBJECT_LEN;
+}

@@ -13,7 +13,7 @@
 
 #include "access/tupdesc.h"
 
-#include "broker/broker_consume.h"
+#include "receive/broker_consume.h"
 #include "consume/consumer_queue.h"
 #include "runtime/consumers.h"
 #include "runtime/shmem.h"

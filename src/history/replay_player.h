@@ -12,7 +12,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 #include "history/traffic.h"
 #include "wire/route.h"
 

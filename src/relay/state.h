@@ -13,7 +13,7 @@
 
 #include "utils/hsearch.h"
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 #include "broker/complaint.h"
 #include "log/catalog.h"
 #include "log/held.h"

@@ -24,7 +24,7 @@
 #include "log/log.h"
 #include "log/log_merge.h"
 #include "log/ring.h"
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 #include "runtime/children.h"
 
 /* Rows that a transaction looks at, whether they match or not: some milliseconds. */

@@ -24,7 +24,7 @@
 #include "history/replay_clickhouse.h"
 #include "history/replay_filter.h"
 #include "log/log.h"
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 
 bool
 outbox_replay_is_outside(const OutboxReplayJob *job)

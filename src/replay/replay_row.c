@@ -14,7 +14,7 @@
 
 #include "log/held.h"
 #include "log/log.h"
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 
 /* Column numbers; 0 or below: there is none. */
 struct OutboxRowShape

@@ -5,7 +5,8 @@
 #ifndef OUTBOX_REPLAY_SEND_H
 #define OUTBOX_REPLAY_SEND_H
 
-#include "replay/replay_worker.h"
+#include "jobs/replay_worker.h"
+#include "replay/replay_sources.h"
 
 /* Opens a job's events after a position. */
 typedef OutboxReplaySource *(*OutboxReplayOpen)(int64 after);

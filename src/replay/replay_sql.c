@@ -16,7 +16,7 @@
 #include "utils/snapmgr.h"
 #include "utils/tuplestore.h"
 
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 
 /* Rows that are taken from there at once, in a transaction of their own. */
 #define BATCH 1000

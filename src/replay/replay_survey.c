@@ -17,7 +17,7 @@
 #include "log/held.h"
 #include "log/log.h"
 #include "log/routes.h"
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 #include "runtime/settings.h"
 #include "runtime/worker.h"
 #include "wire/encode.h"

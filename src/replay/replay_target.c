@@ -11,7 +11,7 @@
 #include "miscadmin.h"
 
 #include "broker/signals.h"
-#include "replay/replay_job.h"
+#include "replay/replay_sources.h"
 #include "runtime/nats_client.h"
 #include "runtime/settings.h"
 #include "wire/stream_config.h"

@@ -5,7 +5,7 @@
 #ifndef OUTBOX_NATS_CLIENT_H
 #define OUTBOX_NATS_CLIENT_H
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 
 extern BrokerConfig outbox_nats_config(const char *client_name);
 extern void outbox_nats_close_at_exit(Broker **broker);

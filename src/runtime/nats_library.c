@@ -7,7 +7,7 @@
 #include "funcapi.h"
 #include "utils/builtins.h"
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 
 PG_FUNCTION_INFO_V1(outbox_nats_library);
 

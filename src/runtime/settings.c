@@ -6,7 +6,7 @@
 
 #include "utils/guc.h"
 
-#include "broker/broker.h"
+#include "broker/broker_config.h"
 #include "history/archive_file.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"

@@ -1,4 +1,4 @@
-# Tests of the NATS layer (src/broker/, src/wire/ack.c) on its own: no PostgreSQL.
+# Tests of the NATS layer (src/broker/, src/publish/, src/receive/, src/wire/ack.c) on its own: no PostgreSQL.
 #
 #   make check        plain, TAP
 #   make check-asan   with AddressSanitizer, UBSan and leak detection
@@ -16,7 +16,7 @@ SRC = ../../src
 include $(SRC)/plain.mk
 TEST_SOURCES = broker_test.c broker_test_access.c broker_test_batch.c broker_test_consume.c broker_test_faults.c broker_test_moves.c broker_test_tls.c \
 	broker_test_side.c harness.c keys.c
-HEADERS = $(wildcard $(SRC)/broker/*.h $(SRC)/wire/*.h) ../pack_headers.h harness.h keys.h broker_test.h
+HEADERS = $(wildcard $(patsubst %,$(SRC)/%/*.h,publish receive broker wire)) ../pack_headers.h harness.h keys.h broker_test.h
 # A silent server is given up within seconds, not half a minute.
 PATIENCE = -DBROKER_PING_MS=1000 '-DBROKER_STALE_US=INT64_C(3000000)' -DBROKER_PONG_US=1200000 -DMAX_FAILED_LOOKS=1
 CFLAGS_ALL = $(PATIENCE) -std=c11 -O2 -g -Wall -Wextra -Werror -I$(SRC) $(NATS_CFLAGS) $(CFLAGS)
@@ -40,7 +40,7 @@ export SSL_CERT_FILE = /dev/null
 all: $(PROGRAMS:%=build/plain/%)
 
 # One directory of archives and programs per kind of build.
-archives = build/$(1)/libbroker.a build/$(1)/libwire.a
+archives = $(patsubst %,build/$(1)/lib%.a,publish receive broker wire)
 define KIND_RULES
 $(call plain_rules,$(SRC),build/$(1),$$(CC) $$(CFLAGS_ALL) $$($(1)_FLAGS))
 

@@ -15,7 +15,7 @@
 
 #include <nats/nats.h>
 
-#include "broker/broker_consume.h"
+#include "receive/broker_consume.h"
 #include "broker_test.h"
 #include "harness.h"
 

@@ -12,8 +12,8 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "broker/broker_consume.h"
-#include "broker/broker_internal.h"
+#include "receive/broker_consume.h"
+#include "publish/broker_publish_internal.h"
 #include "broker_test.h"
 #include "harness.h"
 

@@ -1,13 +1,13 @@
 /*
  * flight_test.c
- *	  Whose the server's answers "no responders" are: src/broker/broker_flight.c against a
+ *	  Whose the server's answers "no responders" are: src/publish/broker_flight.c against a
  *	  made-up server, which gives these at once and in order, and all others
  *	  whenever it likes.
  */
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "broker/broker_internal.h"
+#include "publish/broker_publish_internal.h"
 
 /* The sanitizers make a run many times slower, and look for other faults than a rare order. */
 #ifdef SANITIZED

@@ -10,7 +10,7 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 
 /* A server of our own: its folder, port and configuration outlive its process. */
 typedef struct Server

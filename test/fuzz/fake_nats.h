@@ -10,7 +10,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "broker/broker_internal.h"
+#include "publish/broker_publish_internal.h"
 
 /* A connection: what was written to it. */
 struct __natsConnection

@@ -1,7 +1,7 @@
 /*
  * header_fuzz.c
  *	  Headers given by the application: those that src/wire/encode.c lets pass are
- *	  never refused by src/broker/broker_message.c, and every receiver gets them
+ *	  never refused by src/publish/broker_message.c, and every receiver gets them
  *	  exactly as they were given, whatever it trims.
  *
  * Input: keys and values with NULs between.

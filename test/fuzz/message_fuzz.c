@@ -1,6 +1,6 @@
 /*
  * message_fuzz.c
- *	  Any message whatever, with keys that src/wire/broker_header.c lets pass, given to src/broker/broker_message.c: it is
+ *	  Any message whatever, with keys that src/wire/broker_header.c lets pass, given to src/publish/broker_message.c: it is
  *	  refused, or the server reads exactly this one message. No subject, header
  *	  or payload can add a protocol line or a header.
  *

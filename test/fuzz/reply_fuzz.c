@@ -1,6 +1,6 @@
 /*
  * reply_fuzz.c
- *	  What src/broker/broker_reply.c makes of a message on the reply subject: whose
+ *	  What src/publish/broker_reply.c makes of a message on the reply subject: whose
  *	  answer it is, and what it means. The parser of its data has a target of
  *	  its own (ack_fuzz.c).
  *

@@ -1,7 +1,7 @@
 /*
  * broker.c
  *	  The client of each relay, and its way to the server: stands in for
- *	  src/broker/broker*.c and keeps their contract, with a network that loses, doubles
+ *	  src/publish/ and keeps their contract, with a network that loses, doubles
  *	  and delays.
  *
  * Messages of one connection arrive in their order, as far as they do; when it
@@ -13,7 +13,7 @@
 #include "stream.h"
 #include "store.h"
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 
 #include <stdio.h>
 #include <string.h>

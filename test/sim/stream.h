@@ -9,7 +9,7 @@
 #include "message.h"
 #include "store.h"
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 
 extern void sim_stream_reset(void);
 

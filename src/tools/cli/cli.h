@@ -5,7 +5,7 @@
 #ifndef OUTBOX_CLI_H
 #define OUTBOX_CLI_H
 
-#include "broker/broker.h"
+#include "publish/broker.h"
 #include "history/replay_filter.h"
 #include "history/replay_run.h"
 #include "tools/cli_common.h"

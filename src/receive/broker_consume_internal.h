@@ -1,0 +1,100 @@
+/*
+ * broker_consume_internal.h
+ *	  What the files broker_consume*.c share; nobody else includes it.
+ *
+ * Everything behind "guarded by lock" is shared among threads; the rest is
+ * constant once the thread runs, or the thread's own. Holders are the owner, the
+ * thread, the subscription and the library's callbacks; the last one frees.
+ */
+#ifndef OUTBOX_BROKER_CONSUME_INTERNAL_H
+#define OUTBOX_BROKER_CONSUME_INTERNAL_H
+
+#include "receive/broker_consume.h"
+#include "broker/broker_internal.h"
+
+struct BrokerConsumer
+{
+	BrokerPost *post;
+	BrokerSettings *settings;
+	BrokerConsumeConfig config;
+	atomic_int	holders;
+	char		inbox[BROKER_REPLY_SUBJECT_SIZE];
+
+	/* the thread's */
+	char refusal[BROKER_TEXT_SIZE]; /* why a server that let us in was of no use */
+	natsSubscription *sub;
+	int64_t		start_at_us;	/* of config.start_new */
+	uint64_t	last_in_stream;	/* as the connection begins: sequence of the last message, and when it was stored */
+	int64_t		last_stored_ns;
+	int64_t		progress_at_us;	/* when the server is to be told that we are at work */
+	jsCtx	   *js;
+	jsOptions	bounds;
+	jsRetentionPolicy retention;
+	int64_t		consumers;		/* how many the stream had as the connection began */
+	bool		recovering;		/* messages of an earlier connection are still to be fetched again */
+	uint64_t	accounted;		/* removals up to this sequence raise no doubt any more */
+	uint64_t	last_at_look;	/* the stream's last sequence at the previous look; 0: there was none */
+	uint64_t	backlog;		/* what waited in the stream at the previous look; 0: nothing, or not known */
+	uint64_t	delivery_at_look;
+	uint64_t	removed_at_look; /* how many messages the stream had removed by then */
+	int			held_at_look;
+	int			failed_looks;	/* in a row */
+	uint64_t	removed_at_holes; /* how many it had removed when its holes were last read */
+
+	pthread_mutex_t lock;
+	pthread_cond_t work;		/* for the thread */
+	natsConnection *nc;			/* changed by the thread, under the lock */
+	/* guarded by lock */
+	bool		stop;
+	bool		dead;			/* the connection is of no use any more; status.text says why */
+	bool		may_be_denied;	/* the current request is optional */
+	BrokerConsumeStatus status;
+	BrokerReceived *unfinished;	/* all that was received and isn't finished */
+	int			unfinished_count;
+	int64_t		unfinished_bytes;
+	BrokerReceived *arrived_head; /* not yet taken */
+	BrokerReceived *arrived_tail;
+	BrokerReceived *finished;	/* to be acknowledged */
+	int			pull_left;		/* messages asked for that haven't come yet */
+	int64_t		pull_bytes_left;
+	int64_t		pull_until_us;
+	bool		next_is_large;	/* the next message exceeds max_bytes */
+	/* What the server allows; the thread changes it. */
+	int			window;
+	int			max_batch;		/* this and the next two are limits of one request */
+	int64_t		max_bytes;
+	int64_t		max_wait_ns;
+	uint64_t	last_delivery;	/* number of the last one; they are given out without a gap */
+	uint64_t	last_sequence;	/* the highest one that was received */
+	bool		exhausted;		/* the server has no request of ours, so messages wait in the stream */
+};
+
+/* broker_consume_base.c */
+extern void broker_consume_end(BrokerConsumer *consumer, const char *reason);
+extern void broker_consume_release(BrokerConsumer *consumer);
+extern void broker_consume_free(BrokerReceived *message);
+extern void broker_consume_pull(BrokerConsumer *consumer, int batch, int wait_ms);
+extern void broker_consume_wait(BrokerConsumer *consumer, int64_t until_us);
+extern bool broker_consume_complain(char *error, const char *action, const char *what, natsStatus status, jsErrCode code);
+
+/* broker_consume_limits.c */
+extern bool broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, bool exists, char *error);
+extern bool broker_consume_get_info(BrokerConsumer *consumer, jsConsumerInfo **info, char *error);
+extern bool broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error);
+
+/* broker_consume_receive.c */
+extern void broker_consume_receive(natsConnection *nc, natsSubscription *sub, natsMsg *msg, void *closure);
+
+/* broker_consume_recover.c */
+extern bool broker_consume_recover(BrokerConsumer *consumer);
+
+/* broker_consume_watch.c */
+extern void broker_consume_doubt(BrokerConsumer *consumer, uint64_t first, uint64_t last);
+extern bool broker_consume_stream_is_new(BrokerConsumer *consumer, const jsStreamInfo *stream);
+extern void broker_consume_look(BrokerConsumer *consumer, bool thorough);
+
+/* broker_consume_open.c */
+extern bool broker_consume_open(BrokerConsumer *consumer, const BrokerServer *server, char *error);
+extern void broker_consume_close(BrokerConsumer *consumer);
+
+#endif /* OUTBOX_BROKER_CONSUME_INTERNAL_H */

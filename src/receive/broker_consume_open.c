@@ -1,0 +1,641 @@
+/*
+ * broker_consume_open.c
+ *	  How a consumer's connection begins.
+ *
+ * Order. JetStream delivers in the stream's order, but what was delivered to a
+ * connection that has gone comes again only after its ack wait, behind newer
+ * messages. So the durable consumer is used as it is only if nothing of it is
+ * under way and it stands where its owner does; else it is made anew behind the
+ * owner's position, which is always known before the first message is asked for. A delivery number that is missing means that a message got
+ * lost on the way: the connection ends.
+ *
+ * With interest or work-queue retention the durable consumer is what keeps the
+ * messages, so it is kept wherever it can be: see broker_consume_recover.c.
+ */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "receive/broker_consume_internal.h"
+
+/* The description of a consumer that is there only to find out where to begin. */
+#define PROBE "outbox: finds out where to begin"
+
+#define MAX_PROBES 5
+
+/* With this suffix, a second consumer keeps the messages of an interest stream while the durable one is replaced. */
+#define KEEPER "_outbox_keeper"
+
+/* The server's clock is known well enough. */
+#define GOOD_PROBE_US 20000
+
+/* ----------------------------------------------------- the library's threads */
+
+static void
+take_complete(void *closure)
+{
+	broker_consume_release(closure);
+}
+
+static void
+take_error(natsConnection *nc, natsSubscription *sub, natsStatus status, void *closure)
+{
+	BrokerConsumer *consumer = closure;
+	bool		optional;
+
+	(void) nc;
+	(void) sub;
+	pthread_mutex_lock(&consumer->lock);
+	optional = consumer->may_be_denied;
+	pthread_mutex_unlock(&consumer->lock);
+	if (status == NATS_NOT_PERMITTED && !optional)
+		broker_consume_end(consumer, broker_nats_error(status));
+}
+
+static void
+take_closed(natsConnection *nc, void *closure)
+{
+	BrokerConsumer *consumer = closure;
+	const char *words = NULL;
+	bool		current;
+
+	pthread_mutex_lock(&consumer->lock);
+	current = consumer->nc == nc;
+	pthread_mutex_unlock(&consumer->lock);
+	natsConnection_GetLastError(nc, &words);
+	/* One that was left behind says nothing of the next one. */
+	if (current)
+		broker_consume_end(consumer, words == NULL || words[0] == '\0' ? "the connection was closed" : words);
+	broker_consume_release(consumer);
+}
+
+/* ------------------------------------------------------------ the consumer */
+
+/*
+ * Returns whether the consumer gets every sequence of the stream. A mirror can have gaps of its own.
+ * A filter that matches the stream's subjects is not enough, because these can change.
+ */
+static bool
+takes_everything(const char *filter, const jsStreamConfig *stream)
+{
+	return stream->Mirror == NULL && (filter[0] == '\0' || strcmp(filter, ">") == 0);
+}
+
+/* What the stream says of the position. */
+static bool
+look_at_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+{
+	const char *stream = consumer->settings->config.stream;
+	BrokerConsumeConfig *config = &consumer->config;
+	BrokerConsumeStatus *known = &consumer->status;
+	jsStreamInfo *info = NULL;
+	jsErrCode	code = 0;
+	natsStatus	status = js_GetStreamInfo(&info, js, stream, bounds, &code);
+	bool		is_new;
+
+	if (status != NATS_OK)
+	{
+		broker_consume_complain(error, "look up stream", stream, status, code);
+		if (status == NATS_NO_RESPONDERS || code == JSNotEnabledErr || code == JSNotEnabledForAccountErr || code == JSStreamNotFoundErr)
+			broker_add_api_advice(consumer->settings, error);
+		return false;
+	}
+	is_new = broker_consume_stream_is_new(consumer, info);
+	pthread_mutex_lock(&consumer->lock);
+	known->stream_created_ns = info->Created;
+	known->stream_max_age_ms = info->Config->MaxAge / 1000000;
+	known->stream_is_new = is_new;
+	if (known->stream_is_new)
+	{
+		config->position = 0;
+		config->mark.sequence = 0;
+	}
+	known->tried_up_to = 0;
+	known->contiguous = takes_everything(config->filter, info->Config);
+	consumer->retention = info->Config->Retention;
+	known->mark = (BrokerStreamMark) {info->State.LastTime > 0 ? info->State.LastSeq : 0, info->State.LastTime};
+	consumer->consumers = info->State.Consumers;
+	consumer->last_in_stream = info->State.LastSeq;
+	consumer->last_stored_ns = info->State.LastTime;
+	consumer->last_delivery = 0;
+	pthread_mutex_unlock(&consumer->lock);
+	jsStreamInfo_Destroy(info);
+	return true;
+}
+
+/* Makes a consumer at the position. */
+static bool
+create_consumer(BrokerConsumer *consumer, const char *name, char *error)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+	jsConsumerConfig wanted;
+
+	jsConsumerConfig_Init(&wanted);
+	wanted.Durable = name;
+	wanted.AckPolicy = js_AckExplicit;
+	wanted.AckWait = (int64_t) config->ack_wait_ms * 1000000;
+	wanted.MaxAckPending = 2 * config->window;
+	if (config->filter[0] != '\0')
+		wanted.FilterSubject = config->filter;
+	wanted.DeliverPolicy = js_DeliverAll;
+	/* A work queue allows no other beginning, and holds only what is not acknowledged. */
+	if (config->position > 0 && consumer->retention != js_WorkQueuePolicy)
+	{
+		wanted.DeliverPolicy = js_DeliverByStartSequence;
+		wanted.OptStartSeq = config->position + 1;
+	}
+	return broker_consume_configure(consumer, &wanted, false, error);
+}
+
+static bool
+is_probe(const jsConsumerInfo *info)
+{
+	const char *description = info->Config->Description;
+
+	return description != NULL && strcmp(description, PROBE) == 0;
+}
+
+/* Whether the consumer that is there is as it would be made, stands at the position, and nothing of it is under way. */
+static bool
+is_clean(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+	const jsConsumerConfig *found = info->Config;
+
+	return !is_probe(info) && info->NumAckPending == 0 && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 &&
+		found->BackOffLen == 0 && found->OptStartTime == 0 && !found->HeadersOnly &&
+		found->AckWait == (int64_t) config->ack_wait_ms * 1000000 &&
+		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, config->filter) == 0 &&
+		(!config->has_position || (info->Delivered.Stream == config->position && !consumer->status.stream_is_new));
+}
+
+/* ------------------------------------------------------- where to begin */
+
+static bool
+delete_consumer(BrokerConsumer *consumer, const char *durable, jsCtx *js, jsOptions *bounds, char *error)
+{
+	jsErrCode	code = 0;
+	natsStatus	status = js_DeleteConsumer(js, consumer->settings->config.stream, durable, bounds, &code);
+
+	return status == NATS_OK || code == JSConsumerNotFoundErr || broker_consume_complain(error, "remake consumer", durable, status, code);
+}
+
+static void
+write_start(char *to, size_t size, int64_t start_ns)
+{
+	time_t		seconds = (time_t) (start_ns / 1000000000);
+	struct tm	utc;
+	char		text[20];
+
+	gmtime_r(&seconds, &utc);
+	strftime(text, sizeof(text), "%Y-%m-%dT%H:%M:%S", &utc);
+	snprintf(to, size, "\"deliver_policy\":\"by_start_time\",\"opt_start_time\":\"%s.%09dZ\"", text, (int) (start_ns % 1000000000));
+}
+
+/*
+ * Makes the consumer for a moment, to read from it the server's time, and behind
+ * which sequence one begins that takes what was stored since start_ns (0: from now on).
+ * In JetStream's own JSON: the library (3.4 to 3.14, nats_EncodeTimeUTC()) writes
+ * fractions of a second without their leading zeros, so that .05 s becomes .5 s.
+ */
+static bool
+probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, int64_t *created_ns, uint64_t *position, char *error)
+{
+	const char *stream = consumer->settings->config.stream;
+	const char *durable = consumer->config.durable;
+	char		subject[BROKER_API_SUBJECT_SIZE];
+	char		start[96] = "\"deliver_policy\":\"new\"";
+	char		json[4 * BROKER_TEXT_SIZE];
+	natsMsg	   *answer = NULL;
+	jsConsumerInfo *info = NULL;
+	jsErrCode	code = 0;
+	natsStatus	status;
+
+	if (start_ns != 0)
+		write_start(start, sizeof(start), start_ns);
+	snprintf(subject, sizeof(subject), "%s.CONSUMER.DURABLE.CREATE.%s.%s", consumer->settings->api, stream, durable);
+	snprintf(json, sizeof(json),
+			 "{\"stream_name\":\"%s\",\"config\":{\"durable_name\":\"%s\",\"description\":\"" PROBE
+			 "\",\"ack_policy\":\"explicit\",\"replay_policy\":\"instant\",%s}}",
+			 stream, durable, start);
+	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, bounds->Wait);
+	natsMsg_Destroy(answer);
+	if (status == NATS_OK)
+		status = js_GetConsumerInfo(&info, js, stream, durable, bounds, &code);
+	if (status != NATS_OK)
+		return broker_consume_complain(error, "create consumer", durable, status, code);
+	*created_ns = info->Created;
+	*position = info->Delivered.Stream;
+	jsConsumerInfo_Destroy(info);
+	return delete_consumer(consumer, durable, js, bounds, error);
+}
+
+/*
+ * The server's time at start_at_us, whatever clock it has. That is known but for
+ * the time until the server's answer is here, and the earliest possible time is
+ * taken: better a message too many than one too few. So a slow answer is asked for again.
+ */
+static bool
+find_start_time(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t *start_ns, char *error)
+{
+	int64_t		unsure_us = INT64_MAX;
+
+	for (int i = 0; i < MAX_PROBES && unsure_us > GOOD_PROBE_US; i++)
+	{
+		int64_t		before_us = broker_now_us();
+		int64_t		created_ns = 0;
+		uint64_t	position;
+		int64_t		took_us;
+
+		if (!probe(consumer, js, bounds, 0, &created_ns, &position, error))
+			return false;
+		took_us = broker_now_us() - before_us;
+		if (took_us < unsure_us)
+			*start_ns = created_ns - (before_us + took_us - consumer->start_at_us) * 1000;
+		if (took_us < unsure_us)
+			unsure_us = took_us;
+	}
+	return true;
+}
+
+/* The position of who has none, and isn't to get what the stream had at start_at_us. */
+static bool
+find_start(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+{
+	int64_t		start_ns = 0;
+	int64_t		created_ns;
+
+	/* In most cases nothing was stored since then. */
+	if (!find_start_time(consumer, js, bounds, &start_ns, error))
+		return false;
+	consumer->config.position = consumer->last_in_stream;
+	return consumer->last_stored_ns < start_ns || probe(consumer, js, bounds, start_ns, &created_ns, &consumer->config.position, error);
+}
+
+/* Where a consumer stands: its acknowledgements tell, unless there was none. */
+static uint64_t
+position_of(const jsConsumerInfo *info, bool clean)
+{
+	uint64_t	position = clean ? info->Delivered.Stream : info->AckFloor.Stream;
+	uint64_t	start = info->Config->OptStartSeq;
+
+	return start > position ? start - 1 : position;
+}
+
+/*
+ * Gives the owner's position a value if it has none: the one of the consumer
+ * that is there (NULL: none), else where the owner wants to begin.
+ */
+static bool
+see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean, jsCtx *js, jsOptions *bounds, char *error)
+{
+	BrokerConsumeConfig *config = &consumer->config;
+
+	if (!config->has_position && info != NULL && !is_probe(info))
+		config->position = position_of(info, clean);
+	else if (!config->has_position && config->start_new && consumer->retention != js_WorkQueuePolicy)
+	{
+		/* A probe would be refused while there is another one. */
+		if ((info != NULL && !delete_consumer(consumer, config->durable, js, bounds, error)) || !find_start(consumer, js, bounds, error))
+			return false;
+	}
+	config->has_position = true;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->status.position = config->position;
+	pthread_mutex_unlock(&consumer->lock);
+	return true;
+}
+
+/* Returns whether the consumer delivers what ours would; its ack wait and window can be changed in place. */
+static bool
+is_like_ours(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const jsConsumerConfig *found = info->Config;
+
+	return !is_probe(info) && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 && found->BackOffLen == 0 &&
+		found->OptStartTime == 0 && !found->HeadersOnly &&
+		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, consumer->config.filter) == 0;
+}
+
+/* Returns whether the server has acknowledgements that the owner has lost, as after a failover or a restore of its database. */
+static bool
+is_ahead_of_owner(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+
+	return !consumer->status.stream_is_new && config->delivery > 0 && info->AckFloor.Consumer > config->delivery &&
+		info->AckFloor.Stream > config->position;
+}
+
+/*
+ * A consumer that has not delivered what the owner has handled was restored from
+ * a backup, and so was perhaps its stream, which then gives these sequences to other
+ * messages. They are read again; the owner knows those that it has seen.
+ */
+static void
+follow_restored_consumer(BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	BrokerConsumeConfig *config = &consumer->config;
+
+	if (config->has_position && config->delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < config->position)
+		config->position = position_of(info, false);
+}
+
+/*
+ * No consumer vouches for the position, so the stream may have been restored and have grown again.
+ * The position goes back to before the first message that was stored after the owner's mark.
+ */
+static bool
+follow_restored_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+{
+	BrokerConsumeConfig *config = &consumer->config;
+	uint64_t	unchanged = 0;
+	int64_t		created_ns;
+
+	/* A work queue allows no probe, and holds only what is not acknowledged. */
+	if (consumer->retention == js_WorkQueuePolicy)
+		config->position = 0;
+	if (config->position == 0 || config->mark.sequence == 0)
+		return true;
+	if (!probe(consumer, js, bounds, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
+		return false;
+	if (unchanged >= config->mark.sequence)
+		return true;
+	if (config->position > unchanged)
+		config->position = unchanged;
+	if (consumer->accounted > unchanged)
+		consumer->accounted = unchanged;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->status.rewritten_from = unchanged + 1;
+	pthread_mutex_unlock(&consumer->lock);
+	return true;
+}
+
+static void
+allow_denial(BrokerConsumer *consumer, bool allowed)
+{
+	pthread_mutex_lock(&consumer->lock);
+	consumer->may_be_denied = allowed;
+	pthread_mutex_unlock(&consumer->lock);
+}
+
+/*
+ * An interrupted replacement may have left its keeper, which would keep all messages for ever.
+ * A user who is not permitted to delete it could not have created it either.
+ */
+static bool
+delete_stray_keeper(BrokerConsumer *consumer, char *error)
+{
+	char		keeper[BROKER_TEXT_SIZE];
+	jsErrCode	code = 0;
+	natsStatus	status;
+
+	if (consumer->retention != js_InterestPolicy)
+		return true;
+	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, consumer->config.durable);
+	allow_denial(consumer, true);
+	status = js_DeleteConsumer(consumer->js, consumer->settings->config.stream, keeper, &consumer->bounds, &code);
+	allow_denial(consumer, false);
+	return status == NATS_OK || code == 0 || code == JSConsumerNotFoundErr || broker_consume_complain(error, "delete consumer", keeper, status, code);
+}
+
+/* Creates the durable consumer at the position, in place of the one that exists. An interest stream is never left without a consumer. */
+static bool
+replace_consumer(BrokerConsumer *consumer, bool exists, jsCtx *js, jsOptions *bounds, char *error)
+{
+	const char *durable = consumer->config.durable;
+	char		keeper[BROKER_TEXT_SIZE];
+	bool		interest = consumer->retention == js_InterestPolicy;
+
+	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, durable);
+	/* An interrupted attempt may have left its keeper. */
+	if (exists && interest && !(delete_consumer(consumer, keeper, js, bounds, error) && create_consumer(consumer, keeper, error)))
+		return false;
+	if ((exists && !delete_consumer(consumer, durable, js, bounds, error)) || !create_consumer(consumer, durable, error))
+		return false;
+	if (!exists)
+		return consumer->consumers == 0 || delete_stray_keeper(consumer, error);
+	return !interest || delete_consumer(consumer, keeper, js, bounds, error);
+}
+
+/* Creates the durable consumer, which does not exist. */
+static bool
+begin_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+{
+	return follow_restored_stream(consumer, js, bounds, error) && see_to_position(consumer, NULL, false, js, bounds, error) &&
+		replace_consumer(consumer, false, js, bounds, error);
+}
+
+/* Deals with a durable consumer that is there. */
+static bool
+take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOptions *bounds, char *error)
+{
+	bool		retains = consumer->retention != js_LimitsPolicy;
+	bool		ahead = retains && is_ahead_of_owner(consumer, info);
+	bool		kept;
+
+	if (info->Config->DeliverSubject != NULL && info->Config->DeliverSubject[0] != '\0')
+	{
+		broker_text(error, "consumer \"%s\" is push based", consumer->config.durable);
+		return false;
+	}
+	if (!retains && consumer->config.mark.sequence > 0 && info->Delivered.Stream < consumer->config.position)
+		return delete_consumer(consumer, consumer->config.durable, js, bounds, error) && begin_consumer(consumer, js, bounds, error);
+	follow_restored_consumer(consumer, info);
+	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= consumer->last_in_stream : is_clean(consumer, info);
+	consumer->recovering = kept && info->NumAckPending > 0;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->status.tried_up_to = kept && !consumer->recovering ? 0 : info->Delivered.Stream;
+	/* Should a request of an earlier connection still take something, it shows. */
+	consumer->last_delivery = kept ? info->Delivered.Consumer : 0;
+	pthread_mutex_unlock(&consumer->lock);
+	if (ahead && !consumer->status.contiguous)
+		broker_consume_doubt(consumer, consumer->config.position + 1, info->AckFloor.Stream);
+	if (!see_to_position(consumer, info, kept && !consumer->recovering, js, bounds, error))
+		return false;
+	if (!kept)
+		return replace_consumer(consumer, true, js, bounds, error);
+	if (consumer->consumers > 1 && !delete_stray_keeper(consumer, error))
+		return false;
+	return consumer->recovering || broker_consume_adjust(consumer, consumer->config.ack_wait_ms, error);
+}
+
+/* Leaves a consumer that begins behind the position. */
+static bool
+see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+	jsConsumerInfo *info = NULL;
+	jsErrCode	code = 0;
+	natsStatus	status = js_GetConsumerInfo(&info, js, consumer->settings->config.stream, config->durable, bounds, &code);
+	bool		ready;
+
+	consumer->recovering = false;
+	if (status == NATS_NOT_FOUND || code == JSConsumerNotFoundErr)
+	{
+		/* An interest stream has kept nothing for us since somebody deleted the consumer. */
+		if (consumer->retention == js_InterestPolicy && config->has_position && !consumer->status.stream_is_new &&
+			!consumer->status.contiguous && consumer->last_in_stream > consumer->accounted)
+			broker_consume_doubt(consumer, consumer->accounted + 1, consumer->last_in_stream);
+		return begin_consumer(consumer, js, bounds, error);
+	}
+	if (status != NATS_OK)
+		return broker_consume_complain(error, "look up consumer", config->durable, status, code);
+	ready = take_over(consumer, info, js, bounds, error);
+	jsConsumerInfo_Destroy(info);
+	return ready;
+}
+
+/* Whoever is new to a stream has not missed what was removed before. The holes of that time cannot be told from later ones. */
+static bool
+begin_account(BrokerConsumer *consumer, char *error)
+{
+	const char *name = consumer->settings->config.stream;
+	jsStreamInfo *stream = NULL;
+	jsErrCode	code = 0;
+	natsStatus	status = js_GetStreamInfo(&stream, consumer->js, name, &consumer->bounds, &code);
+	uint64_t	before;
+
+	if (status != NATS_OK)
+		return broker_consume_complain(error, "look up stream", name, status, code);
+	before = stream->State.LastSeq - stream->State.Msgs;
+	if (stream->State.Msgs > 0 && stream->State.FirstSeq != before + 1)
+		before = stream->State.LastSeq;
+	consumer->accounted = before > consumer->config.position ? before : consumer->config.position;
+	jsStreamInfo_Destroy(stream);
+	return true;
+}
+
+/* Prepares the durable consumer, and says where the owner's account of messages begins. */
+static bool
+prepare(BrokerConsumer *consumer, char *error)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+	bool		had_position = config->has_position;
+
+	if (!look_at_stream(consumer, consumer->js, &consumer->bounds, error))
+		return false;
+	consumer->accounted = config->reached > config->position ? config->reached : config->position;
+	if (consumer->accounted > consumer->last_in_stream)
+		consumer->accounted = consumer->last_in_stream;
+	if (!see_to_consumer(consumer, consumer->js, &consumer->bounds, error))
+		return false;
+	if ((!had_position || consumer->status.stream_is_new) && !begin_account(consumer, error))
+		return false;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->status.reached = consumer->accounted;
+	consumer->exhausted = true;
+	pthread_mutex_unlock(&consumer->lock);
+	return true;
+}
+
+static bool
+subscribe(BrokerConsumer *consumer, char *error)
+{
+	const char *prefix = consumer->settings->config.inbox_prefix;
+	natsInbox  *inbox = NULL;
+	natsStatus	status = natsInbox_Create(&inbox);
+
+	if (status == NATS_OK)
+	{
+		snprintf(consumer->inbox, sizeof(consumer->inbox), "%s%s%s", prefix, prefix[0] != '\0' ? "." : "",
+				 prefix[0] != '\0' ? inbox + strlen("_INBOX.") : inbox);
+		natsInbox_Destroy(inbox);
+		/* For take_complete(). */
+		atomic_fetch_add(&consumer->holders, 1);
+		status = natsConnection_Subscribe(&consumer->sub, consumer->nc, consumer->inbox, broker_consume_receive, consumer);
+		if (status == NATS_OK)
+			status = natsSubscription_SetOnCompleteCB(consumer->sub, take_complete, consumer);
+		if (status != NATS_OK)
+			atomic_fetch_sub(&consumer->holders, 1);
+	}
+	if (status == NATS_OK)
+		status = natsSubscription_SetPendingLimits(consumer->sub, -1, -1);
+	if (status != NATS_OK)
+		broker_text(error, "could not subscribe to the reply subject: %s", broker_nats_error(status));
+	return status == NATS_OK;
+}
+
+/* --------------------------------------------------------------- connecting */
+
+static void
+set_connection(BrokerConsumer *consumer, natsConnection *nc)
+{
+	pthread_mutex_lock(&consumer->lock);
+	consumer->nc = nc;
+	pthread_mutex_unlock(&consumer->lock);
+}
+
+static bool
+connect_to(BrokerConsumer *consumer, const BrokerServer *server, char *error)
+{
+	natsConnection *nc = NULL;
+	natsOptions *options = broker_options_create(consumer->settings, server, error);
+	natsStatus	status;
+
+	if (options == NULL)
+		return false;
+	status = natsOptions_SetErrorHandler(options, take_error, consumer);
+	if (status == NATS_OK)
+		status = natsOptions_SetClosedCB(options, take_closed, consumer);
+	/* No PINGs, for broker_hang_up(). The looks at the stream notice a silent server. */
+	if (status == NATS_OK)
+		status = natsOptions_SetPingInterval(options, 0);
+	if (status == NATS_OK)
+		status = natsOptions_SetWriteDeadline(options, consumer->settings->config.connect_timeout_ms);
+	if (status == NATS_OK)
+	{
+		/* For take_closed(), which runs once for a connection that was made. */
+		atomic_fetch_add(&consumer->holders, 1);
+		status = broker_connect(&nc, options, consumer->settings, server);
+		if (status == NATS_OK)
+			set_connection(consumer, nc);
+		else
+			atomic_fetch_sub(&consumer->holders, 1);
+	}
+	if (status != NATS_OK)
+		broker_options_error(consumer->settings, status, error);
+	natsOptions_Destroy(options);
+	return status == NATS_OK;
+}
+
+/*
+ * The connection first, which ends its reading thread: before 3.8 that one may
+ * still use a subscription that is destroyed while a message comes in.
+ */
+void
+broker_consume_close(BrokerConsumer *consumer)
+{
+	natsConnection *nc = consumer->nc;
+
+	set_connection(consumer, NULL);
+	jsCtx_Destroy(consumer->js);
+	consumer->js = NULL;
+	broker_hang_up(nc);
+	natsSubscription_Destroy(consumer->sub);
+	consumer->sub = NULL;
+}
+
+/* Everything that comes before the first message. */
+bool
+broker_consume_open(BrokerConsumer *consumer, const BrokerServer *server, char *error)
+{
+	bool		ready;
+
+	if (!connect_to(consumer, server, error))
+		return false;
+	jsOptions_Init(&consumer->bounds);
+	consumer->bounds.Wait = consumer->settings->config.connect_timeout_ms;
+	ready = broker_jetstream(&consumer->js, consumer->nc, consumer->settings) == NATS_OK && prepare(consumer, error) && subscribe(consumer, error);
+	pthread_mutex_lock(&consumer->lock);
+	/* What the server had to say of a permission tells more than the timeout that followed. */
+	if (!ready && consumer->dead && consumer->status.text[0] != '\0')
+		memcpy(error, consumer->status.text, BROKER_TEXT_SIZE);
+	pthread_mutex_unlock(&consumer->lock);
+	return ready;
+}

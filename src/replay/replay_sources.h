@@ -1,0 +1,59 @@
+/*
+ * replay_sources.h
+ *	  The sources and the target of a replay in the server.
+ */
+#ifndef OUTBOX_REPLAY_SOURCES_H
+#define OUTBOX_REPLAY_SOURCES_H
+
+#include "jobs/replay_job.h"
+
+#include "history/replay_filter.h"
+#include "history/replay_run.h"
+#include "log/held.h"
+
+/* replay_target.c */
+extern void outbox_replay_give_way(void);
+extern void outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, Broker **broker);
+
+/* replay_log.c */
+static inline bool
+outbox_replay_is_log(const OutboxReplayJob *job)
+{
+	return strcmp(job->source, "log") == 0;
+}
+
+extern OutboxReplaySource *outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database,
+												  const OutboxEnvelope *envelope, int64 behind);
+extern bool outbox_replay_log_count(OutboxReplaySource *source, int64 *count);
+
+/* A row of the log, and what is recorded of its publication. */
+typedef struct OutboxLogVisit
+{
+	OutboxLogRow log;			/* without its payload */
+	int64		payload_size;
+	bool		id_given;		/* by the caller of enqueue() */
+	bool		published;
+	bool		has_failed;		/* at least one attempt has */
+	TimestampTz settled_at;		/* DT_NOEND: the ledger doesn't have it */
+	const char *stream;			/* NULL: the ledger names none */
+	bool		outside;		/* an outside relay has published it */
+} OutboxLogVisit;
+
+extern bool outbox_replay_log_visit(OutboxReplaySource *source, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
+extern void outbox_replay_log_skip(OutboxReplaySource *source, int64 position);
+
+/* replay_sql.c */
+extern OutboxReplaySource *outbox_replay_sql_open(const OutboxReplayJob *job, int64 behind, int64 *count);
+
+/* replay_outside.c: sources that the database doesn't read */
+extern void outbox_replay_filter_of(const OutboxReplayJob *job, OutboxReplayFilter *filter);
+extern bool outbox_replay_is_outside(const OutboxReplayJob *job);
+extern OutboxSourceResult outbox_replay_outside_next(OutboxReplaySource *source, OutboxRow *row);
+extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind);
+
+/* replay_row.c */
+typedef struct OutboxRowShape OutboxRowShape;
+extern OutboxRowShape *outbox_row_shape(TupleDesc desc);
+extern void outbox_row_read(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, OutboxRow *row);
+
+#endif /* OUTBOX_REPLAY_SOURCES_H */

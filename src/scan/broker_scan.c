@@ -1,0 +1,286 @@
+/*
+ * broker_scan.c
+ *	  The thread that reads a whole stream, and decides that it has seen all of it.
+ *
+ * A message that isn't seen counts as lost, so silence proves nothing: a consumer
+ * may be on a replica that lags. A scan succeeds only if it has read at least as
+ * many messages as the stream's leader counts up to there.
+ */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "scan/broker_scan_internal.h"
+
+/* So many requests in a row may bring no message before the scan fails. */
+#define MAX_TRIES 10
+#define INFO_TRIES 3
+
+/* If the last messages were removed meanwhile, none says that it is the last. Then so many new consumers must be empty. */
+#define EMPTY_ANSWERS 3
+
+/* A gentle scan's longest pause. It is far from the time after which the server removes an idle consumer. */
+#define MAX_PAUSE_US 100000
+
+static void
+release(BrokerScan *scan)
+{
+	if (atomic_fetch_sub(&scan->holders, 1) > 1)
+		return;
+	for (int i = 0; i < 2; i++)
+	{
+		if (scan->sockets[i] >= 0)
+			close(scan->sockets[i]);
+	}
+	if (scan->settings != NULL)
+		broker_settings_release(scan->settings);
+	free(scan);
+}
+
+/* --------------------------------------------------------------- the stream */
+
+/* The API shows no such stream. It may still take messages in another domain or account, and is not lost then. */
+static void
+confirm_absence(BrokerScan *scan)
+{
+	const BrokerConfig *config = &scan->settings->config;
+	BrokerWish wish = {.name = config->stream, .subjects = config->stream_subjects, .schedule_subjects = ""};
+	BrokerStream stream = {0};
+
+	if (broker_stream_look(&scan->side, &wish, false, &stream, scan->result.text) == BROKER_SIGHT_ABSENT && !stream.hidden)
+		scan->result.end = BROKER_SCAN_NO_STREAM;
+	else if (stream.hidden)
+	{
+		broker_text(scan->result.text, "stream \"%s\" takes events, but JetStream's API does not show it", config->stream);
+		broker_add_api_advice(scan->settings, scan->result.text);
+	}
+	else if (scan->result.text[0] == '\0')
+		broker_text(scan->result.text, "stream \"%s\" was just being created", config->stream);
+}
+
+/* One late answer must not cost all that was read. */
+static natsStatus
+ask_for_info(BrokerScan *scan, natsMsg **answer)
+{
+	const BrokerConfig *config = &scan->settings->config;
+	natsStatus status = NATS_TIMEOUT;
+
+	for (int i = 0; i < INFO_TRIES && status == NATS_TIMEOUT; i++)
+		status = broker_side_ask(&scan->side, "STREAM.INFO.", config->stream, "", config->connect_timeout_ms, answer);
+	return status;
+}
+
+/* Brings facts and extent up to date. If that fails, the result says why. */
+static bool
+look(BrokerScan *scan)
+{
+	BrokerScanResult *result = &scan->result;
+	OutboxStreamExtent before = result->extent;
+	OutboxSubjectList subjects;
+	natsMsg *answer;
+	natsStatus status = ask_for_info(scan, &answer);
+	AckReply refusal;
+	bool refused = broker_side_read_refusal(&scan->side, answer, &refusal);
+	bool seen = !refused && outbox_stream_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->facts, &subjects) &&
+		outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->extent);
+
+	natsMsg_Destroy(answer);
+	if (seen && before.created[0] != '\0' && (strcmp(before.created, result->extent.created) != 0 || result->extent.last_sequence < before.last_sequence))
+		refusal = (AckReply) {.description = "it was replaced while it was read"};
+	else if (seen)
+	{
+		atomic_store(&scan->total, result->facts.messages);
+		return true;
+	}
+	else if (!refused)
+		refusal = (AckReply) {.description = "the answer is not from JetStream"};
+	broker_scan_refused(scan, "look up", status, &refusal);
+	if (status == NATS_NO_RESPONDERS)
+		broker_add_api_advice(scan->settings, result->text);
+	if (refusal.error_code == JSStreamNotFoundErr && !result->facts.seen)
+		confirm_absence(scan);
+	return false;
+}
+
+/* Compares with the last look, after which the stream may have got more messages than were asked for. */
+static bool
+has_read_enough(BrokerScan *scan, int64_t up_to)
+{
+	int64_t later = scan->result.extent.last_sequence - (scan->sequence > up_to ? scan->sequence : up_to);
+	int64_t read = atomic_load(&scan->messages);
+
+	if (read >= scan->result.facts.messages - later)
+		return true;
+	broker_text(scan->result.text, "stream \"%s\" counts %lld messages, but has delivered only %lld", scan->settings->config.stream,
+				(long long) (scan->result.facts.messages - later), (long long) read);
+	return false;
+}
+
+static void
+pause_for(int64_t us)
+{
+	struct timespec time = {.tv_nsec = (us < MAX_PAUSE_US ? us : MAX_PAUSE_US) * 1000};
+
+	(void) nanosleep(&time, NULL);
+}
+
+/* Reads as far as the last look has shown the stream to reach, and looks again. */
+static bool
+read_to_end(BrokerScan *scan)
+{
+	int64_t up_to = scan->result.extent.last_sequence;
+	int tries = 0;
+	int empty = 0;
+
+	broker_text(scan->result.text, "stream \"%s\" delivers no messages", scan->settings->config.stream);
+	while (scan->sequence < up_to && scan->result.facts.messages > 0)
+	{
+		int64_t began_us = broker_now_us();
+		int64_t before = scan->sequence;
+		BrokerPull pull = broker_scan_pull(scan, up_to);
+
+		tries = scan->sequence > before ? 0 : tries + 1;
+		empty = pull == BROKER_PULL_NONE && tries > 0 ? empty + 1 : 0;
+		if (pull == BROKER_PULL_FAILED || atomic_load(&scan->stop))
+			return false;
+		/* A look may replace the connection, so no consumer outlasts one. */
+		if (pull != BROKER_PULL_SOME)
+			broker_scan_drop_consumer(scan);
+		if (pull == BROKER_PULL_NONE && !look(scan))
+			return false;
+		if (pull == BROKER_PULL_NONE && has_read_enough(scan, up_to) && (scan->caught_up || empty >= EMPTY_ANSWERS))
+			return true;
+		if (tries == MAX_TRIES)
+			return false;
+		if (pull != BROKER_PULL_SOME)
+			pause_for(MAX_PAUSE_US);
+		else if (atomic_load(&scan->gentle))
+			pause_for(broker_now_us() - began_us);
+	}
+	broker_scan_drop_consumer(scan);
+	return look(scan) && has_read_enough(scan, up_to);
+}
+
+static void
+read_stream(BrokerScan *scan)
+{
+	BrokerScanResult *result = &scan->result;
+
+	if (!look(scan))
+		return;
+	if (result->facts.interest_retention || result->facts.workqueue_retention)
+	{
+		result->end = BROKER_SCAN_UNREAD;
+		return;
+	}
+	/* A scheduled message that falls due meanwhile moves to the stream's end, so that part is read too. */
+	if (read_to_end(scan) && (!result->facts.allows_schedules || read_to_end(scan)))
+		result->end = BROKER_SCAN_READ;
+}
+
+static bool
+try_server(void *argument, int index, char *error)
+{
+	BrokerScan *scan = argument;
+
+	scan->side = (BrokerSide) {.settings = scan->settings, .server = &scan->settings->servers[index], .limit_us = &scan->unused_limit_us};
+	if (broker_side_open(&scan->side))
+		return true;
+	memcpy(error, scan->side.error, BROKER_TEXT_SIZE);
+	return false;
+}
+
+static void *
+scan_main(void *argument)
+{
+	BrokerScan *scan = argument;
+	BrokerPost *post = scan->post;
+
+	if (broker_servers_try(scan->settings, 0, try_server, scan, scan->result.text))
+		read_stream(scan);
+	broker_scan_drop_consumer(scan);
+	broker_side_close(&scan->side);
+	atomic_store(&scan->ended, true);
+	(void) shutdown(scan->sockets[1], SHUT_WR);
+	release(scan);
+	broker_post_release(post);
+	return NULL;
+}
+
+/* ---------------------------------------------------------------- the owner */
+
+BrokerScan *
+broker_scan_start(const BrokerConfig *config, const char *name)
+{
+	BrokerScan *scan = calloc(1, sizeof(BrokerScan));
+	pthread_t thread;
+
+	if (scan == NULL)
+		return NULL;
+	atomic_init(&scan->holders, 1);
+	scan->sockets[0] = scan->sockets[1] = -1;
+	snprintf(scan->name, sizeof(scan->name), "%s", name);
+	scan->settings = broker_settings_create(config);
+	if (scan->settings != NULL && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, scan->sockets) == 0 &&
+		fcntl(scan->sockets[0], F_SETFL, O_NONBLOCK) == 0)
+		scan->post = broker_post_create();
+	if (scan->post != NULL)
+	{
+		(void) broker_post_hold(scan->post);
+		atomic_store(&scan->holders, 2);
+		if (broker_thread_start(&thread, scan_main, scan))
+			return scan;
+		atomic_store(&scan->holders, 1);
+		broker_post_release(scan->post);
+		broker_post_release(scan->post);
+	}
+	release(scan);
+	return NULL;
+}
+
+int
+broker_scan_fd(const BrokerScan *scan)
+{
+	return scan->sockets[0];
+}
+
+const BrokerScanResult *
+broker_scan_result(const BrokerScan *scan)
+{
+	static const BrokerScanResult unfinished = {.text = "the reading of the stream has not ended"};
+
+	return atomic_load(&scan->ended) ? &scan->result : &unfinished;
+}
+
+void
+broker_scan_be_gentle(BrokerScan *scan, bool gentle)
+{
+	atomic_store(&scan->gentle, gentle);
+}
+
+void
+broker_scan_progress(BrokerScan *scan, int64_t *done, int64_t *total)
+{
+	*done = atomic_load(&scan->messages);
+	*total = atomic_load(&scan->total);
+}
+
+void
+broker_scan_destroy(BrokerScan *scan, int grace_ms)
+{
+	BrokerPost *post = scan->post;
+
+	atomic_store(&scan->stop, true);
+	(void) shutdown(scan->sockets[0], SHUT_RD);
+	release(scan);
+	(void) broker_post_wait(post, grace_ms);
+	broker_post_release(post);
+}

@@ -1,0 +1,55 @@
+/*
+ * broker_scan.h
+ *	  Reads the headers of all messages in a stream, and changes nothing in it.
+ *
+ * A thread does the reading. It writes an OutboxSighting for each message with an
+ * id of our form to a socket, so it goes no faster than its owner reads. The rules
+ * of broker.h hold: signals are blocked around calls, and none waits for the network.
+ */
+#ifndef OUTBOX_BROKER_SCAN_H
+#define OUTBOX_BROKER_SCAN_H
+
+#include "broker/broker_config.h"
+#include "wire/sighting.h"
+
+typedef struct BrokerScan BrokerScan;
+
+typedef enum BrokerScanEnd
+{
+	BROKER_SCAN_FAILED,			/* text says why */
+	BROKER_SCAN_DENIED,			/* it has failed for a missing permission */
+	BROKER_SCAN_NO_STREAM,
+	BROKER_SCAN_UNREAD,			/* reading would consume messages, by the stream's retention */
+	BROKER_SCAN_READ
+} BrokerScanEnd;
+
+typedef struct BrokerScanResult
+{
+	BrokerScanEnd end;
+	OutboxStreamFacts facts;	/* these two are from after the reading */
+	OutboxStreamExtent extent;
+	int64_t largest;			/* what storing the largest message takes, in bytes */
+	int64_t largest_head;		/* the same without payloads */
+	char server_time[40];		/* the server's clock ("": unknown) at some moment ... */
+	int64_t asked_us;			/* ... between these two of CLOCK_REALTIME */
+	int64_t answered_us;
+	char text[BROKER_TEXT_SIZE];
+} BrokerScanResult;
+
+/* The name is for a temporary consumer. Returns NULL when out of memory, descriptors or threads. */
+extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *name);
+
+/* The socket doesn't block. At its end of file, the result is complete. */
+extern int broker_scan_fd(const BrokerScan *scan);
+extern const BrokerScanResult *broker_scan_result(const BrokerScan *scan);
+
+/* A gentle scan asks for fewer messages at a time, and pauses as long as it has worked. */
+extern void broker_scan_be_gentle(BrokerScan *scan, bool gentle);
+
+/* Says how many messages were read, and how many the stream had when it was last asked. */
+extern void broker_scan_progress(BrokerScan *scan, int64_t *done, int64_t *total);
+
+/* Ends the scan, and waits at most grace_ms for its thread. The process must leave by _exit(), see broker_destroy(). */
+extern void broker_scan_destroy(BrokerScan *scan, int grace_ms);
+
+#endif /* OUTBOX_BROKER_SCAN_H */

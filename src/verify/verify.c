@@ -1,0 +1,205 @@
+/*
+ * verify.c
+ *	  The worker of outbox.verify(): it makes its own job, compares the streams
+ *	  with the log, and replays what is missing if it was asked to.
+ *
+ * The log is read before the streams. So each event that counts was acknowledged
+ * before its stream is looked at, and one that is in flight can't seem to be missing.
+ */
+#include "postgres.h"
+
+#include "catalog/pg_type.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "postmaster/bgworker.h"
+#include "storage/dsm.h"
+#include "storage/ipc.h"
+#include "storage/lock.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+
+#include "replay/replay_send.h"
+#include "verify/verify_private.h"
+#include "runtime/test_points.h"
+
+/* In pg_locks: locktype advisory, objsubid 107. */
+#define LOCK_CLASS_REPAIR 107
+
+/* The deadlock detector can't see that the caller waits for this worker, while it may hold locks that the worker needs. */
+#define LOCK_TIMEOUT "30s"
+
+PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
+
+static OutboxVerify *current;
+
+static OutboxVerify *
+attach(void)
+{
+	OutboxVerify *verify;
+	dsm_segment *segment;
+	dsm_handle handle;
+
+	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
+	segment = dsm_attach(handle);
+	/* The caller has gone already. */
+	if (segment == NULL)
+		proc_exit(0);
+	dsm_pin_mapping(segment);
+	SetConfigOption("lock_timeout", LOCK_TIMEOUT, PGC_SUSET, PGC_S_OVERRIDE);
+	verify = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
+	verify->order = dsm_segment_address(segment);
+	return verify;
+}
+
+/* Two repairs at once would both send what is missing. The lock goes with the process. */
+static void
+lock_repairs(void)
+{
+	LOCKTAG tag;
+
+	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_REPAIR);
+	if (LockAcquire(&tag, ExclusiveLock, true, true) == LOCKACQUIRE_NOT_AVAIL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_IN_USE),
+				 errmsg("another repair is running in this database"),
+				 errdetail("Both would send the same events."),
+				 errhint("Wait for it to end. See outbox.replay_progress.")));
+}
+
+/* Inside SPI. */
+static void
+create_job(VerifyOrder *order)
+{
+	Oid types[] = {UUIDOID, NAMEOID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, TEXTOID, BOOLOID};
+	Datum values[lengthof(types)] = {UUIDPGetDatum(&order->batch_id), NameGetDatum(&order->caller)};
+	char nulls[] = "        ";
+
+	for (int i = 0; i < lengthof(order->bounds); i++)
+	{
+		values[2 + i] = Int64GetDatum(order->bounds[i]);
+		nulls[2 + i] = order->has_bound[i] ? ' ' : 'n';
+	}
+	values[6] = CStringGetTextDatum(order->stream);
+	values[7] = BoolGetDatum(order->repair);
+	if (SPI_execute_with_args("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)",
+							  lengthof(types), types, values, nulls, false, 0) != SPI_OK_SELECT)
+		elog(ERROR, "could not create the job of a verify");
+}
+
+/* Creates the job and claims it. */
+static void
+begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
+{
+	VerifyOrder *order = verify->order;
+
+	order->begun = true;
+	verify->database = database;
+	verify->job = job;
+	outbox_replay_give_way();
+	outbox_replay_begin();
+	if (order->repair)
+		lock_repairs();
+	outbox_replay_lock(&order->batch_id);
+	create_job(order);
+	if (!outbox_replay_begin_run(&order->batch_id, job))
+		elog(ERROR, "could not take up the job of a verify");
+	outbox_replay_end();
+}
+
+/* Compares log and streams, and records the result. Returns false if the job was cancelled. */
+static bool
+compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
+{
+	MemoryContextSwitchTo(TopMemoryContext);
+	verify->envelope = envelope;
+	verify->events = BufFileCreateTemp(true);
+	verify->messages = BufFileCreateTemp(true);
+	verify->repairs = BufFileCreateTemp(true);
+	if (!outbox_verify_read_log(verify))
+		return false;
+	OUTBOX_TEST_POINT("verify-read-log");
+	outbox_verify_identity_begin(verify);
+	for (int i = 0; i < verify->stream_count; i++)
+	{
+		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, i))
+			return false;
+	}
+	outbox_verify_compare(verify);
+	outbox_verify_record(verify);
+	return outbox_replay_tell(verify->job, &(OutboxReplayFigures) {.total = verify->repair_count}) != OUTBOX_REPLAY_CEASE;
+}
+
+static void
+answer(VerifyOrder *order, int sqlstate, const char *message, const char *detail, const char *hint)
+{
+	if (order->sqlstate != 0)
+		return;
+	text_to_cstring_buffer(cstring_to_text(message), order->message, sizeof(order->message));
+	text_to_cstring_buffer(cstring_to_text(detail != NULL ? detail : ""), order->detail, sizeof(order->detail));
+	text_to_cstring_buffer(cstring_to_text(hint != NULL ? hint : ""), order->hint, sizeof(order->hint));
+	order->sqlstate = sqlstate;
+}
+
+/* Leaves the caller its answer, and ends the job. The first error counts. */
+static void
+finish(OutboxVerify *verify, OutboxJobWorker *worker, const char *state, const char *error)
+{
+	bool done = strcmp(state, "done") == 0;
+	OutboxReplayFigures figures;
+
+	outbox_replay_last_figures(worker, error, &figures);
+	if (verify->recorded)
+		figures.total = verify->repair_count;
+	if (strcmp(state, "cancelled") == 0)
+		answer(verify->order, ERRCODE_QUERY_CANCELED, "outbox.verify() was cancelled", "Events that it has repaired stay repaired.", "Call outbox.verify() again.");
+	else if (!done)
+		answer(verify->order, ERRCODE_EXTERNAL_ROUTINE_EXCEPTION, psprintf("the repair has stopped: %s", figures.error != NULL ? figures.error : state),
+			   psprintf("It has repaired %lld of %lld events.", (long long) figures.done, (long long) verify->repair_count),
+			   "Remove the cause, and call outbox.verify() again.");
+	if (verify->recorded)
+		outbox_verify_record_end(verify, figures.reached, done);
+	verify->order->done = done;
+	outbox_job_worker_finish(worker, &figures, state);
+}
+
+static OutboxReplaySource *
+open_repairs(int64 after)
+{
+	return outbox_verify_repair_open(current, after);
+}
+
+static void
+work(OutboxJobWorker *worker)
+{
+	const char *state = "done";
+
+	begin(current, worker->database, &worker->job);
+	worker->claimed = true;
+	if (!compare(current, outbox_replay_prepare(worker)))
+		state = "cancelled";
+	else if (current->repair_count > 0)
+		state = outbox_replay_send(open_repairs, current->repair_count);
+	if (state != NULL)
+		finish(current, worker, state, NULL);
+}
+
+static void
+stop(OutboxJobWorker *worker, const ErrorData *error)
+{
+	const char *hint = error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE ? "Call outbox.verify() in a transaction of its own." : error->hint;
+
+	answer(current->order, error->sqlerrcode, error->message, error->detail, hint);
+	if (worker->claimed && !worker->finished)
+		finish(current, worker, "stopped", error->message);
+}
+
+void
+OutboxVerifyMain(Datum main_arg)
+{
+	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
+
+	outbox_job_worker_connect(DatumGetObjectId(main_arg));
+	current = attach();
+	outbox_job_worker_run(&kind);
+}

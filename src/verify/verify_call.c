@@ -1,0 +1,124 @@
+/*
+ * verify_call.c
+ *	  The session's side of outbox.verify(): it starts a worker and waits.
+ *
+ * A job's row would stay invisible until the caller commits, so the order goes
+ * through dynamic shared memory, and so does an error on its way back.
+ */
+#include "postgres.h"
+
+#include "fmgr.h"
+#include "miscadmin.h"
+#include "storage/dsm.h"
+#include "storage/ipc.h"
+#include "tcop/utility.h"
+#include "utils/builtins.h"
+
+#include "verify/verify_private.h"
+#include "runtime/config_check.h"
+#include "runtime/pool.h"
+#include "runtime/replayers.h"
+#include "runtime/worker.h"
+
+PG_FUNCTION_INFO_V1(outbox_verify_in_worker);
+
+static void
+write_order(VerifyOrder *order, FunctionCallInfo fcinfo)
+{
+	memset(order, 0, sizeof(*order));
+	if (!pg_strong_random(order->batch_id.data, UUID_LEN))
+		ereport(ERROR,
+				(errcode(ERRCODE_INTERNAL_ERROR),
+				 errmsg("could not generate a random number")));
+	/* These bits make it a UUID of version 4. */
+	order->batch_id.data[6] = (order->batch_id.data[6] & 0x0f) | 0x40;
+	order->batch_id.data[8] = (order->batch_id.data[8] & 0x3f) | 0x80;
+	namestrcpy(&order->caller, GetUserNameFromId(GetSessionUserId(), false));
+	for (int i = 0; i < lengthof(order->bounds); i++)
+	{
+		order->has_bound[i] = !PG_ARGISNULL(i);
+		order->bounds[i] = order->has_bound[i] ? PG_GETARG_INT64(i) : 0;
+	}
+	if (!PG_ARGISNULL(4))
+		text_to_cstring_buffer(PG_GETARG_TEXT_PP(4), order->stream, sizeof(order->stream));
+	order->repair = !PG_ARGISNULL(5) && PG_GETARG_BOOL(5);
+}
+
+static void
+end_worker(int code, Datum handle)
+{
+	TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
+}
+
+/* The worker ends with the call, however that ends. */
+static void
+run_worker(dsm_handle order)
+{
+	BackgroundWorker worker;
+	BackgroundWorkerHandle *handle;
+
+	outbox_worker_prepare(&worker, "OutboxVerifyMain", "outbox replay");
+	worker.bgw_main_arg = ObjectIdGetDatum(MyDatabaseId);
+	memcpy(worker.bgw_extra, &order, sizeof(order));
+	if (!outbox_pool_borrow(&worker, &handle))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
+				 errmsg("no background worker slot is free"),
+				 errhint("Try again, or raise \"max_worker_processes\" and restart the server. See docs/failures.md, \"No background worker free\".")));
+	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
+	{
+		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
+			proc_exit(1);
+	}
+	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
+}
+
+static void
+require_done(const VerifyOrder *order)
+{
+	if (order->sqlstate != 0)
+		ereport(ERROR,
+				(errcode(order->sqlstate),
+				 errmsg("%s", order->message),
+				 order->detail[0] != '\0' ? errdetail("%s", order->detail) : 0,
+				 order->hint[0] != '\0' ? errhint("%s", order->hint) : 0));
+	if (!order->begun)
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
+				 errmsg("the worker of outbox.verify() could not begin"),
+				 errdetail("At most %d replays and verifies run at once in a database. The server log shows any other cause.", OUTBOX_MAX_REPLAYERS),
+				 errhint("Wait for a job of outbox.replays to end, or cancel one.")));
+	if (!order->done)
+		ereport(ERROR,
+				(errcode(ERRCODE_OPERATOR_INTERVENTION),
+				 errmsg("the worker of outbox.verify() ended before it was done"),
+				 errdetail("Events that it has repaired stay repaired."),
+				 errhint("Call outbox.verify() again.")));
+}
+
+/* outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair) RETURNS uuid */
+Datum
+outbox_verify_in_worker(PG_FUNCTION_ARGS)
+{
+	pg_uuid_t *batch_id = palloc(sizeof(pg_uuid_t));
+	dsm_segment *segment;
+	VerifyOrder *order;
+
+	outbox_shmem_require();
+	PreventCommandDuringRecovery("outbox.verify()");
+	if (!IsUnderPostmaster)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("outbox.verify() needs a background worker, which single-user mode doesn't have")));
+	outbox_config_require(OUTBOX_WORK_PUBLISH);
+	segment = dsm_create(sizeof(VerifyOrder), 0);
+	order = dsm_segment_address(segment);
+	write_order(order, fcinfo);
+	if (order->repair)
+		PreventCommandIfReadOnly("a repair by outbox.verify()");
+	run_worker(dsm_segment_handle(segment));
+	require_done(order);
+	*batch_id = order->batch_id;
+	dsm_detach(segment);
+	PG_RETURN_UUID_P(batch_id);
+}

@@ -1,0 +1,346 @@
+/*
+ * verify_gather.c
+ *	  Writes the log's published events, and the streams' messages, to temporary files.
+ *
+ * The files of a sort can't outlast a transaction. These can, so the log is read
+ * in short transactions, and none is open while the worker waits for NATS.
+ */
+#include "postgres.h"
+
+#include <unistd.h>
+
+#include "miscadmin.h"
+#include "pgstat.h"
+#include "storage/ipc.h"
+#include "storage/latch.h"
+#include "utils/memutils.h"
+
+#include "broker/signals.h"
+#include "log/log.h"
+#include "verify/verify_private.h"
+#include "runtime/clock.h"
+#include "runtime/nats_client.h"
+#include "runtime/replayers.h"
+#include "runtime/settings.h"
+#include "runtime/worker.h"
+#include "wire/encode.h"
+#include "wire/json.h"
+
+#define TELL_US INT64CONST(1000000)
+#define WAIT_MS 100
+
+/* A scan's thread gets this time to end, and to delete its consumer. */
+#define SCAN_GRACE_MS 500
+
+static BrokerScan *scan = NULL;
+
+/* Records the progress now and then. Returns false if the job was cancelled. */
+static bool
+go_on(OutboxVerify *verify, int64 done, int64 total)
+{
+	uint32 calls = pg_atomic_read_u32(&verify->database->replayers->replay_calls);
+	int64 now = outbox_clock_now();
+	OutboxReplayFigures figures = {.total = total, .done = done};
+
+	outbox_worker_check(0);
+	if (now < verify->tell_at && calls == verify->replay_calls)
+		return true;
+	verify->tell_at = now + TELL_US;
+	verify->replay_calls = calls;
+	return outbox_replay_tell(verify->job, &figures) != OUTBOX_REPLAY_CEASE;
+}
+
+static bool
+has_live_traffic(OutboxVerify *verify)
+{
+	return outbox_live_traffic(&verify->live, verify->database, outbox_clock_now()) != OUTBOX_LIVE_IDLE;
+}
+
+/* ------------------------------------------------------------------ the log */
+
+static int
+find_stream(OutboxVerify *verify, const char *name)
+{
+	Size size = (verify->stream_count + 1) * sizeof(VerifyStream);
+	VerifyStream *stream;
+
+	for (int i = 0; i < verify->stream_count; i++)
+	{
+		if (strcmp(verify->streams[i].name, name) == 0)
+			return i;
+	}
+	verify->streams = verify->streams == NULL ? MemoryContextAlloc(TopMemoryContext, size) : repalloc(verify->streams, size);
+	stream = &verify->streams[verify->stream_count];
+	*stream = (VerifyStream) {.listed = verify->order->stream[0] == '\0' || strcmp(verify->order->stream, name) == 0};
+	strlcpy(stream->name, name, sizeof(stream->name));
+	return verify->stream_count++;
+}
+
+/* Reading the headers spoils them. */
+static int64
+read_ttl(char *headers)
+{
+	OutboxJson json;
+	char *key;
+	char *value;
+	int64_t seconds;
+
+	if (headers == NULL || strstr(headers, OUTBOX_TTL_HEADER) == NULL)
+		return 0;
+	outbox_json_begin(&json, headers, strlen(headers));
+	(void) outbox_json_enter(&json);
+	while (outbox_json_key(&json, &key) && outbox_json_string(&json, &value, NULL))
+	{
+		if (strcmp(key, OUTBOX_TTL_HEADER) == 0 && outbox_encode_read_ttl(value, &seconds) == NULL)
+			return seconds;
+	}
+	return 0;
+}
+
+/* A stream that keeps an event until its time stores it again then. */
+static void
+set_times(VerifyEvent *event, const OutboxLogVisit *visit)
+{
+	const OutboxRow *row = &visit->log.row;
+	bool recorded = visit->settled_at != DT_NOEND;
+	int64 now = row->not_before != 0 || !recorded ? outbox_unix_us(GetCurrentTimestamp()) : 0;
+	int64 settled = recorded ? outbox_unix_us(visit->settled_at) : now;
+
+	event->earliest = Max(row->created_at, row->not_before);
+	if (recorded)
+		event->earliest = Max(event->earliest, settled - VERIFY_RECORD_DELAY_US);
+	event->settled = settled;
+	event->latest = Max(settled, row->not_before);
+	if (row->not_before > now)
+		event->flags |= VERIFY_IS_EARLY;
+}
+
+/* Version 1.0.0 recorded no stream, and had no routes. An outside relay may publish anywhere. */
+static void
+set_streams(OutboxVerify *verify, VerifyEvent *event, const OutboxLogVisit *visit)
+{
+	const OutboxRow *row = &visit->log.row;
+
+	event->routed = find_stream(verify, outbox_run_routed_stream(verify->envelope, row));
+	if (visit->published && visit->settled_at != DT_NOEND && !visit->outside)
+	{
+		event->stream = find_stream(verify, visit->stream != NULL ? visit->stream : outbox_stream);
+		event->flags |= visit->stream != NULL ? 0 : VERIFY_STREAM_IS_ASSUMED;
+	}
+	else
+	{
+		event->stream = event->routed;
+		event->flags |= VERIFY_HAS_NO_ORIGIN;
+	}
+}
+
+static void
+note_given_id(const OutboxVerify *verify, VerifyEvent *event, const OutboxRow *row)
+{
+	char buffer[OUTBOX_SUBJECT_BUFFER];
+	const char *subject = outbox_envelope_subject(verify->envelope, row, buffer);
+
+	event->flags |= VERIFY_ID_IS_GIVEN;
+	if (subject != NULL)
+		event->subject = (int64) outbox_sighting_hash(subject, strlen(subject));
+}
+
+typedef struct Reading
+{
+	OutboxVerify *verify;
+	int64 events;
+} Reading;
+
+static void
+take_event(OutboxLogVisit *visit, void *arg)
+{
+	Reading *reading = arg;
+	OutboxVerify *verify = reading->verify;
+	VerifyStream *stream;
+	VerifyEvent event = {
+		.id = outbox_verify_id(visit->log.row.event_id.data),
+		.position = visit->log.row.position,
+		.aggregate = (int64) visit->log.agg_hash,
+		.flags = (visit->has_failed ? VERIFY_HAS_FAILED : 0) | (visit->log.row.after_reset ? VERIFY_AFTER_RESET : 0),
+		.ttl = read_ttl(visit->log.row.headers),
+		.size = visit->payload_size,
+	};
+
+	reading->events++;
+	set_streams(verify, &event, visit);
+	stream = &verify->streams[event.stream];
+	if (!stream->listed)
+		return;
+	stream->counts[visit->published ? VERIFY_CHECKED : VERIFY_UNPUBLISHED]++;
+	if (!visit->published)
+		return;
+	set_times(&event, visit);
+	if (visit->id_given)
+		note_given_id(verify, &event, &visit->log.row);
+	stream->largest_payload = Max(stream->largest_payload, event.size);
+	stream->needed = true;
+	verify->streams[event.routed].needed = true;
+	BufFileWrite(verify->events, &event, sizeof(event));
+}
+
+bool
+outbox_verify_read_log(OutboxVerify *verify)
+{
+	OutboxReplaySource *source = outbox_replay_log_open(verify->job, verify->database, verify->envelope, 0);
+	Reading reading = {.verify = verify};
+	bool more = true;
+
+	while (more && go_on(verify, reading.events, -1))
+	{
+		int64 began = outbox_clock_now();
+
+		more = outbox_replay_log_visit(source, take_event, &reading);
+		if (more && has_live_traffic(verify))
+			outbox_worker_pause(Min((outbox_clock_now() - began) / 1000 + 1, WAIT_MS), PG_WAIT_EXTENSION);
+	}
+	source->close(source);
+	return !more;
+}
+
+/* -------------------------------------------------------------- the streams */
+
+static void
+end_scan(int grace_ms)
+{
+	sigset_t saved;
+
+	outbox_signals_block(&saved);
+	if (scan != NULL)
+		broker_scan_destroy(scan, grace_ms);
+	scan = NULL;
+	outbox_signals_restore(&saved);
+}
+
+static void
+end_scan_at_exit(int code, Datum arg)
+{
+	int grace_ms = outbox_nats_begin_exit(code);
+
+	end_scan(Min(grace_ms, SCAN_GRACE_MS));
+}
+
+/* The subjects serve to ask for a stream that the API doesn't show. Those of a former stream are not known. */
+static void
+name_subjects(const OutboxVerify *verify, const char *stream, char *subjects, size_t size)
+{
+	const OutboxRouteList *routes = &verify->envelope->routes;
+	const char *template = strcmp(stream, outbox_stream) == 0 ? outbox_subject_template : NULL;
+
+	for (int i = 0; i < routes->count && template == NULL; i++)
+	{
+		if (strcmp(routes->routes[i].stream, stream) == 0)
+			template = routes->routes[i].subject_template;
+	}
+	if (template == NULL || outbox_encode_stream_subjects(template, subjects, size) < 0)
+		subjects[0] = '\0';
+}
+
+static void
+start_scan(const OutboxVerify *verify, const char *stream)
+{
+	static bool has_callback = false;
+	BrokerConfig config = outbox_nats_config("outbox verify");
+	char subjects[OUTBOX_MAX_TEMPLATE + 2];
+	char name[32];
+	sigset_t saved;
+
+	if (!has_callback)
+		on_proc_exit(end_scan_at_exit, (Datum) 0);
+	has_callback = true;
+	name_subjects(verify, stream, subjects, sizeof(subjects));
+	config.stream = stream;
+	config.stream_subjects = subjects;
+	snprintf(name, sizeof(name), "outbox_verify_%.8s", verify->job->id);
+	outbox_signals_block(&saved);
+	scan = broker_scan_start(&config, name);
+	outbox_signals_restore(&saved);
+	if (scan == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OUT_OF_MEMORY),
+				 errmsg("could not start the NATS client"),
+				 errdetail("Memory, descriptors or threads are exhausted.")));
+}
+
+/* What has come through the socket, which may end within a sighting. */
+typedef struct Arrivals
+{
+	OutboxSighting sightings[512];
+	size_t bytes;
+} Arrivals;
+
+/* Takes what the scan has sent, or waits a moment for it. Returns false at its end. */
+static bool
+take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
+{
+	ssize_t got = read(broker_scan_fd(scan), (char *) arrivals->sightings + arrivals->bytes, sizeof(arrivals->sightings) - arrivals->bytes);
+	size_t count;
+
+	if (got < 0 && errno != EAGAIN && errno != EINTR)
+		elog(ERROR, "could not receive from the reader of a stream: %m");
+	if (got < 0)
+	{
+		(void) WaitLatchOrSocket(MyLatch, WL_LATCH_SET | WL_SOCKET_READABLE | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, broker_scan_fd(scan), WAIT_MS, PG_WAIT_EXTENSION);
+		ResetLatch(MyLatch);
+		return true;
+	}
+	count = (arrivals->bytes + got) / sizeof(OutboxSighting);
+	for (size_t i = 0; i < count; i++)
+	{
+		const OutboxSighting *seen = &arrivals->sightings[i];
+		VerifyMessage message = {
+			.id = outbox_verify_id(seen->event_id),
+			.sequence = seen->sequence,
+			.stream = index,
+			.position = seen->position,
+			.kind = seen->kind,
+			.flags = outbox_verify_identity_flags(verify, seen),
+			.size = seen->size,
+			.subject = (int64) seen->subject,
+			.removed = seen->removed,
+			.stored_at = seen->stored_at,
+		};
+
+		BufFileWrite(verify->messages, &message, sizeof(message));
+	}
+	arrivals->bytes = (arrivals->bytes + got) % sizeof(OutboxSighting);
+	memmove(arrivals->sightings, arrivals->sightings + count, arrivals->bytes);
+	return got > 0;
+}
+
+bool
+outbox_verify_read_stream(OutboxVerify *verify, int index)
+{
+	VerifyStream *stream = &verify->streams[index];
+	Arrivals arrivals = {.bytes = 0};
+	int64_t done;
+	int64_t total;
+	int64_t server_time = 0;
+
+	start_scan(verify, stream->name);
+	do
+	{
+		broker_scan_be_gentle(scan, has_live_traffic(verify));
+		broker_scan_progress(scan, &done, &total);
+		if (!go_on(verify, done, Max(done, total)))
+			return false;
+	} while (take_messages(verify, index, &arrivals));
+	stream->scan = *broker_scan_result(scan);
+	stream->read_at = outbox_unix_us(GetCurrentTimestamp());
+	stream->has_clock = outbox_replay_parse_time(stream->scan.server_time, &server_time);
+	stream->clock_lag = stream->scan.answered_us - server_time;
+	stream->clock_doubt = stream->scan.answered_us - stream->scan.asked_us;
+	end_scan(SCAN_GRACE_MS);
+	if (stream->scan.end == BROKER_SCAN_DENIED || stream->scan.end == BROKER_SCAN_FAILED)
+		ereport(ERROR,
+				(errcode(stream->scan.end == BROKER_SCAN_DENIED ? ERRCODE_INSUFFICIENT_PRIVILEGE : ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
+				 errmsg("could not verify stream \"%s\": %s", stream->name, stream->scan.text),
+				 errdetail("No event was checked or repaired."),
+				 stream->scan.end == BROKER_SCAN_DENIED ? errhint("Give the NATS user the permissions that docs/verify.md lists.") :
+														  errhint("Remove the cause, and call outbox.verify() again.")));
+	return true;
+}

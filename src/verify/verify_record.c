@@ -1,0 +1,128 @@
+/*
+ * verify_record.c
+ *	  Writes the results of a verify to outbox.verify_runs and outbox.verify_finding.
+ */
+#include "postgres.h"
+
+#include "catalog/pg_type.h"
+#include "executor/spi.h"
+#include "utils/builtins.h"
+
+#include "verify/verify_private.h"
+#include "runtime/wishes.h"
+
+static const char *const kind_names[VERIFY_COUNTS] = {
+	[VERIFY_MISSING] = "missing",
+	[VERIFY_EXPIRED] = "expired",
+	[VERIFY_UNVERIFIABLE] = "unverifiable",
+	[VERIFY_DUPLICATED] = "duplicated",
+	[VERIFY_OUT_OF_ORDER] = "out_of_order",
+};
+
+/* These functions run inside SPI. */
+static void
+execute(const char *statement, int count, Oid *types, Datum *values)
+{
+	if (SPI_execute_with_args(statement, count, types, values, NULL, false, 0) < 0)
+		elog(ERROR, "could not record the results of a verify");
+}
+
+/* A stream that is no longer in use has no row yet. */
+static void
+record_stream(OutboxVerify *verify, const VerifyStream *stream)
+{
+	Oid types[4 + VERIFY_COUNTS] = {UUIDOID, TEXTOID, TEXTOID, INT8OID};
+	Datum values[lengthof(types)] = {UUIDPGetDatum(&verify->job->batch_id), CStringGetTextDatum(stream->name),
+									 CStringGetTextDatum(stream->scan.extent.created), Int64GetDatum(stream->scan.extent.last_sequence)};
+
+	for (int i = 0; i < VERIFY_COUNTS; i++)
+	{
+		types[4 + i] = INT8OID;
+		values[4 + i] = Int64GetDatum(stream->counts[i]);
+	}
+	execute("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
+			" FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
+			2, types, values);
+	execute("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
+			" (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
+			" WHERE batch_id = $1 AND stream = $2",
+			lengthof(types), types, values);
+}
+
+static void
+record_streams(OutboxVerify *verify)
+{
+	for (int i = 0; i < verify->stream_count; i++)
+	{
+		if (verify->streams[i].listed)
+			record_stream(verify, &verify->streams[i]);
+	}
+}
+
+static void
+record_findings(OutboxVerify *verify)
+{
+	Oid types[] = {UUIDOID, INT8OID, TEXTOID, TEXTOID, UUIDOID, INT8OID, TEXTOID};
+	SPIPlanPtr plan = SPI_prepare("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)", lengthof(types), types);
+
+	/* Without the lock, the findings of two runs that end together would both stay. */
+	execute("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
+	execute("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
+	for (int i = 0; i < verify->finding_count; i++)
+	{
+		const VerifyFinding *finding = &verify->findings[i];
+		const VerifyMeaning *meaning = &outbox_verify_reasons[finding->reason];
+		int64 event_id[2] = {finding->id.halves[1], finding->id.halves[0]};
+		Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), Int64GetDatum(finding->position), CStringGetTextDatum(kind_names[meaning->kind]),
+						  CStringGetTextDatum(verify->streams[finding->stream].name), PointerGetDatum(event_id), Int64GetDatum(finding->sequence),
+						  CStringGetTextDatum(meaning->detail)};
+
+		if (plan == NULL || SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_INSERT)
+			elog(ERROR, "could not record the findings of a verify");
+	}
+}
+
+/* Records the comparison. A stream without events has only zeros. */
+void
+outbox_verify_record(OutboxVerify *verify)
+{
+	Oid types[] = {UUIDOID};
+	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id)};
+
+	outbox_replay_begin();
+	record_findings(verify);
+	execute("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
+			" = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
+			lengthof(types), types, values);
+	record_streams(verify);
+	outbox_replay_end();
+	verify->recorded = true;
+}
+
+/* Records the repair. All that it was to send up to the position reached has been acknowledged. */
+void
+outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
+{
+	Oid types[] = {UUIDOID, INT8OID, TEXTOID};
+	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), Int64GetDatum(reached), (Datum) 0};
+	VerifyFinding finding;
+
+	/* An error in here brings the worker back, and the events must not be counted twice. */
+	verify->recorded = false;
+	outbox_verify_file_rewind(verify->repairs);
+	while (outbox_verify_file_read(verify->repairs, &finding, sizeof(finding)) && finding.position <= reached)
+		verify->streams[finding.stream].counts[VERIFY_REPAIRED]++;
+	outbox_replay_begin();
+	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_DUE].detail);
+	execute("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND finding = 'missing' AND position <= $2 AND detail <> $3",
+			lengthof(types), types, values);
+	record_streams(verify);
+	if (done)
+	{
+		execute("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		execute("SELECT WHERE outbox.close_losses($1)", 1, types, values);
+		if (SPI_processed > 0)
+			outbox_wish(OUTBOX_WISH_RELAYS);
+	}
+	outbox_replay_end();
+}
