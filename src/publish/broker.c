@@ -260,19 +260,6 @@ broker_flush(Broker *broker)
 }
 
 void
-broker_reset(Broker *broker)
-{
-	if (broker->settings == NULL)
-		return;
-	/* While CONNECTING the new connection is already on its way. */
-	if (broker->state == BROKER_CONNECTING)
-		return;
-	broker_life_abandon(broker);
-	broker_life_drop(broker, "the connection was reset");
-	broker_life_start(broker, true);
-}
-
-void
 broker_get_status(const Broker *broker, BrokerStatus *status)
 {
 	memset(status, 0, sizeof(*status));

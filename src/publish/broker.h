@@ -115,12 +115,6 @@ extern void broker_announce(Broker *broker, const char *subject, const void *dat
 /* Writes as much of the buffer as the socket takes now; the rest goes out in broker_poll(). */
 extern void broker_flush(Broker *broker);
 
-/*
- * Drops the connection with its unsent bytes; what was in flight is reported
- * BROKER_LOST. A new connection is made at once.
- */
-extern void broker_reset(Broker *broker);
-
 /* The owner has overwritten the mark; or has learnt from others that the stream has acknowledged a sequence. */
 extern void broker_mark_replaced(Broker *broker);
 extern void broker_mark_raise(Broker *broker, uint64_t sequence);

@@ -173,12 +173,6 @@ outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t positio
 
 /* ---------- events go out ---------- */
 
-bool
-outbox_schedule_has_ready(const Schedule *schedule)
-{
-	return schedule->heaps.ready.count > 0;
-}
-
 SchedEvent *
 outbox_schedule_next(Schedule *schedule, int64_t now)
 {

@@ -181,9 +181,6 @@ extern void outbox_schedule_refill_end(Schedule *schedule, uint64_t aggregate, b
 /* When the earliest wait ends (never earlier than needed); INT64_MAX: none. */
 extern int64_t outbox_schedule_next_timer(const Schedule *schedule);
 
-/* True if outbox_schedule_next() would give an event now. */
-extern bool outbox_schedule_has_ready(const Schedule *schedule);
-
 extern void outbox_schedule_get_counts(const Schedule *schedule, ScheduleCounts *counts);
 
 /*

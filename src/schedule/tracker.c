@@ -38,7 +38,6 @@ struct Tracker
 	size_t		capacity;
 	size_t		first;			/* index of the first bucket in use */
 	size_t		count;
-	size_t		n_bits;			/* buckets with bitmaps */
 };
 
 static inline int64_t
@@ -211,7 +210,6 @@ find_or_add_bucket(Tracker *tracker, int64_t number, bool settled)
 		bits = calloc(1, sizeof(Bits));
 		if (bits == NULL)
 			return NULL;
-		tracker->n_bits++;
 	}
 	bucket = bucket_at(tracker, i);
 	memmove(bucket + 1, bucket, (tracker->count - i) * sizeof(Bucket));
@@ -226,7 +224,6 @@ static void
 free_bits(Tracker *tracker, Bucket *bucket)
 {
 	if (bucket->bits != NULL)
-		tracker->n_bits--;
 	free(bucket->bits);
 	bucket->bits = NULL;
 }
@@ -293,22 +290,6 @@ outbox_tracker_see(Tracker *tracker, int64_t position)
 	if (position < tracker->unsettled_from)
 		tracker->unsettled_from = position;
 	return TRACKER_NEW;
-}
-
-void
-outbox_tracker_unsee(Tracker *tracker, int64_t position)
-{
-	int			bit = bit_index(position);
-	Bucket	   *bucket;
-
-	if (position <= tracker->watermark)
-		return;
-	bucket = find_bucket(tracker, bucket_number(position));
-	if (bucket == NULL || bucket->bits == NULL || !test_bit(bucket->bits->seen, bit) ||
-		test_bit(bucket->bits->settled, bit))
-		return;
-	bucket->bits->seen[bit / 64] &= ~(UINT64_C(1) << (bit % 64));
-	bucket->bits->n_seen--;
 }
 
 bool
@@ -491,10 +472,4 @@ int64_t
 outbox_tracker_watermark(const Tracker *tracker)
 {
 	return tracker->watermark;
-}
-
-size_t
-outbox_tracker_bytes(const Tracker *tracker)
-{
-	return sizeof(Tracker) + tracker->capacity * sizeof(Bucket) + tracker->n_bits * sizeof(Bits);
 }

@@ -32,9 +32,6 @@ typedef enum TrackerSee
 
 extern TrackerSee outbox_tracker_see(Tracker *tracker, int64_t position);
 
-/* Forgets that a position was seen (an event that couldn't be kept); it must not be settled. */
-extern void outbox_tracker_unsee(Tracker *tracker, int64_t position);
-
 extern bool outbox_tracker_is_seen(const Tracker *tracker, int64_t position);
 extern bool outbox_tracker_is_settled(const Tracker *tracker, int64_t position);
 
@@ -64,6 +61,5 @@ extern int64_t outbox_tracker_first_unsettled(Tracker *tracker);
 extern void outbox_tracker_trim(Tracker *tracker, int64_t watermark);
 
 extern int64_t outbox_tracker_watermark(const Tracker *tracker);
-extern size_t outbox_tracker_bytes(const Tracker *tracker);
 
 #endif							/* OUTBOX_TRACKER_H */

@@ -320,7 +320,7 @@ test_nkey(void)
 	reconfigure(text);
 	ok(wait_connects(broker, 2, 5000) && works(broker), "nkey: and the next one has the new seed");
 	write_file(path, 0600, "%s\n", first.seed);
-	broker_reset(broker);
+	reconnect(broker);
 	ok(wait_text(broker, BROKER_OFFLINE, "uthorization", 5000), "nkey: a wrong seed is told");
 
 	write_file(path, 0644, "%s\n", second.seed);
@@ -329,7 +329,7 @@ test_nkey(void)
 	ok(works(broker), "nkey: one that only its group can is right if root owns it");
 	if (geteuid() == 0 && chown(path, 65534, 65534) == 0)
 	{
-		broker_reset(broker);
+		reconnect(broker);
 		ok(wait_text(broker, BROKER_OFFLINE, "outbox.nkey_seed_file is accessible", 5000), "nkey: and wrong if not");
 	}
 	config.credentials_file = path;
@@ -373,7 +373,7 @@ run_with_user(Broker *broker, BrokerConfig *config, const Key *account, const Ke
 	free(jwt);
 	ok(works(broker) && accounts(), "jwt: a new file is enough");
 	chmod(path, 0604);
-	broker_reset(broker);
+	reconnect(broker);
 	ok(wait_text(broker, BROKER_OFFLINE, "outbox.credentials_file is accessible", 5000), "jwt: a file that others can read is refused");
 	chmod(path, 0400);
 }

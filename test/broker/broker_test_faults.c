@@ -151,13 +151,13 @@ test_reset(void)
 	tally_reset();
 	server_freeze(&server);
 	publish_many(broker, "outbox.r", 200, 100);
-	broker_reset(broker);
+	reconnect(broker);
 	ok(wait_quiet(broker, 1000) && tally.count[BROKER_LOST] == 200, "reset: all in flight are lost at once");
 	server_thaw(&server);
 	ok(works(broker) && accounts(), "and a new connection works");
 
 	publish_many(broker, "outbox.r", 200, 100);
-	broker_reset(broker);
+	reconnect(broker);
 	ok(wait_quiet(broker, 1000) && accounts(), "reset of a healthy connection accounts for all");
 	ok(works(broker), "and works again");
 	ok(tally.longest_call_us < slack(LONGEST_CALL_US), "longest call %lld us, %s",
@@ -342,7 +342,7 @@ test_many_connections(void)
 	for (int i = 0; i < 200; i++)
 	{
 		publish_many(broker, "outbox.m", 3, 10);
-		broker_reset(broker);
+		reconnect(broker);
 		failed += !wait_state(broker, BROKER_ONLINE, 5000);
 	}
 	ok(failed == 0 && works(broker) && accounts(), "200 connections, %d lost and %d acknowledged",
@@ -559,7 +559,7 @@ test_tls(void)
 	for (int i = 0; i < 20; i++)
 	{
 		publish_many(broker, "outbox.t", 5, 100);
-		broker_reset(broker);
+		reconnect(broker);
 		wait_state(broker, BROKER_ONLINE, 5000);
 	}
 	ok(works(broker) && accounts(), "TLS: 20 resets, one outcome each");

@@ -331,7 +331,7 @@ test_announce(void)
 	   peak_kilobytes() - before < LARGEST_BUFFER_KB, "announce: takes no memory without end, %ld kB",
 	   peak_kilobytes() - before);
 	server_thaw(&server);
-	broker_reset(broker);
+	reconnect(broker);
 	ok(works(broker), "announce: works again");
 	server_kill(&server);
 	wait_state(broker, BROKER_OFFLINE, 5000);

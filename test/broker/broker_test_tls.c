@@ -116,7 +116,7 @@ test_replaced(Broker *broker, BrokerConfig *config)
 	ok(wait_quiet(broker, 3000) && tally.count[BROKER_DENIED] == 10, "certificates: and denials are told: %s", tally.last_text);
 	install("stranger");
 	ok(works(broker), "certificates: replaced: the connection goes on");
-	broker_reset(broker);
+	reconnect(broker);
 	/* its words are those of the server's version */
 	ok(wait_text(broker, BROKER_OFFLINE, "certificate|lert", 5000), "certificates: one that the server doesn't trust");
 	broker_get_status(broker, &status);

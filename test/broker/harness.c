@@ -5,6 +5,7 @@
 #define _GNU_SOURCE
 
 #include "harness.h"
+#include "publish/broker_publish_internal.h"
 #include "../pack_headers.h"
 
 #include <arpa/inet.h>
@@ -686,4 +687,13 @@ publish_many(Broker *broker, const char *subject, int count, int size)
 	broker_flush(broker);
 	note_call("flush", begin_us);
 	return taken;
+}
+
+/* Replaces the connection in the way of a changed configuration. */
+void
+reconnect(Broker *broker)
+{
+	broker_life_abandon(broker);
+	broker_life_drop(broker, "the test has dropped the connection");
+	broker_life_start(broker, true);
 }

@@ -87,4 +87,6 @@ extern void go_on_in_child(void);
 extern void ok(bool passed, const char *format,...) __attribute__((format(printf, 2, 3)));
 extern int	done_testing(void);
 
+extern void reconnect(Broker *broker);
+
 #endif							/* BROKER_HARNESS_H */

@@ -212,7 +212,6 @@ compare_counts(Run *run)
 {
 	ScheduleCounts expected = {0};
 	ScheduleCounts counts = counts_of(run->schedule);
-	bool		ready = false;
 
 	for (int i = 0; i < run->n_aggregates; i++)
 	{
@@ -223,7 +222,6 @@ compare_counts(Run *run)
 		expected.deferred += aggregate->deferred;
 		expected.aggregates += aggregate->state != MODEL_NONE;
 		expected.waiting += aggregate->state == MODEL_WAITING;
-		ready |= aggregate->state == MODEL_READY;
 		expect(run, outbox_schedule_would_defer(run->schedule, key_of(i)) == model_would_defer(run, aggregate));
 	}
 	expect(run, counts.held == expected.held);
@@ -232,7 +230,6 @@ compare_counts(Run *run)
 	expect(run, counts.aggregates == expected.aggregates);
 	expect(run, counts.waiting == expected.waiting);
 	expect(run, counts.bytes >= (size_t) (100 * expected.held) && (counts.bytes > 0) == (expected.aggregates > 0));
-	expect(run, outbox_schedule_has_ready(run->schedule) == ready);
 	expect(run, outbox_schedule_has_room(run->schedule) == (counts.bytes < run->limits.max_bytes));
 }
 

@@ -15,7 +15,7 @@ test_order_in_aggregate(void)
 	Schedule   *schedule = new_schedule(10);
 	SchedEvent *event;
 
-	ok(is_empty(schedule) && take(schedule) == NULL && !outbox_schedule_has_ready(schedule),
+	ok(is_empty(schedule) && take(schedule) == NULL,
 	   "a new schedule is empty");
 	add_many(schedule, 7, 1, 3);
 	event = take(schedule);
@@ -36,7 +36,7 @@ test_aggregates_are_independent(void)
 	add_many(schedule, 1, 1, 2);
 	add_many(schedule, 2, 3, 4);
 	ok(take(schedule)->position == 1 && take(schedule)->position == 3, "two aggregates are in flight at once");
-	ok(take(schedule) == NULL && !outbox_schedule_has_ready(schedule), "and nothing else of them");
+	ok(take(schedule) == NULL, "and nothing else of them");
 	outbox_schedule_destroy(schedule);
 }
 

@@ -1,8 +1,9 @@
 /*
  * tracker_test.c
  *	  src/schedule/tracker.c alone: single rules, then random calls against a plain
- *	  array. The Makefile wraps malloc and calloc.
+ *	  array. The Makefile wraps malloc, calloc and free.
  */
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -13,6 +14,11 @@
 /* Allocations fail with this probability, in 1/256. */
 static unsigned failing;
 
+/* Bytes that are allocated now. */
+static size_t allocated;
+
+extern void __real_free(void *memory);
+extern void __wrap_free(void *memory);
 extern void *__real_malloc(size_t size);
 extern void *__real_calloc(size_t n, size_t size);
 extern void *__wrap_malloc(size_t size);
@@ -24,16 +30,30 @@ allocation_fails(void)
 	return failing > 0 && next_random() % 256 < failing;
 }
 
+static void *
+counted(void *memory)
+{
+	allocated += malloc_usable_size(memory);
+	return memory;
+}
+
+void
+__wrap_free(void *memory)
+{
+	allocated -= malloc_usable_size(memory);
+	__real_free(memory);
+}
+
 void *
 __wrap_malloc(size_t size)
 {
-	return allocation_fails() ? NULL : __real_malloc(size);
+	return allocation_fails() ? NULL : counted(__real_malloc(size));
 }
 
 void *
 __wrap_calloc(size_t n, size_t size)
 {
-	return allocation_fails() ? NULL : __real_calloc(n, size);
+	return allocation_fails() ? NULL : counted(__real_calloc(n, size));
 }
 
 /* ---------- single rules ---------- */
@@ -44,18 +64,14 @@ test_see_and_settle(void)
 	Tracker    *tracker = outbox_tracker_create(100);
 
 	ok(outbox_tracker_see(tracker, 100) == TRACKER_KNOWN && outbox_tracker_is_seen(tracker, 100) &&
-	   outbox_tracker_settle(tracker, 100) && outbox_tracker_bytes(tracker) < 200,
+	   outbox_tracker_settle(tracker, 100) && allocated < 200,
 	   "up to the watermark all is known, at no cost");
 	ok(!outbox_tracker_is_seen(tracker, 101) && outbox_tracker_see(tracker, 101) == TRACKER_NEW &&
 	   outbox_tracker_see(tracker, 101) == TRACKER_KNOWN && outbox_tracker_is_seen(tracker, 101),
 	   "a position above is new once");
-	outbox_tracker_unsee(tracker, 101);
-	ok(!outbox_tracker_is_seen(tracker, 101) && outbox_tracker_first_unsettled(tracker) == INT64_MAX &&
-	   outbox_tracker_see(tracker, 101) == TRACKER_NEW, "and again after unsee");
 	ok(outbox_tracker_first_unsettled(tracker) == 101 && outbox_tracker_settle(tracker, 101) &&
 	   outbox_tracker_first_unsettled(tracker) == INT64_MAX, "seen it is unsettled, until it is settled");
-	outbox_tracker_unsee(tracker, 101);
-	ok(outbox_tracker_see(tracker, 101) == TRACKER_KNOWN, "what is settled can't be unseen");
+	ok(outbox_tracker_see(tracker, 101) == TRACKER_KNOWN, "what is settled stays seen");
 	ok(outbox_tracker_settle(tracker, 500) && outbox_tracker_is_seen(tracker, 500), "settling marks seen");
 	ok(outbox_tracker_is_settled(tracker, 500) && outbox_tracker_is_settled(tracker, 100) &&
 		   !outbox_tracker_is_settled(tracker, 501) && !outbox_tracker_is_settled(tracker, 99999),
@@ -77,7 +93,7 @@ test_first_unsettled_goes_down(void)
 	outbox_tracker_see(tracker, 3000);
 	ok(outbox_tracker_first_unsettled(tracker) == 3000, "a lower one that comes later counts");
 	outbox_tracker_settle(tracker, 50000);
-	outbox_tracker_unsee(tracker, 3000);
+	outbox_tracker_settle(tracker, 3000);
 	ok(outbox_tracker_first_unsettled(tracker) == INT64_MAX, "also when it goes");
 	outbox_tracker_see(tracker, 2000);
 	ok(outbox_tracker_first_unsettled(tracker) == 2000, "and comes back");
@@ -95,18 +111,18 @@ test_memory(void)
 
 	for (int64_t position = 1; position <= 1024000; position++)
 		outbox_tracker_see(tracker, position);
-	full = outbox_tracker_bytes(tracker);
+	full = allocated;
 	ok(full > 256000 && full < 320000, "a million positions take two bits each (%zu bytes)", full);
 	for (int64_t position = 1; position <= 1024000; position++)
 		outbox_tracker_settle(tracker, position);
-	ok(outbox_tracker_bytes(tracker) < 34000 && outbox_tracker_first_unsettled(tracker) == INT64_MAX,
-	   "settled ones nearly nothing (%zu bytes)", outbox_tracker_bytes(tracker));
+	ok(allocated < 34000 && outbox_tracker_first_unsettled(tracker) == INT64_MAX,
+	   "settled ones nearly nothing (%zu bytes)", allocated);
 
 	/* A sequence that was set far ahead. */
-	jumped = outbox_tracker_bytes(tracker);
+	jumped = allocated;
 	ok(outbox_tracker_see(tracker, INT64_C(1) << 60) == TRACKER_NEW &&
 	   outbox_tracker_see(tracker, INT64_C(3000000000)) == TRACKER_NEW &&
-	   outbox_tracker_bytes(tracker) < jumped + 2000, "a far jump costs one bucket");
+	   allocated < jumped + 2000, "a far jump costs one bucket");
 	ok(outbox_tracker_first_unsettled(tracker) == INT64_C(3000000000) &&
 	   outbox_tracker_unseen(tracker, 1, INT64_MAX, &first, &last) && first == 1024001 && last == INT64_MAX,
 	   "and is passed quickly");
@@ -114,8 +130,8 @@ test_memory(void)
 	ok(outbox_tracker_first_unsettled(tracker) == INT64_C(1) << 60, "also by the watermark");
 	for (int64_t i = 1; i <= 20; i++)
 		outbox_tracker_trim(tracker, (INT64_C(1) << 59) + i);
-	ok(outbox_tracker_bytes(tracker) < 2000, "which gives the memory back (%zu bytes)",
-	   outbox_tracker_bytes(tracker));
+	ok(allocated < 2000, "which gives the memory back (%zu bytes)",
+	   allocated);
 	outbox_tracker_destroy(tracker);
 }
 
@@ -124,8 +140,8 @@ test_settle_range(void)
 {
 	Tracker    *tracker = outbox_tracker_create(10);
 
-	ok(outbox_tracker_settle_range(tracker, 1, 10 * 1024 - 1) && outbox_tracker_bytes(tracker) < 1300,
-	   "whole buckets are settled without bitmaps (%zu bytes)", outbox_tracker_bytes(tracker));
+	ok(outbox_tracker_settle_range(tracker, 1, 10 * 1024 - 1) && allocated < 1300,
+	   "whole buckets are settled without bitmaps (%zu bytes)", allocated);
 	ok(outbox_tracker_settle_range(tracker, 7, 6) && outbox_tracker_settle_range(tracker, 20000, 20000) &&
 	   !outbox_tracker_is_seen(tracker, 19999) && outbox_tracker_is_seen(tracker, 20000) &&
 	   !outbox_tracker_is_seen(tracker, 20001), "an empty range, and one of one position");
@@ -257,17 +273,13 @@ random_step(Tracker *tracker, Model *model)
 	{
 		case 0:
 		case 1:
+		case 2:
 			see = outbox_tracker_see(tracker, position);
 			if (see == TRACKER_NO_MEMORY)
 				return failing > 0 && !known;
 			if (position > model->watermark)
 				model->seen[position] = true;
 			return see == (known ? TRACKER_KNOWN : TRACKER_NEW);
-		case 2:
-			if (known && position > model->watermark && !model->settled[position])
-				model->seen[position] = false;
-			outbox_tracker_unsee(tracker, position);
-			return !outbox_tracker_is_seen(tracker, position) == !model_seen(model, position);
 		case 3:
 			return settle_both(tracker, model, position, position);
 		case 4:
@@ -374,7 +386,7 @@ test_speed(void)
 		sum += outbox_tracker_first_unsettled(tracker);
 	}
 	diag("behind an open position: see, settle, first_unsettled %.0f ns, %zu bytes in the end",
-		 (seconds() - start) * 1e9 / N, outbox_tracker_bytes(tracker));
+		 (seconds() - start) * 1e9 / N, allocated);
 	ok(sum == N - 1, "an open position stays the first unsettled one");
 
 	start = seconds();

@@ -112,7 +112,6 @@ extern int	top_link_fd(const TopLink *link, short *events);
 extern int64_t top_link_until(const TopLink *link);
 extern void top_link_work(TopLink *link);
 extern bool top_link_idle(const TopLink *link);
-extern bool top_link_up(const TopLink *link);
 extern void top_link_ask(TopLink *link, TopViewId view, const char *filter);
 extern TopSnapshot *top_link_take(TopLink *link);
 extern const char *top_link_error(const TopLink *link);

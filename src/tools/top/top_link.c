@@ -275,12 +275,6 @@ top_link_idle(const TopLink *link)
 	return link->state == LINK_IDLE;
 }
 
-bool
-top_link_up(const TopLink *link)
-{
-	return link->state == LINK_IDLE || link->state == LINK_BUSY;
-}
-
 /* Of an idle link only. filter: an aggregate type; empty: none. */
 void
 top_link_ask(TopLink *link, TopViewId view, const char *filter)
