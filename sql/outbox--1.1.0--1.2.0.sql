@@ -392,10 +392,112 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, 
 
 -- ---- sql/install/89-workers.sql
 
+CREATE FUNCTION outbox.launcher_runs() RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_launcher_runs'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'launcher_runs' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.launcher_runs() IS 'whether the launcher runs and does not hang';
+CREATE OR REPLACE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.library_fits() THEN
+        RETURN QUERY SELECT 'launcher_missing', NULL::text, NULL::text WHERE NOT outbox.launcher_runs();
+        RETURN QUERY
+            SELECT 'waits_for_worker', format('%s has waited for a background worker for %s; max_worker_processes is %s',
+                                              w.kind, date_trunc('second', w.waited), current_setting('max_worker_processes')), NULL::text
+            FROM outbox.worker_waits() w
+            WHERE w.kind <> 'a replay' OR EXISTS (SELECT FROM outbox.replay_job j WHERE j.state IN ('queued', 'running'));
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'launcher_runs', '1.2.0');
 
 -- ---- sql/install/90-health.sql
 
+CREATE OR REPLACE VIEW outbox.health_reasons AS
+SELECT r.reason, r.verdict, r.meaning, r.remedy, r.section
+FROM (VALUES
+    ('library_not_preloaded', 'critical', 'Library not preloaded', 'events are kept, but not published',
+     'Add "outbox" to shared_preload_libraries and restart the server.'),
+    ('wrong_version', 'critical', 'Wrong version', 'the library and the extension have different versions',
+     'Run ALTER EXTENSION outbox UPDATE, and restart the server if it still has the old library loaded.'),
+    ('invalid_setting', 'critical', 'Invalid setting', 'an outbox.* setting is invalid, so some work waits',
+     'Correct or remove the line, and reload the configuration. The server log says what is wrong with the value.'),
+    ('standby', 'warning', 'Standby', 'this server publishes nothing', 'Connect to the primary.'),
+    ('tables_locked', 'critical', 'Tables locked', 'a table of the extension is locked, so some checks could not run',
+     'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.'),
+    ('not_armed', 'warning', 'Not armed', 'this database is a copy, or was disarmed', 'When the original database has stopped publishing, call outbox.arm().'),
+    ('launcher_missing', 'critical', 'Launcher not running', 'the launcher does not run or hangs, so no worker starts',
+     'If the launcher does not return within seconds, see the server log.'),
+    ('relay_missing', 'critical', 'No background worker free', 'this database has no relay',
+     'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is free.'),
+    ('relays_off', 'warning', 'Relays off', 'outbox.workers is 0, and no outside relay claims events',
+     'Start the outside relay, or set outbox.workers to 1 and reload.'),
+    ('relays_missing', 'warning', 'No background worker free', 'fewer relays run than outbox.workers asks for',
+     'See the server log. Each relay needs one of max_worker_processes.'),
+    ('waits_for_worker', 'warning', 'No background worker free', 'a process waits for a background worker',
+     'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.'),
+    ('relay_starting', 'warning', 'Relay starts or hangs', 'a relay is starting', 'Wait. If this lasts, the relay is reading a large backlog or waiting for a lock.'),
+    ('relay_frozen', 'critical', 'Relay starts or hangs', 'a relay hangs, and its lease has expired',
+     'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end it with pg_terminate_backend().'),
+    ('relay_waits_for_lock', 'critical', 'Tables locked', 'a relay waits for a table lock',
+     'End the transaction that holds the lock, or end its process with pg_terminate_backend().'),
+    ('not_connected', 'critical', 'NATS unreachable', 'a relay has no connection to NATS',
+     'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.'),
+    ('stream_trouble', 'critical', 'Stream unavailable', 'a stream cannot be used',
+     'Check that the stream outbox.stream exists, takes the subjects and has room, and that the user may publish to it.'),
+    ('stream_lost_events', 'critical', 'Stream lost events', 'a stream was recreated, or has reverted to an older state',
+     'SELECT * FROM outbox.verify(repair => true);'),
+    ('circuit_open', 'critical', 'No acknowledgements', 'NATS acknowledges nothing',
+     'Check that JetStream has free storage and a leader, and that the account is within its limits.'),
+    ('storage_nearly_full', 'warning', 'Storage nearly full', 'an account or a stream has used 80 % of its storage',
+     'Give the account''s streams a max_age or max_bytes, remove messages, or raise the limit.'),
+    ('backlog_late', 'warning', 'Events are late', 'an event has waited longer than outbox.lag_warning',
+     'Look for another reason in this list. If there is none, the relay is slower than the producers: see docs/performance.md.'),
+    ('paused', 'warning', 'Paused', 'outbox.pause() is in effect', 'SELECT outbox.resume();'),
+    ('aggregates_blocked', 'critical', 'Aggregate blocked', 'aggregates wait for a failed event',
+     'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with outbox.discard().'),
+    ('events_retried', 'warning', 'Events are retried', 'failed events wait for another attempt',
+     'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.'),
+    ('events_unacknowledged', 'warning', 'Events without acknowledgement', 'relays have skipped events without an acknowledgement',
+     'No action is needed: a relay sends these events. They may arrive after later events of their aggregates.'),
+    ('sequence_altered', 'critical', 'Sequence altered', 'the sequence outbox.position was altered, so enqueueing may fail',
+     'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE;'),
+    ('dead_letters', 'warning', 'Dead letter', 'events have become dead letters',
+     'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().'),
+    ('events_deduplicated', 'warning', 'Event id used before', 'the stream recently dropped a new event as a duplicate',
+     'Give each event its own event_id, and enqueue the missing events again. outbox.reset_stats() ends this warning.'),
+    ('max_pending_reached', 'critical', 'Too many pending events', 'enqueueing fails because outbox.max_pending is reached',
+     'Repair what holds up publishing, or raise outbox.max_pending.'),
+    ('enqueue_refused', 'critical', 'Log with triggers', 'enqueueing fails because the log has triggers or row-level security',
+     'Remove the triggers and row-level security from the log.'),
+    ('transaction_open', 'warning', 'Long transaction', 'a transaction with events has been open for longer than outbox.lag_warning',
+     'End that transaction. Others that enqueue for the same aggregates wait for it.'),
+    ('snapshot_held', 'warning', 'Long transaction', 'a snapshot is older than 12 times outbox.lag_warning',
+     'End the transaction that holds the snapshot.'),
+    ('retention_held_up', 'warning', 'Old events stay', 'old events cannot be removed',
+     'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked aggregates.'),
+    ('clock_jumped', 'warning', 'Clock jumped', 'the system''s clock was set within the last hour',
+     'Check the system''s clock and its time source. The warning ends when the clock is set back, or after an hour.'),
+    ('archive_failing', 'warning', 'Range not archived', 'old events cannot be archived',
+     'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again by itself; to try now, call outbox.purge().'),
+    ('replay_stopped', 'warning', 'Replay stopped', 'a replay has stopped, or has no worker',
+     'See the server log, and check that one of max_worker_processes is free. outbox.replay_cancel() ends the replay.'),
+    ('capture_broken', 'critical', 'Captured table changed', 'a capture creates no events, or wrong ones', 'See outbox.lint().'),
+    ('guard_broken', 'warning', 'Captured table changed', 'a guard no longer checks its table', 'See outbox.lint().'),
+    ('adoption_disabled', 'critical', 'Adoption disabled', 'an adopted table''s rows are not forwarded', 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;'),
+    ('subscription_stopped', 'critical', 'Consumer not connected', 'a subscription has no worker or no connection, or it hangs',
+     'If the subscription does not recover, see the server log, and check that one of max_worker_processes is free.'),
+    ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
+    ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
+     'Repair the handler, or what it depends on. It is called again automatically.'),
+    ('messages_missed', 'critical', 'Messages missed', 'a stream removed messages before a subscription handled them',
+     'Replay the messages from their source, then call outbox.forget_missed().'),
+    ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
+     'Replay the messages from their source, then call outbox.forget_missed().'),
+    ('messages_parked', 'warning', 'Message parked', 'a subscription has parked messages',
+     'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().')
+) r(reason, verdict, section, meaning, remedy);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'EXECUTE', 'trouble'), ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_limit, remedy_text, event_findings, failure_findings, relay_findings, rule_findings, transaction_findings}'::name[]);
 

@@ -15,6 +15,8 @@ FROM (VALUES
     ('tables_locked', 'critical', 'Tables locked', 'a table of the extension is locked, so some checks could not run',
      'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.'),
     ('not_armed', 'warning', 'Not armed', 'this database is a copy, or was disarmed', 'When the original database has stopped publishing, call outbox.arm().'),
+    ('launcher_missing', 'critical', 'Launcher not running', 'the launcher does not run or hangs, so no worker starts',
+     'If the launcher does not return within seconds, see the server log.'),
     ('relay_missing', 'critical', 'No background worker free', 'this database has no relay',
      'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is free.'),
     ('relays_off', 'warning', 'Relays off', 'outbox.workers is 0, and no outside relay claims events',

@@ -634,6 +634,17 @@ static void
 leave(int code, Datum arg)
 {
 	pg_atomic_write_u32(&outbox_shared->launcher_pid, 0);
+	pg_atomic_write_u64(&outbox_shared->launcher_round_at, 0);
+}
+
+/*
+ * PostgreSQL discards the signal of a reload that came just after the launcher's
+ * fork. The workers that the launcher then starts have inherited that reload.
+ */
+static bool
+has_missed_reload(void)
+{
+	return (TimestampTz) pg_atomic_exchange_u64(&outbox_shared->postmaster_loaded_at, 0) > PgReloadTime;
 }
 
 /* Somebody has created an extension somewhere. */
@@ -674,7 +685,7 @@ OutboxLauncherMain(Datum main_arg)
 		int64		next;
 
 		outbox_worker_check(1);	/* by code 0 the postmaster would think that none is wanted */
-		if (ConfigReloadPending)
+		if (has_missed_reload() || ConfigReloadPending)
 		{
 			int			retention = outbox_retention;
 			int			dead_letter_retention = outbox_dead_letter_retention;
@@ -699,6 +710,7 @@ OutboxLauncherMain(Datum main_arg)
 		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);
 		next = watch_leases(now);
 		next = earlier(next, start_all(now));
+		pg_atomic_write_u64(&outbox_shared->launcher_round_at, now);
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, Max(1, (next - outbox_clock_now()) / 1000 + 1),
 						 OUTBOX_WAIT_EVENT("OutboxLauncherMain"));
 		ResetLatch(MyLatch);

@@ -25,10 +25,14 @@
 /* A database whose relay has been due for longer than this has none. */
 #define OVERDUE_US INT64CONST(5000000)
 
+/* The launcher completes a round at least every 5 seconds. */
+#define LAUNCHER_SILENT_US INT64CONST(15000000)
+
 PG_FUNCTION_INFO_V1(outbox_status);
 PG_FUNCTION_INFO_V1(outbox_relay_streams);
 PG_FUNCTION_INFO_V1(outbox_in_flight_positions);
 PG_FUNCTION_INFO_V1(outbox_worker_waits);
+PG_FUNCTION_INFO_V1(outbox_launcher_runs);
 
 static const char *
 state_in_words(OutboxRelayState state)
@@ -287,6 +291,15 @@ outbox_in_flight_positions(PG_FUNCTION_ARGS)
 			tuplestore_putvalues(result->setResult, result->setDesc, &position, &isnull);
 	}
 	return (Datum) 0;
+}
+
+/* outbox.launcher_runs() */
+Datum
+outbox_launcher_runs(PG_FUNCTION_ARGS)
+{
+	int64		round_at = outbox_shared == NULL ? 0 : (int64) pg_atomic_read_u64(&outbox_shared->launcher_round_at);
+
+	PG_RETURN_BOOL(round_at != 0 && outbox_clock_now() - round_at < LAUNCHER_SILENT_US);
 }
 
 /* outbox.worker_waits() */

@@ -81,6 +81,8 @@ typedef struct OutboxShared
 	int			database_count; /* slots, from outbox.max_databases */
 	pg_atomic_uint32 launcher_procno;	/* valid while launcher_pid is set */
 	pg_atomic_uint32 launcher_pid;
+	pg_atomic_uint64 launcher_round_at; /* when it last completed a round, by outbox_clock_now(); 0: this launcher has not */
+	pg_atomic_uint64 postmaster_loaded_at; /* the PgReloadTime that a new worker has inherited, until the launcher takes it */
 	pg_atomic_uint32 reports[OUTBOX_REPORTS];	/* OutboxReport, written by relays */
 	pg_atomic_uint32 database_hint; /* raised when some database may have gained the extension */
 	pg_atomic_uint32 settings_changes;	/* raised when ALTER DATABASE has changed some database's settings of ours */

@@ -8,12 +8,15 @@
  */
 #include "runtime/shmem_setup.h"
 
-#include "commands/dbcommands.h"
+#include "access/genam.h"
+#include "access/table.h"
+#include "catalog/pg_database.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
 #include "storage/shmem.h"
+#include "utils/fmgroids.h"
 #include "utils/inval.h"
-#include "utils/lsyscache.h"
+#include "utils/relcache.h"
 
 #include "runtime/aggregate_lock.h"
 #include "runtime/children.h"
@@ -124,6 +127,8 @@ init_shared(OutboxShared *shared)
 	shared->database_count = outbox_max_databases;
 	pg_atomic_init_u32(&shared->launcher_pid, 0);
 	pg_atomic_init_u32(&shared->launcher_procno, 0);
+	pg_atomic_init_u64(&shared->launcher_round_at, 0);
+	pg_atomic_init_u64(&shared->postmaster_loaded_at, 0);
 	pg_atomic_init_u32(&shared->database_hint, 0);
 	pg_atomic_init_u32(&shared->settings_changes, 0);
 	pg_atomic_init_u32(&shared->reloads, 0);
@@ -248,6 +253,23 @@ outbox_shmem_free(Oid dboid)
 	LWLockRelease(&outbox_shared->lock);
 }
 
+/* The system cache would detoast the row, which the launcher cannot do because it is connected to no database. */
+static bool
+database_exists(Oid dboid)
+{
+	Relation	relation = table_open(DatabaseRelationId, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	bool		exists;
+
+	ScanKeyInit(&key, Anum_pg_database_oid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(dboid));
+	scan = systable_beginscan(relation, DatabaseOidIndexId, criticalSharedRelcachesBuilt, NULL, 1, &key);
+	exists = systable_getnext(scan) != NULL;
+	systable_endscan(scan);
+	table_close(relation, AccessShareLock);
+	return exists;
+}
+
 /* Gives back the slots of databases that no longer exist. Needs a transaction. */
 void
 outbox_shmem_free_dropped(void)
@@ -260,7 +282,7 @@ outbox_shmem_free_dropped(void)
 			continue;
 		/* The catalog must be read as it is after the slot was taken. */
 		AcceptInvalidationMessages();
-		if (get_database_name(dboid) == NULL)
+		if (!database_exists(dboid))
 			outbox_shmem_free(dboid);
 	}
 }

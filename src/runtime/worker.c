@@ -16,6 +16,7 @@
 #include "storage/ipc.h"
 #include "storage/latch.h"
 #include "utils/guc.h"
+#include "utils/timestamp.h"
 
 #define RESTART_BASE_US INT64CONST(500000)
 #define RESTART_MAX_US INT64CONST(30000000)
@@ -163,6 +164,7 @@ pin_session(void)
 void
 outbox_worker_connect(Oid dboid, Oid role)
 {
+	pg_atomic_write_u64(&outbox_shared->postmaster_loaded_at, PgReloadTime);
 	outbox_worker_unblock_signals();
 	BackgroundWorkerInitializeConnectionByOid(dboid, role, 0);
 	pgstat_report_appname(MyBgworkerEntry->bgw_type);

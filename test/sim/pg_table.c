@@ -18,6 +18,7 @@
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/inval.h"
+#include "utils/relcache.h"
 #include "utils/resowner.h"
 #include "utils/tuplestore.h"
 
@@ -42,6 +43,8 @@ get_database_name(Oid dbid)
 {
 	return pstrdup("simulation");
 }
+
+bool		criticalSharedRelcachesBuilt = true;
 
 void
 AcceptInvalidationMessages(void)
