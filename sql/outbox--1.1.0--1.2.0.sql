@@ -219,6 +219,59 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 -- ---- sql/install/48-clock.sql
 
+COMMENT ON FUNCTION outbox.clock_readings() IS
+'the machine''s uptime now, and the system''s time at uptime 0; no row if the library is not preloaded';
+CREATE OR REPLACE FUNCTION outbox.clock_history(
+    OUT boot text, OUT booted timestamptz, OUT since timestamptz, OUT until timestamptz, OUT shift interval, OUT is_current boolean)
+RETURNS SETOF record LANGUAGE plpgsql STABLE ROWS 4 SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
+#variable_conflict use_column
+DECLARE
+    here record;
+    last outbox.clock_spans;
+    origin timestamptz;
+    now timestamptz;
+    jumped boolean;
+BEGIN
+    IF outbox.library_fits() THEN
+        SELECT r.boot, r.until AS uptime, r.booted + r.until AS clock INTO here FROM outbox.clock_readings() r;
+    END IF;
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT NULL::text, NULL::timestamptz, '-infinity'::timestamptz, clock_timestamp(), '0'::interval, true;
+        RETURN;
+    END IF;
+    SELECT * INTO last FROM outbox.clock_spans s ORDER BY s.since DESC, s.until DESC, s.shift LIMIT 1;
+    IF NOT FOUND THEN
+        last := ROW (NULL, NULL, '-infinity', here.clock, '0');
+    END IF;
+    IF last.boot = here.boot AND last.booted + here.uptime > last.until - interval '1 min' THEN
+        origin := last.booted;
+    ELSIF last.boot IS NULL AND last.until BETWEEN here.clock - here.uptime AND here.clock THEN
+        origin := here.clock - here.uptime;
+    ELSE
+        -- Nothing tells how long a reboot or a failover took, so steady time goes on from the last record.
+        origin := last.until + interval '1 ms' - here.uptime;
+    END IF;
+    now := origin + here.uptime;
+    jumped := origin IS DISTINCT FROM last.booted OR here.clock - now - last.shift NOT BETWEEN '-1 s' AND '1 s';
+    -- The last span may have lasted until this moment.
+    RETURN QUERY
+        SELECT s.*, false FROM outbox.clock_spans s WHERE (s.since, s.shift) <> (last.since, last.shift)
+        UNION ALL SELECT last.boot, last.booted, last.since,
+                         CASE WHEN jumped THEN now ELSE here.clock - last.shift END, last.shift, NOT jumped
+        UNION ALL SELECT here.boot, origin, now, now, here.clock - now, true WHERE jumped;
+END $$;
+COMMENT ON FUNCTION outbox.clock_history() IS
+'outbox.clock_spans, and a new span if the clock was set since the last record; the current one ends now';
+CREATE OR REPLACE FUNCTION outbox.record_clock() RETURNS timestamptz LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH history AS MATERIALIZED (
+             SELECT * FROM (SELECT DISTINCT ON (c.since, c.shift) * FROM outbox.clock_history() c ORDER BY c.since, c.shift, c.is_current DESC, c.until DESC) h
+             ORDER BY h.is_current DESC, h.until > h.since DESC, h.until DESC LIMIT 200),
+         old AS (DELETE FROM outbox.clock_spans),
+         new AS (INSERT INTO outbox.clock_spans SELECT h.boot, h.booted, h.since, h.until, h.shift FROM history h)
+    SELECT h.until FROM history h WHERE h.is_current
+$$;
+COMMENT ON FUNCTION outbox.add_clock_spans() IS 'stores a jump of the clock, and returns the number of new rows';
+SELECT outbox.add_clock_spans();
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
 

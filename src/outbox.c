@@ -20,7 +20,6 @@
 #include "log/database.h"
 #include "log/standing.h"
 #include "relay/session.h"
-#include "runtime/clock_history.h"
 #include "runtime/config_check.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
@@ -148,7 +147,6 @@ _PG_init(void)
 	MarkGUCPrefixReserved("outbox");
 
 	outbox_shmem_install();
-	outbox_clock_history_install();
 	/* The first one is called last: others may still enqueue when the transaction is about to commit. */
 	RegisterXactCallback(outbox_feed_xact_callback, NULL);
 	RegisterXactCallback(outbox_wishes_xact_callback, NULL);

@@ -19,7 +19,8 @@ INSERT INTO outbox.clock_spans VALUES (NULL, NULL, '-infinity', pg_catalog.clock
 
 CREATE FUNCTION outbox.clock_readings(OUT boot text, OUT since interval, OUT until interval, OUT booted timestamptz, OUT is_current boolean)
 RETURNS SETOF record LANGUAGE c VOLATILE ROWS 2 AS 'MODULE_PATHNAME', 'outbox_clock_readings';
-COMMENT ON FUNCTION outbox.clock_readings() IS 'the spans since the server started, by uptime, with the system''s time at uptime 0; none if the library is not preloaded';
+COMMENT ON FUNCTION outbox.clock_readings() IS
+'the machine''s uptime now, and the system''s time at uptime 0; no row if the library is not preloaded';
 
 -- In UTC, here and below, a day of an interval always has 24 hours.
 CREATE FUNCTION outbox.clock_history(
@@ -27,39 +28,47 @@ CREATE FUNCTION outbox.clock_history(
 RETURNS SETOF record LANGUAGE plpgsql STABLE ROWS 4 SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 #variable_conflict use_column
 DECLARE
+    here record;
+    last outbox.clock_spans;
     origin timestamptz;
-    server record;
+    now timestamptz;
+    jumped boolean;
 BEGIN
     IF outbox.library_fits() THEN
-        SELECT r.boot, r.since, r.booted, max(r.until) OVER () AS now INTO server FROM outbox.clock_readings() r ORDER BY r.since LIMIT 1;
+        SELECT r.boot, r.until AS uptime, r.booted + r.until AS clock INTO here FROM outbox.clock_readings() r;
     END IF;
     IF NOT FOUND THEN
         RETURN QUERY SELECT NULL::text, NULL::timestamptz, '-infinity'::timestamptz, clock_timestamp(), '0'::interval, true;
         RETURN;
     END IF;
-    -- After a reboot or a failover, steady time goes on from the last record, and only the time for which this server has run is counted.
-    origin := coalesce(
-        (SELECT s.booted FROM outbox.clock_spans s WHERE s.boot = server.boot ORDER BY s.until DESC LIMIT 1),
-        (SELECT s.until - least(greatest(s.until + s.shift - server.booted, server.since), server.now) FROM outbox.clock_spans s ORDER BY s.until DESC LIMIT 1),
-        server.booted);
+    SELECT * INTO last FROM outbox.clock_spans s ORDER BY s.since DESC, s.until DESC, s.shift LIMIT 1;
+    IF NOT FOUND THEN
+        last := ROW (NULL, NULL, '-infinity', here.clock, '0');
+    END IF;
+    IF last.boot = here.boot AND last.booted + here.uptime > last.until - interval '1 min' THEN
+        origin := last.booted;
+    ELSIF last.boot IS NULL AND last.until BETWEEN here.clock - here.uptime AND here.clock THEN
+        origin := here.clock - here.uptime;
+    ELSE
+        -- Nothing tells how long a reboot or a failover took, so steady time goes on from the last record.
+        origin := last.until + interval '1 ms' - here.uptime;
+    END IF;
+    now := origin + here.uptime;
+    jumped := origin IS DISTINCT FROM last.booted OR here.clock - now - last.shift NOT BETWEEN '-1 s' AND '1 s';
+    -- The last span may have lasted until this moment.
     RETURN QUERY
-        WITH live AS MATERIALIZED (
-            SELECT r.boot, origin, origin + r.since AS since, origin + r.until, r.booted - origin, r.is_current FROM outbox.clock_readings() r
-        )
-        SELECT * FROM live
-        UNION ALL
-        -- The last recorded span went on until the server stopped.
-        SELECT s.boot, s.booted, s.since, CASE WHEN s.until = max(s.until) OVER () THEN greatest(s.until, origin + server.since) ELSE s.until END, s.shift, false
-        FROM outbox.clock_spans s WHERE NOT EXISTS (SELECT FROM live l WHERE l.boot = s.boot AND l.since = s.since)
-        UNION ALL
-        SELECT NULL, NULL, '-infinity', origin + server.now, '0', false WHERE NOT EXISTS (SELECT FROM outbox.clock_spans);
+        SELECT s.*, false FROM outbox.clock_spans s WHERE (s.since, s.shift) <> (last.since, last.shift)
+        UNION ALL SELECT last.boot, last.booted, last.since,
+                         CASE WHEN jumped THEN now ELSE here.clock - last.shift END, last.shift, NOT jumped
+        UNION ALL SELECT here.boot, origin, now, now, here.clock - now, true WHERE jumped;
 END $$;
-COMMENT ON FUNCTION outbox.clock_history() IS 'outbox.clock_spans together with the spans that only shared memory has; the current one ends now';
+COMMENT ON FUNCTION outbox.clock_history() IS
+'outbox.clock_spans, and a new span if the clock was set since the last record; the current one ends now';
 
 CREATE FUNCTION outbox.record_clock() RETURNS timestamptz LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     WITH history AS MATERIALIZED (
              SELECT * FROM (SELECT DISTINCT ON (c.since, c.shift) * FROM outbox.clock_history() c ORDER BY c.since, c.shift, c.is_current DESC, c.until DESC) h
-             ORDER BY h.until DESC LIMIT 200),
+             ORDER BY h.is_current DESC, h.until > h.since DESC, h.until DESC LIMIT 200),
          old AS (DELETE FROM outbox.clock_spans),
          new AS (INSERT INTO outbox.clock_spans SELECT h.boot, h.booted, h.since, h.until, h.shift FROM history h)
     SELECT h.until FROM history h WHERE h.is_current
@@ -75,7 +84,8 @@ CREATE FUNCTION outbox.add_clock_spans() RETURNS bigint LANGUAGE sql VOLATILE SE
         RETURNING 1)
     SELECT count(*) FROM added
 $$;
-COMMENT ON FUNCTION outbox.add_clock_spans() IS 'adds to outbox.clock_spans what only shared memory has, and returns the number of rows';
+COMMENT ON FUNCTION outbox.add_clock_spans() IS 'stores a jump of the clock, and returns the number of new rows';
+SELECT outbox.add_clock_spans();
 
 CREATE FUNCTION outbox.steady_time(system_time timestamptz DEFAULT NULL) RETURNS timestamptz
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$

@@ -200,7 +200,7 @@ outbox_database_attach(const OutboxCatalog *objects)
 		pg_atomic_write_u64(&database->cleaning->clean_at, 0);
 		/* A cleaner finds out. */
 		pg_atomic_write_u64(&database->cleaning->inbox_clean_at, 0);
-		pg_atomic_write_u32(&database->cleaning->clock_spans, 0);
+		pg_atomic_write_u64(&database->cleaning->clock_stored, 0);
 		pg_atomic_write_u32(&database->consumers->subscriptions_read, 0);
 		pg_write_barrier();
 		pg_atomic_write_u32(&database->ready_for, objects->sequence);

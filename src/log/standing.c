@@ -377,7 +377,7 @@ at_commit(void)
 		pg_atomic_write_u32(&database->stale, 1);
 	if (!has_changed)
 		return;
-	pg_atomic_write_u32(&database->cleaning->clock_spans, 0);
+	pg_atomic_write_u64(&database->cleaning->clock_stored, 0);
 	pg_atomic_write_u64(&database->cleaning->inbox_clean_at, 0);
 	pg_atomic_write_u64(&database->cleaning->clean_at, 0);
 	pg_write_barrier();

@@ -41,7 +41,6 @@
 #include "relay/turn.h"
 #include "runtime/aggregate_lock.h"
 #include "runtime/clock.h"
-#include "runtime/clock_history.h"
 #include "runtime/config_check.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
@@ -511,10 +510,7 @@ work(bool woken)
 	if (timer_work(now))
 		woken = true;
 	if (outbox_clock_was_set())
-	{
 		outbox_destinations_each(&relay, outbox_schedule_end_waits);
-		(void) outbox_clock_history_note(relay.database);
-	}
 	if (outbox_relay_has_requests(&relay) || now >= relay.requests_at)
 	{
 		outbox_store_take_requests(&relay);

@@ -192,6 +192,8 @@ record_clock(OutboxRetention *retention)
 	outbox_retire_run("SELECT outbox.record_clock()", 0, NULL, NULL);
 	retention->now = DatumGetTimestampTz(outbox_retire_result(1, TimestampTzGetDatum(DT_NOBEGIN)));
 	outbox_retire_commit();
+	/* It may have stored a jump that no writer has seen, and the clock may return to the setting that they know. */
+	pg_atomic_write_u64(&my_database->cleaning->clock_stored, 0);
 	return retention->now != DT_NOBEGIN;
 }
 

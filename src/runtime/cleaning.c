@@ -17,6 +17,6 @@ outbox_cleaning_shmem_init(OutboxDatabase *database, void *memory)
 	database->cleaning = memory;
 	pg_atomic_init_u32(&database->cleaning->cleaner_pid, 0);
 	pg_atomic_init_u64(&database->cleaning->clean_at, 0);
-	pg_atomic_init_u32(&database->cleaning->clock_spans, 0);
+	pg_atomic_init_u64(&database->cleaning->clock_stored, 0);
 	pg_atomic_init_u64(&database->cleaning->inbox_clean_at, 0);
 }

@@ -400,12 +400,6 @@ outbox_config_forbids(OutboxWork work, char *reason)
 
 /* ---------- src/runtime/worker.c ---------- */
 
-uint32
-outbox_clock_history_note(OutboxDatabase *database)
-{
-	return 0;
-}
-
 void
 outbox_clock_record(OutboxDatabase *database)
 {
