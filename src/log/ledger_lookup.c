@@ -21,6 +21,7 @@
 
 #include "log/catalog.h"
 #include "log/ledger_lookup.h"
+#include "log/ledger_row.h"
 #include "log/log.h"
 #include "runtime/extension.h"
 #include "schedule/slots.h"
@@ -63,35 +64,15 @@ stream_of_row(const OutboxLedgerBucket *bucket, HeapTuple tuple, TupleDesc desc)
 	return stream;
 }
 
-/* The constraint ledger_positions says the same, but older rows were never checked against it. */
-OutboxLedgerRow
-outbox_ledger_row(HeapTuple tuple, TupleDesc desc)
-{
-	bool		isnull;
-	int64		bucket = DatumGetInt64(heap_getattr(tuple, LEDGER_BUCKET, desc, &isnull));
-	int			lo = DatumGetInt16(heap_getattr(tuple, LEDGER_LO, desc, &isnull));
-	int			hi = DatumGetInt16(heap_getattr(tuple, LEDGER_HI, desc, &isnull));
-	Datum		stored = heap_getattr(tuple, LEDGER_BITS, desc, &isnull);
-	bytea	   *bits = isnull ? NULL : DatumGetByteaPP(stored);
-
-	if (bucket < 0 || bucket > PG_INT64_MAX >> OUTBOX_BUCKET_SHIFT || lo < 0 || lo > hi || hi >= OUTBOX_BUCKET_SIZE ||
-		(bits != NULL && VARSIZE_ANY_EXHDR(bits) != (hi - lo) / 8 + 1))
-		ereport(ERROR,
-				(errcode(ERRCODE_DATA_CORRUPTED),
-				 errmsg("table outbox.ledger has an invalid row"),
-				 errdetail("Its positions do not fit its bucket or its bitmap."),
-				 errhint("Run DELETE FROM outbox.ledger WHERE (bucket, lo, hi) = (%lld, %d, %d). Events without another record are then sent again.",
-						 (long long) bucket, lo, hi)));
-	return (OutboxLedgerRow) {bucket * OUTBOX_BUCKET_SIZE + lo, hi - lo + 1, bits == NULL ? NULL : VARDATA_ANY(bits)};
-}
-
 static void
 apply_row(OutboxLedgerBucket *bucket, HeapTuple tuple, TupleDesc desc)
 {
 	bool		isnull;
 	TimestampTz at = DatumGetTimestampTz(heap_getattr(tuple, LEDGER_SETTLED_AT, desc, &isnull));
-	OutboxLedgerRow row = outbox_ledger_row(tuple, desc);
-	int			lo = (int) (row.first % OUTBOX_BUCKET_SIZE);
+	int			lo = DatumGetInt16(heap_getattr(tuple, LEDGER_LO, desc, &isnull));
+	int			hi = DatumGetInt16(heap_getattr(tuple, LEDGER_HI, desc, &isnull));
+	Datum		bits = heap_getattr(tuple, LEDGER_BITS, desc, &isnull);
+	OutboxLedgerRow row = outbox_ledger_row(bucket->number, lo, hi, isnull ? NULL : DatumGetByteaPP(bits));
 	const char *stream = bucket->names == NULL ? NULL : stream_of_row(bucket, tuple, desc);
 	bool		outside = bucket->names != NULL && DatumGetInt16(heap_getattr(tuple, LEDGER_RELAY, desc, &isnull)) >= OUTBOX_SERVER_RELAYS;
 
@@ -114,6 +95,7 @@ load(OutboxLedgerBucket *bucket, int64 number, Snapshot snapshot)
 	ScanKeyData key;
 
 	bucket->valid = false;
+	bucket->number = number;
 	for (int i = 0; i < OUTBOX_BUCKET_SIZE; i++)
 		bucket->settled_at[i] = DT_NOEND;
 	if (bucket->names != NULL)
@@ -143,7 +125,6 @@ load(OutboxLedgerBucket *bucket, int64 number, Snapshot snapshot)
 		table_close(ledger, AccessShareLock);
 	}
 
-	bucket->number = number;
 	bucket->completions = snapshot->snapXactCompletionCount;
 	bucket->xmax = snapshot->xmax;
 	bucket->curcid = snapshot->curcid;

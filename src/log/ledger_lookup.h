@@ -7,26 +7,7 @@
 
 #include "postgres.h"
 
-#include "access/htup.h"
-#include "access/tupdesc.h"
 #include "utils/timestamp.h"
-
-/* The positions of a ledger row: first + n for each n below count that outbox_ledger_has() confirms. */
-typedef struct OutboxLedgerRow
-{
-	int64		first;
-	int			count;
-	const char *bits;			/* NULL: all of them */
-} OutboxLedgerRow;
-
-/* The tuple has the ledger's columns. Raises an error unless its positions lie within its bucket. */
-extern OutboxLedgerRow outbox_ledger_row(HeapTuple tuple, TupleDesc desc);
-
-static inline bool
-outbox_ledger_has(const OutboxLedgerRow *row, int n)
-{
-	return row->bits == NULL || (row->bits[n / 8] & (1 << (n % 8))) != 0;
-}
 
 /* A bucket of the ledger as one snapshot sees it, kept for the calls that follow. */
 typedef struct OutboxLedgerBucket OutboxLedgerBucket;

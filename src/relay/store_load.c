@@ -10,7 +10,7 @@
 #include "executor/spi.h"
 #include "utils/memutils.h"
 
-#include "log/ledger_lookup.h"
+#include "log/ledger_row.h"
 #include "log/log.h"
 #include "relay/backlog.h"
 #include "relay/claims.h"
@@ -31,7 +31,12 @@ static uint32 seen_generation;
 static int64
 load_ledger_row(OutboxRelay *relay, HeapTuple tuple, TupleDesc desc, int64 watermark)
 {
-	OutboxLedgerRow row = outbox_ledger_row(tuple, desc);
+	bool		isnull;
+	int64		bucket = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull));
+	int			lo = DatumGetInt16(SPI_getbinval(tuple, desc, 2, &isnull));
+	int			hi = DatumGetInt16(SPI_getbinval(tuple, desc, 3, &isnull));
+	Datum		bits = SPI_getbinval(tuple, desc, 4, &isnull);
+	OutboxLedgerRow row = outbox_ledger_row(bucket, lo, hi, isnull ? NULL : DatumGetByteaPP(bits));
 	int64		last = row.first + (row.count - 1);
 	int64		count = 0;
 
@@ -58,7 +63,7 @@ load_ledger(OutboxRelay *relay, int64 watermark)
 {
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum(watermark >> OUTBOX_BUCKET_SHIFT)};
-	const char *query = "SELECT * FROM outbox.ledger WHERE bucket >= $1";
+	const char *query = "SELECT bucket, lo, hi, bits FROM outbox.ledger WHERE bucket >= $1";
 	Portal		portal = SPI_cursor_open_with_args(NULL, query, 1, types, values, NULL, true, 0);
 	int64		count = 0;
 
