@@ -192,7 +192,8 @@ join(OutboxDatabase *database, Oid sequence)
 				 errdetail("There are places for %d.", OUTBOX_MAX_RELAYS - OUTBOX_SERVER_RELAYS)));
 	session = memory;
 	show(session);
-	outbox_membership_change(session);
+	/* It has loaded nothing yet, so catch_up() must. */
+	work = WORK_ABORTED;
 }
 
 /* Nothing of what memory knows holds: reads everything afresh. */
@@ -212,7 +213,11 @@ start_over(void)
 static void
 catch_up(void)
 {
-	switch (work)
+	Work		last = work;
+
+	/* The session outlives an error in here, and must not go on with half of its memory. */
+	work = WORK_ABORTED;
+	switch (last)
 	{
 		case WORK_COMMITTED:
 			outbox_store_enact(session);
@@ -298,7 +303,8 @@ outbox_session_end(void)
 				(errcode(ERRCODE_ACTIVE_SQL_TRANSACTION),
 				 errmsg("cannot release outbox events in a transaction that has claimed or settled some"),
 				 errhint("Commit first.")));
-	catch_up();
+	if (work == WORK_COMMITTED)
+		catch_up();
 	leave(0, (Datum) 0);
 }
 

@@ -44,11 +44,13 @@ add_range(OutboxRangeList *list, int64 lo, int64 hi)
 		return;
 	if (list->count == list->space)
 	{
-		list->space = Max(64, list->space * 2);
+		int			space = Max(64, list->space * 2);
+
 		if (list->ranges == NULL)
-			list->ranges = MemoryContextAlloc(TopMemoryContext, list->space * sizeof(OutboxRange));
+			list->ranges = MemoryContextAlloc(TopMemoryContext, space * sizeof(OutboxRange));
 		else
-			list->ranges = repalloc_huge(list->ranges, list->space * sizeof(OutboxRange));
+			list->ranges = repalloc_huge(list->ranges, space * sizeof(OutboxRange));
+		list->space = space;
 	}
 	list->ranges[list->count++] = (OutboxRange) {lo, hi};
 }
