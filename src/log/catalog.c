@@ -5,6 +5,7 @@
  */
 #include "log/catalog.h"
 
+#include "access/genam.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_authid.h"
@@ -158,6 +159,19 @@ outbox_database_lock_to_write(void)
 	while ((objects = lock_in_mode(RowExclusiveLock)) == NULL)
 		(void) outbox_database_catalog(false);
 	return objects;
+}
+
+/* Opens one of the catalog's indexes for reading. PostgreSQL lets its owner drop or rename it. */
+Relation
+outbox_index_open(Oid index)
+{
+	if (!OidIsValid(index))
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("an index of the extension \"%s\" is missing", OUTBOX_EXTENSION),
+				 errdetail("The extension finds its indexes by name."),
+				 errhint("Compare the indexes of schema \"outbox\" with those of a new installation, and create the missing one.")));
+	return index_open(index, AccessShareLock);
 }
 
 void

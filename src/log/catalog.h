@@ -8,6 +8,7 @@
 #include "postgres.h"
 
 #include "access/transam.h"
+#include "utils/relcache.h"
 
 #include "runtime/extension.h"
 
@@ -33,6 +34,7 @@ typedef struct OutboxCatalog
 extern const OutboxCatalog *outbox_database_catalog(bool missing_ok);
 extern const OutboxCatalog *outbox_database_lock(void);
 extern const OutboxCatalog *outbox_database_lock_to_write(void);
+extern Relation outbox_index_open(Oid index);
 extern int64 outbox_database_query(const char *query);
 extern int64 outbox_database_watermark(void);
 extern FullTransactionId outbox_full_xid(TransactionId xid);

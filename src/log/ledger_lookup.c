@@ -116,7 +116,7 @@ load(OutboxLedgerBucket *bucket, int64 number, Snapshot snapshot)
 		if ((bucket->children & 1U << child) == 0)
 			continue;
 		ledger = table_open(catalog->ledger[child], AccessShareLock);
-		index = index_open(outbox_database_catalog(false)->ledger_bucket[child], AccessShareLock);
+		index = outbox_index_open(outbox_database_catalog(false)->ledger_bucket[child]);
 		scan = systable_beginscan_ordered(ledger, index, snapshot, 1, &key);
 		while ((tuple = systable_getnext_ordered(scan, ForwardScanDirection)) != NULL)
 			apply_row(bucket, tuple, RelationGetDescr(ledger));

@@ -40,7 +40,7 @@ outbox_log_scan_open(OutboxLogScan *scan, int home, Oid index, const ScanKeyData
 	scan->home = home;
 	scan->direction = direction;
 	scan->log = table_open(outbox_database_catalog(false)->log[outbox_home_child(home)], AccessShareLock);
-	scan->index = index_open(index, AccessShareLock);
+	scan->index = outbox_index_open(index);
 	scan->desc = RelationGetDescr(scan->log);
 	if (known_desc == NULL)
 	{
@@ -123,6 +123,12 @@ outbox_log_scan_head(const OutboxLogScan *scan, HeapTuple tuple, OutboxLogRow *r
 	OutboxRow  *event = &row->row;
 
 	heap_deform_tuple(tuple, scan->desc, values, nulls);
+	if (nulls[LOG_EVENT_ID - 1] || nulls[LOG_AGGREGATE_TYPE - 1] || nulls[LOG_AGGREGATE_ID - 1] || nulls[LOG_EVENT_TYPE - 1] || nulls[LOG_PAYLOAD - 1])
+		ereport(ERROR,
+				(errcode(ERRCODE_DATA_CORRUPTED),
+				 errmsg("a required column of table outbox.log is null"),
+				 errdetail("The row has position %lld.", (long long) DatumGetInt64(values[LOG_POSITION - 1])),
+				 errhint("Do not remove constraints from the extension's tables.")));
 	row->home = scan->home;
 	row->agg_hash = outbox_log_hash(DatumGetInt64(values[LOG_AGG_KEY - 1]));
 	row->created_at = DatumGetTimestampTz(values[LOG_CREATED_AT - 1]);

@@ -188,7 +188,7 @@ outbox_ring_find(OutboxDatabase *database, const OutboxCatalog *catalog, int64 p
 		if ((children & 1U << child) == 0)
 			continue;
 		log = table_open(catalog->log[child], AccessShareLock);
-		index = index_open(outbox_database_catalog(false)->log_position[child], AccessShareLock);
+		index = outbox_index_open(outbox_database_catalog(false)->log_position[child]);
 		ScanKeyInit(&key, LOG_POSITION, BTEqualStrategyNumber, F_INT8EQ, Int64GetDatum(position));
 		scan = systable_beginscan_ordered(log, index, SnapshotSelf, 1, &key);
 		if (systable_getnext_ordered(scan, ForwardScanDirection) != NULL)

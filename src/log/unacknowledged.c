@@ -66,7 +66,7 @@ static void
 cursor_open(Cursor *cursor, int child, int64 after)
 {
 	cursor->log = table_open(outbox_database_catalog(false)->log[child], AccessShareLock);
-	cursor->index = index_open(outbox_database_catalog(false)->log_position[child], AccessShareLock);
+	cursor->index = outbox_index_open(outbox_database_catalog(false)->log_position[child]);
 	cursor->scan = outbox_index_begin_scan(cursor->log, cursor->index, GetActiveSnapshot(), 1);
 	cursor->scan->xs_want_itup = true;
 	cursor_seek(cursor, after);

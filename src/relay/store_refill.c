@@ -55,7 +55,7 @@ delivery_open(DeliveryScan *scan, const OutboxRelay *relay, const ScheduleRefill
 	scan->scan = NULL;
 	scan->table = table_open(catalog->delivery, AccessShareLock);
 	catalog = outbox_database_catalog(false);
-	scan->index = index_open(relay->preserve_order ? catalog->delivery_aggregate : catalog->delivery_position, AccessShareLock);
+	scan->index = outbox_index_open(relay->preserve_order ? catalog->delivery_aggregate : catalog->delivery_position);
 	if (RelationGetNumberOfBlocks(scan->table) > 0)
 	{
 		if (relay->preserve_order)

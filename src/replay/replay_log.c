@@ -169,7 +169,7 @@ begin(LogSource *source)
 	source->scan_memory = CurrentMemoryContext;
 	open_log_scans(source, children);
 	source->delivery = table_open(catalog->delivery, AccessShareLock);
-	source->delivery_index = index_open(outbox_database_catalog(false)->delivery_position, AccessShareLock);
+	source->delivery_index = outbox_index_open(outbox_database_catalog(false)->delivery_position);
 	open_delivery_scan(source, source->behind + 1);
 	source->budget = BATCH;
 	source->looked_at = false;

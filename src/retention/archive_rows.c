@@ -256,7 +256,7 @@ open_scans(Batch *batch)
 	outbox_log_scan_open(&batch->log, outbox_ring_home(batch->rows->retention->database, child), catalog->log_position[child], &key, 1,
 						 ForwardScanDirection);
 	batch->delivery = table_open(catalog->delivery, AccessShareLock);
-	batch->delivery_index = index_open(outbox_database_catalog(false)->delivery_position, AccessShareLock);
+	batch->delivery_index = outbox_index_open(outbox_database_catalog(false)->delivery_position);
 	ScanKeyInit(&key, DELIVERY_POSITION, BTGreaterEqualStrategyNumber, F_INT8GE, Int64GetDatum(outbox_log_scan_position(&batch->log)));
 	batch->delivery_scan = systable_beginscan_ordered(batch->delivery, batch->delivery_index, GetActiveSnapshot(), 1, &key);
 	batch->delivery_tuple = systable_getnext_ordered(batch->delivery_scan, ForwardScanDirection);
