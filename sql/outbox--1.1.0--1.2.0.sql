@@ -164,6 +164,26 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chose
 
 -- ---- sql/install/32-routes.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_route(route outbox.routing) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    problem text := CASE
+        WHEN route.aggregate_type = '' OR octet_length(route.aggregate_type) > 255 THEN 'An aggregate type has 1 to 255 bytes.'
+        WHEN route.stream COLLATE "C" !~ '^[!-~]{1,252}$' OR translate(route.stream, '.*>/' || chr(92), '') <> route.stream
+            THEN 'A stream has a name of 1 to 252 ASCII characters without spaces, dots, wildcards and slashes.'
+        WHEN route.partitions NOT BETWEEN 1 AND 64 THEN format('A route has 1 to 64 partitions, not %s.', route.partitions)
+        WHEN route.partitions > 1 AND route.subject_template !~ '^[^{]+[.][{]partition[}]([.]|$)'
+            THEN 'The subject template of a route with partitions must have {partition} as a token after its first one, and before any other placeholder.'
+        WHEN route.partitions > 1 AND route.stream_config ? 'subjects' THEN 'Partitions cannot share the field "subjects" of stream_config.'
+        ELSE outbox.route_complaint(replace(route.subject_template, '{partition}', (route.partitions - 1)::text), coalesce(route.stream_config::text, '')) END;
+BEGIN
+    IF problem IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('invalid route for aggregate type "%s"', route.aggregate_type), DETAIL = problem,
+            HINT = 'Example: outbox.route(''invoice'', ''BILLING'', partitions => 4). See docs/routes.md.';
+    END IF;
+    -- Relays need all routes in UTF-8, so one that can't be converted would stop them.
+    PERFORM convert_to(concat(route.aggregate_type, route.stream_config), 'UTF8');
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),

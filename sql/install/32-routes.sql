@@ -63,6 +63,8 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('invalid route for aggregate type "%s"', route.aggregate_type), DETAIL = problem,
             HINT = 'Example: outbox.route(''invoice'', ''BILLING'', partitions => 4). See docs/routes.md.';
     END IF;
+    -- Relays need all routes in UTF-8, so one that can't be converted would stop them.
+    PERFORM convert_to(concat(route.aggregate_type, route.stream_config), 'UTF8');
 END $$;
 COMMENT ON FUNCTION outbox.check_route IS 'part of outbox.route(): refuses invalid arguments';
 

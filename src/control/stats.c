@@ -16,6 +16,7 @@
 #include "utils/array.h"
 #include "utils/builtins.h"
 
+#include "log/text.h"
 #include "runtime/meter.h"
 #include "runtime/relays.h"
 
@@ -66,7 +67,7 @@ put(Row *row, Datum value, bool isnull)
 static void
 put_text(Row *row, const char *text)
 {
-	put(row, CStringGetTextDatum(text), false);
+	put(row, outbox_text_datum(text), false);
 }
 
 static void

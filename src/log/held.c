@@ -11,6 +11,7 @@
 
 #include "log/held.h"
 #include "log/log.h"
+#include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/settings.h"
 #include "wire/encode.h"
@@ -29,19 +30,25 @@ knows_source(void)
 static const char *
 event_source(void)
 {
+	char		of_database[16 + NAMEDATALEN * 4 * 3];
+	const char *made = outbox_cloudevents_source;
+
 	if (knows_source())
 		return source;
-	setting = MemoryContextStrdup(TopMemoryContext, outbox_cloudevents_source);
-	if (setting[0] != '\0')
-		source = MemoryContextStrdup(TopMemoryContext, outbox_event_utf8(setting));
-	else
+	if (made[0] == '\0')
 	{
 		char	   *name = get_database_name(MyDatabaseId);
-		char		of_database[16 + NAMEDATALEN * 4 * 3];
 
-		outbox_envelope_source(name == NULL ? "" : outbox_event_utf8(name), of_database, sizeof(of_database));
-		source = MemoryContextStrdup(TopMemoryContext, of_database);
+		outbox_envelope_source(name == NULL ? "" : outbox_text_to_utf8(name), of_database, sizeof(of_database));
+		made = of_database;
 	}
+	/* The configuration file is the same for all databases, but ALTER DATABASE stores a value in the session's encoding. */
+	else if (!outbox_decode_is_utf8(made, strlen(made)))
+		made = outbox_text_to_utf8(made);
+	/* An error below must not leave the old source with the new setting. */
+	source = NULL;
+	setting = MemoryContextStrdup(TopMemoryContext, outbox_cloudevents_source);
+	source = MemoryContextStrdup(TopMemoryContext, made);
 	return source;
 }
 

@@ -8,7 +8,6 @@
 
 #include "access/htup_details.h"
 #include "catalog/namespace.h"
-#include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "fmgr.h"
 #include "utils/builtins.h"
@@ -27,36 +26,36 @@ text_column(HeapTuple tuple, int column, MemoryContext context)
 	return MemoryContextStrdup(context, outbox_event_utf8(SPI_getvalue(tuple, SPI_tuptable->tupdesc, column)));
 }
 
-/* A route's stream is created like the default one, except for what only one stream can have. */
-static Datum
-inherited_config(void)
+/* The setting never passes through jsonb, which refuses some valid JSON, and more of it in other encodings than UTF-8. */
+static const char *
+config_column(HeapTuple tuple, int column, MemoryContext context)
 {
 	OutboxBuffer config = {0};
-	Datum		result;
+	char	   *result;
 
-	outbox_stream_config_for_sibling(outbox_stream_config, &config);
-	if (config.no_memory)
+	outbox_stream_config_for_route(outbox_stream_config, text_column(tuple, column, CurrentMemoryContext), &config);
+	result = config.no_memory ? NULL : MemoryContextAllocExtended(context, config.length + 1, MCXT_ALLOC_NO_OOM);
+	if (result != NULL)
+		strlcpy(result, config.data, config.length + 1);
+	free(config.data);
+	if (result == NULL)
 		ereport(ERROR,
 				(errcode(ERRCODE_OUT_OF_MEMORY),
 				 errmsg("out of memory")));
-	result = CStringGetTextDatum(config.length == 0 ? "{}" : config.data);
-	free(config.data);
 	return result;
 }
 
 OutboxRouteList
 outbox_routes_load(MemoryContext context)
 {
-	const char *query = "SELECT aggregate_type, partitions, stream, subject_template, pg_catalog.jsonb_concat($1::pg_catalog.jsonb, stream_config)"
+	const char *query = "SELECT aggregate_type, partitions, stream, subject_template, stream_config"
 						" FROM outbox.route_partitions ORDER BY pg_catalog.convert_to(aggregate_type, 'UTF8'), partition";
-	Oid			type = TEXTOID;
-	Datum		config = inherited_config();
 	OutboxRouteList list = {0};
 
 	/* The SQL objects may still be those of version 1.0.0. */
 	if (!OidIsValid(get_relname_relid("route_partitions", get_namespace_oid("outbox", false))))
 		return list;
-	if (SPI_execute_with_args(query, 1, &type, &config, NULL, true, 0) != SPI_OK_SELECT)
+	if (SPI_execute(query, true, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not read outbox.route_partitions");
 	list.count = (int) SPI_processed;
 	list.routes = MemoryContextAlloc(context, sizeof(OutboxRoute) * list.count);
@@ -70,7 +69,7 @@ outbox_routes_load(MemoryContext context)
 			.partitions = DatumGetInt32(SPI_getbinval(tuple, SPI_tuptable->tupdesc, 2, &isnull)),
 			.stream = text_column(tuple, 3, context),
 			.subject_template = text_column(tuple, 4, context),
-			.stream_config = text_column(tuple, 5, context),
+			.stream_config = config_column(tuple, 5, context),
 		};
 	}
 	SPI_freetuptable(SPI_tuptable);

@@ -18,6 +18,7 @@
 #include "utils/memutils.h"
 
 #include "log/routes.h"
+#include "log/text.h"
 #include "relay/destination.h"
 #include "relay/doubt.h"
 #include "relay/membership.h"
@@ -55,11 +56,11 @@ typedef OutboxRequest Request;
 /* ---------------------------------------------------------------- pauses */
 
 static char *
-text_column(HeapTuple tuple, TupleDesc desc, int column)
+text_column(HeapTuple tuple, TupleDesc desc, int column, bool in_utf8)
 {
 	char	   *text = SPI_getvalue(tuple, desc, column);
 
-	return text == NULL ? NULL : MemoryContextStrdup(TopMemoryContext, text);
+	return text == NULL ? NULL : MemoryContextStrdup(TopMemoryContext, in_utf8 ? outbox_text_to_utf8(text) : text);
 }
 
 static void
@@ -114,8 +115,9 @@ outbox_store_load_pauses(OutboxRelay *relay)
 	{
 		OutboxPause *pause = &list.pauses[list.count++];
 
-		pause->aggregate_type = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1);
-		pause->subject = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2);
+		/* They are compared with an event's stored type, and with the subject of its message. */
+		pause->aggregate_type = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, false);
+		pause->subject = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2, true);
 		list.all |= pause->aggregate_type == NULL && pause->subject == NULL;
 	}
 	SPI_freetuptable(SPI_tuptable);

@@ -24,6 +24,7 @@
 #include "log/clock_record.h"
 #include "log/log.h"
 #include "log/ring.h"
+#include "log/text.h"
 #include "log/writer.h"
 #include "relay/claims.h"
 #include "relay/count.h"
@@ -231,7 +232,7 @@ write_failures(const OutboxRelay *relay)
 		columns[3][i] = Int32GetDatum(entry->counted ? 1 : 0);
 		columns[4][i] = TimestampTzGetDatum(outbox_clock_timestamp(entry->retry_at));
 		columns[5][i] = Int32GetDatum(entry->code);
-		columns[6][i] = CStringGetTextDatum(entry->text);
+		columns[6][i] = outbox_text_datum(entry->text);
 		columns[7][i] = BoolGetDatum(entry->doubted);
 	}
 	for (int i = 0; i < lengthof(element); i++)

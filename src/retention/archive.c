@@ -37,6 +37,7 @@
 #include "history/archive_http.h"
 #include "history/archive_write.h"
 #include "log/log.h"
+#include "log/text.h"
 #include "runtime/extension.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
@@ -162,7 +163,7 @@ forget_others(const Job *job)
 	List	   *files = NIL;
 
 	begin(job);
-	outbox_retire_run("SELECT o.destination, o.file, o.sha256 FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
+	outbox_retire_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
 					  " WHERE o.range = $1 AND o.kind = $2 AND o.id <> $3 AND o.file IS NOT NULL AND o.removed_at IS NULL AND " WRITTEN_HERE
 					  " AND o.sha256 IS DISTINCT FROM a.sha256 AND (o.destination, o.file) IS DISTINCT FROM (a.destination, a.file)",
 					  lengthof(types), types, values);
@@ -437,7 +438,7 @@ plan(const OutboxRetention *retention, int child, MemoryContext context, OutboxA
 	archived->kept_count = ArrayGetNItems(ARR_NDIM(DatumGetArrayTypeP(archived->kept)), ARR_DIMS(DatumGetArrayTypeP(archived->kept)));
 	*has_file = DatumGetBool(outbox_retire_result(4, BoolGetDatum(false)));
 	*has_url = DatumGetBool(outbox_retire_result(5, BoolGetDatum(false)));
-	*database = pstrdup(outbox_event_utf8(get_database_name(MyDatabaseId)));
+	*database = pstrdup(outbox_text_to_utf8(get_database_name(MyDatabaseId)));
 	MemoryContextSwitchTo(caller);
 	outbox_retire_run(psprintf("SELECT EXISTS (SELECT FROM outbox.routing)"
 							   " OR EXISTS (SELECT FROM outbox.ledger_%d WHERE stream <> pg_catalog.current_setting('outbox.stream'))",
@@ -453,7 +454,7 @@ static void
 report(const OutboxRetention *retention, int64 range)
 {
 	Oid			types[] = {INT8OID, TEXTOID};
-	Datum		values[] = {Int64GetDatum(range), CStringGetTextDatum(trouble.data)};
+	Datum		values[] = {Int64GetDatum(range), outbox_text_datum(trouble.data)};
 	int32		failures;
 	bool		is_new;
 

@@ -7,6 +7,7 @@
  * in outbox.archive_directory, as an archive may have been moved.
  */
 #include "log/catalog.h"
+#include "log/text.h"
 #include "retention/archive.h"
 
 #include <dirent.h>
@@ -19,7 +20,6 @@
 #include "miscadmin.h"
 #include "utils/builtins.h"
 
-#include "log/log.h"
 #include "runtime/settings.h"
 
 PG_FUNCTION_INFO_V1(outbox_verify_archive);
@@ -58,7 +58,7 @@ put(ReturnSetInfo *result, const Listed *row, const char *problem)
 	nulls[COLUMN_RANGE] = row->range == 0;
 	nulls[COLUMN_DIRECTORY] = row->directory == NULL;
 	if (row->directory != NULL)
-		values[COLUMN_DIRECTORY] = CStringGetTextDatum(row->directory);
+		values[COLUMN_DIRECTORY] = outbox_text_datum(row->directory);
 	nulls[COLUMN_FILE] = row->file == NULL;
 	if (row->file != NULL)
 		values[COLUMN_FILE] = CStringGetTextDatum(row->file);
@@ -69,7 +69,7 @@ put(ReturnSetInfo *result, const Listed *row, const char *problem)
 	values[COLUMN_EVENTS] = Int64GetDatum(row->events);
 	nulls[COLUMN_PROBLEM] = problem == NULL;
 	if (problem != NULL)
-		values[COLUMN_PROBLEM] = CStringGetTextDatum(problem);
+		values[COLUMN_PROBLEM] = outbox_text_datum(problem);
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
@@ -213,7 +213,7 @@ put_strangers(ReturnSetInfo *result, const Listed *rows, int count)
 
 	if (folder == NULL)
 		return;
-	outbox_archive_prefix(outbox_event_utf8(get_database_name(MyDatabaseId)), prefix);
+	outbox_archive_prefix(outbox_text_to_utf8(get_database_name(MyDatabaseId)), prefix);
 	while ((entry = readdir(folder)) != NULL)
 	{
 		if (strncmp(entry->d_name, prefix, strlen(prefix)) == 0 && outbox_archive_parse_name(entry->d_name, NULL, NULL, NULL) &&

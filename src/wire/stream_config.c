@@ -234,9 +234,9 @@ put_key(OutboxBuffer *out, const char *key)
 	outbox_buffer_put_text(out, ":");
 }
 
-/* Appends the user's members, and ends the object. */
+/* Appends the members that another configuration, if there is one, doesn't have. */
 static void
-put_members(OutboxBuffer *out, const char *config, bool with_routes)
+put_members_except(OutboxBuffer *out, const char *config, bool with_routes, const char *other)
 {
 	char key[KEY_SIZE];
 	OutboxJson json;
@@ -247,11 +247,18 @@ put_members(OutboxBuffer *out, const char *config, bool with_routes)
 	{
 		const Field *field = find_field(key);
 
-		if (field == NULL || (field->routes && !with_routes))
+		if (field == NULL || (field->routes && !with_routes) || outbox_stream_config_has(other, key))
 			continue;
 		put_key(out, key);
 		outbox_buffer_put(out, value.at, (size_t) (value.end - value.at));
 	}
+}
+
+/* Appends the user's members, and ends the object. */
+static void
+put_members(OutboxBuffer *out, const char *config, bool with_routes)
+{
+	put_members_except(out, config, with_routes, NULL);
 	outbox_buffer_put(out, "}", 2);
 	if (!out->no_memory)
 		out->length--;
@@ -307,4 +314,12 @@ outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result)
 {
 	outbox_buffer_put_text(result, "{");
 	put_members(result, config, false);
+}
+
+void
+outbox_stream_config_for_route(const char *config, const char *own, OutboxBuffer *result)
+{
+	outbox_buffer_put_text(result, "{");
+	put_members_except(result, config, false, own);
+	put_members(result, own, true);
 }

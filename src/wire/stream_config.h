@@ -34,4 +34,7 @@ extern void outbox_stream_config_merge(const char *config, const OutboxStreamDef
 /* Leaves out the fields that say where messages come from and go to, which no second stream can share. */
 extern void outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result);
 
+/* Gives a route's own fields, and those of the sibling's configuration that it doesn't set. */
+extern void outbox_stream_config_for_route(const char *config, const char *own, OutboxBuffer *result);
+
 #endif /* OUTBOX_STREAM_CONFIG_H */

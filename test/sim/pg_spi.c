@@ -181,6 +181,19 @@ SPI_getvalue(HeapTuple row, TupleDesc rowdesc, int colnumber)
 
 /* ---------- the rest ---------- */
 
+/* All texts here are ASCII. */
+const char *
+outbox_text_to_utf8(const char *text)
+{
+	return text;
+}
+
+Datum
+outbox_text_datum(const char *text)
+{
+	return CStringGetTextDatum(text);
+}
+
 /* Of outbox.flush(), which nobody calls here. */
 int
 WaitLatch(Latch *latch, int wakeEvents, long timeout, uint32 wait_event_info)

@@ -1,0 +1,49 @@
+/*
+ * text.c
+ *	  Texts whose encoding nobody has checked: settings, names and what shared memory holds.
+ *
+ * All databases share such texts, whatever their encodings are, and a buffer may have cut
+ * one within a character. An error about that would stop a worker each time it starts.
+ */
+#include "log/text.h"
+
+#include "catalog/namespace.h"
+#include "mb/pg_wchar.h"
+#include "utils/builtins.h"
+
+static char *
+valid_copy(const char *text, int encoding)
+{
+	char *copy = pstrdup(text);
+	int length = (int) strlen(copy);
+	int valid = 0;
+
+	while ((valid += pg_encoding_verifymbstr(encoding, copy + valid, length - valid)) < length)
+		copy[valid] = '?';
+	return copy;
+}
+
+const char *
+outbox_text_to_utf8(const char *text)
+{
+	int encoding = GetDatabaseEncoding();
+	int length = (int) strlen(text);
+	int size = length * MAX_CONVERSION_GROWTH + 1;
+	char *converted;
+	Oid function;
+
+	if (encoding == PG_UTF8)
+		return text;
+	function = FindDefaultConversionProc(encoding, PG_UTF8);
+	converted = palloc(size);
+	if (OidIsValid(function) &&
+		pg_do_encoding_conversion_buf(function, encoding, PG_UTF8, (unsigned char *) text, length, (unsigned char *) converted, size, true) == length)
+		return converted;
+	return valid_copy(text, PG_UTF8);
+}
+
+Datum
+outbox_text_datum(const char *text)
+{
+	return CStringGetTextDatum(valid_copy(text, GetDatabaseEncoding()));
+}

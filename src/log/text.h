@@ -1,0 +1,16 @@
+/*
+ * text.h
+ *	  Texts whose encoding nobody has checked: settings, names and what shared memory holds.
+ */
+#ifndef OUTBOX_TEXT_H
+#define OUTBOX_TEXT_H
+
+#include "postgres.h"
+
+/* Converts from the database's encoding, which needs a transaction. A text that is invalid in it is taken to be UTF-8 already. */
+extern const char *outbox_text_to_utf8(const char *text);
+
+/* Returns a value of type text. Bytes that are invalid in the database's encoding become question marks. */
+extern Datum outbox_text_datum(const char *text);
+
+#endif /* OUTBOX_TEXT_H */
