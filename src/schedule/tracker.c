@@ -221,9 +221,8 @@ find_or_add_bucket(Tracker *tracker, int64_t number, bool settled)
 }
 
 static void
-free_bits(Tracker *tracker, Bucket *bucket)
+free_bits(Bucket *bucket)
 {
-	if (bucket->bits != NULL)
 	free(bucket->bits);
 	bucket->bits = NULL;
 }
@@ -242,7 +241,7 @@ settle_bits(Tracker *tracker, int64_t number, int first, int last)
 	bucket->bits->n_seen += set_bits(bucket->bits->seen, first, last);
 	bucket->bits->n_settled += set_bits(bucket->bits->settled, first, last);
 	if (bucket->bits->n_settled == OUTBOX_BUCKET_SIZE)
-		free_bits(tracker, bucket);
+		free_bits(bucket);
 	return true;
 }
 
@@ -451,7 +450,7 @@ outbox_tracker_trim(Tracker *tracker, int64_t watermark)
 
 	while (tracker->count > 0 && bucket_at(tracker, 0)->number < bucket_number(watermark))
 	{
-		free_bits(tracker, bucket_at(tracker, 0));
+		free_bits(bucket_at(tracker, 0));
 		tracker->first++;
 		tracker->count--;
 	}
@@ -462,7 +461,7 @@ outbox_tracker_trim(Tracker *tracker, int64_t watermark)
 	{
 		apply_watermark(tracker, bucket);
 		if (bucket->bits != NULL && bucket->bits->n_settled == OUTBOX_BUCKET_SIZE)
-			free_bits(tracker, bucket);
+			free_bits(bucket);
 	}
 	if (tracker->count < tracker->capacity / 8 && tracker->capacity > MIN_CAPACITY)
 		(void) resize(tracker, tracker->capacity / 2);	/* keeping the larger one does no harm */
