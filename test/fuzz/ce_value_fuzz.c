@@ -1,6 +1,6 @@
 /*
  * ce_value_fuzz.c
- *	  The percent encoding of CloudEvents attributes (src/wire/encode.c): what a
+ *	  The percent encoding of CloudEvents attributes (src/wire/encode_header.c): what a
  *	  receiver decodes is what was given, and NATS carries it unchanged.
  */
 #include <string.h>

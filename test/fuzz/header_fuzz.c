@@ -1,6 +1,6 @@
 /*
  * header_fuzz.c
- *	  Headers given by the application: those that src/wire/encode.c lets pass are
+ *	  Headers given by the application: those that src/wire/encode_header.c lets pass are
  *	  never refused by src/publish/broker_message.c, and every receiver gets them
  *	  exactly as they were given, whatever it trims.
  *

@@ -1,6 +1,6 @@
 /*
  * subject_fuzz.c
- *	  Subjects given by the application (src/wire/encode.c): those that pass can be
+ *	  Subjects given by the application (src/wire/encode_subject.c): those that pass can be
  *	  published to, and are not the server's own; and no others are refused.
  */
 #include <string.h>

@@ -1,6 +1,6 @@
 /*
  * template_fuzz.c
- *	  Subject templates (src/wire/encode.c): which are accepted, and that each of
+ *	  Subject templates (src/wire/encode_subject.c): which are accepted, and that each of
  *	  those makes of any three values a subject that one can publish to, that
  *	  the created stream listens to, and that can be read back.
  *

@@ -1,6 +1,6 @@
 /*
  * encode_test.c
- *	  src/wire/encode.c alone: what it accepts, what it writes, and that it never
+ *	  src/wire/encode.h alone: what it accepts, what it writes, and that it never
  *	  writes past the end. The Makefile builds it under ASan and UBSan, and
  *	  every buffer here is a malloc of exactly the size under test.
  */
