@@ -428,6 +428,14 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('moni
 
 -- ---- sql/install/68-rights.sql
 
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.privileges
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.replay_job
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.capture_settings
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.subscription
+    EXECUTE FUNCTION outbox.only_owner_writes();
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
 
 -- ---- sql/install/68-subscribe-partitions.sql

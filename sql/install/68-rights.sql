@@ -12,10 +12,14 @@ BEGIN
         HINT = 'Use the functions of the extension. Restore a dump as a superuser.';
 END $$;
 COMMENT ON FUNCTION outbox.only_owner_writes() IS 'trigger of the tables whose rows name code to run: refuses writes by others than the table''s owner';
-CREATE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE ON outbox.privileges EXECUTE FUNCTION outbox.only_owner_writes();
-CREATE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE ON outbox.replay_job EXECUTE FUNCTION outbox.only_owner_writes();
-CREATE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE ON outbox.capture_settings EXECUTE FUNCTION outbox.only_owner_writes();
-CREATE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE ON outbox.subscription EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.privileges
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.replay_job
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.capture_settings
+    EXECUTE FUNCTION outbox.only_owner_writes();
+CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON outbox.subscription
+    EXECUTE FUNCTION outbox.only_owner_writes();
 
 CREATE FUNCTION outbox.lint_rights(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

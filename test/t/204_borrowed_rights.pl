@@ -39,6 +39,15 @@ foreach my $write (
 	like(attempt($write), qr/^00000/, '... and a superuser can');
 }
 
+# Neither a grant nor the search_path of the extension's own functions gets another role past the guard.
+foreach my $table (qw(subscription replay_job capture_settings privileges))
+{
+	my @removals = ("SET ROLE loader; DELETE FROM outbox.$table", "SET ROLE app; TRUNCATE outbox.$table");
+
+	is(join(' ', map { $_->[0] } sqlstates($node, 'postgres', map { "SET search_path = pg_catalog, pg_temp; $_" } @removals)), '42501 42501',
+		"only the owner removes rows from outbox.$table");
+}
+
 my $trigger = 'CREATE TRIGGER audit AFTER INSERT ON outbox.delivery EXECUTE FUNCTION public.audit()';
 my $findings = q{SELECT severity, object, problem FROM outbox.lint() WHERE reason LIKE '%rights%'};
 like(attempt("SET ROLE app; $trigger"), qr/^42501 must be owner of table delivery/, 'the TRIGGER privilege attaches no code to a table that relays write');
