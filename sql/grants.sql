@@ -26,7 +26,7 @@ WHERE NOT EXISTS (SELECT FROM objects o WHERE p.object = o.name AND (p.privilege
         SELECT FROM pg_attribute a WHERE a.attrelid = to_regclass('outbox.' || quote_ident(p.object)) AND a.attname = c));
 -- nothing is open to PUBLIC but what is named
 SELECT what, name, a.privilege_type FROM objects, aclexplode(coalesce(acl, default_acl)) a WHERE a.grantee = 0
-EXCEPT SELECT 'function', object, privilege FROM outbox.privileges WHERE kind = 'public';
+EXCEPT SELECT CASE privilege WHEN 'EXECUTE' THEN 'function' ELSE 'relation' END, object, privilege FROM outbox.privileges WHERE kind = 'public';
 SELECT object, privilege FROM outbox.privileges WHERE kind = 'public' ORDER BY 1;
 SELECT a.privilege_type FROM pg_namespace n, aclexplode(n.nspacl) a WHERE n.nspname = 'outbox' AND a.grantee = 0;
 -- functions that run with their owner's rights look nowhere else

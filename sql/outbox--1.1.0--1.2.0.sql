@@ -70,10 +70,16 @@ BEGIN
     END LOOP;
 END $$;
 
+-- ---- sql/update/10-inserted-by-oid.sql
+
+ALTER TABLE outbox.log ADD inserted_by_oid oid;
+
 -- ---- sql/install/10-tables.sql
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{position, id_key, id_key_changed, ledger, ring, request, request_id_seq}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0';
 ALTER TABLE outbox.ledger ADD CONSTRAINT ledger_positions CHECK (
     bucket BETWEEN 0 AND 9007199254740991 AND lo BETWEEN 0 AND hi AND hi < 1024
     AND pg_catalog.length(bits) = (hi::integer - lo) / 8 + 1) NOT VALID;
@@ -99,6 +105,23 @@ BEGIN
     END LOOP;
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 'EXECUTE', unnest('{require_complete, snapshot_is_complete}'::name[]), '1.1.0';
+
+-- ---- sql/install/19-own-rows.sql
+
+CREATE FUNCTION outbox.may_read_all(view name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+    WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = $1;
+END;
+COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether the current role has SELECT on the whole of a view';
+CREATE FUNCTION outbox.has_privileges_of(role name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolname = $1 AND pg_catalog.pg_has_role(r.oid, 'USAGE'));
+END;
+COMMENT ON FUNCTION outbox.has_privileges_of(name) IS
+'whether the current role has the privileges of a role; false if there is no such role';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]), '1.2.0';
 
 -- ---- sql/install/20-events.sql
 
@@ -147,6 +170,15 @@ END $$;
 
 -- ---- sql/install/22-inserted-events.sql
 
+CREATE OR REPLACE VIEW outbox.inserted_events WITH (security_barrier = on) AS
+SELECT l.position, l.event_id, e.aggregate_type, e.aggregate_id, e.event_type, e.subject, e.payload, e.payload_text,
+       e.payload_bytes, e.headers, e.occurred_at, e.created_at, e.priority, e.not_before, e.content_type, e.dataschema,
+       e.aggregate_version, e.publish_state, e.published_at, e.attempts, e.next_attempt_at, e.last_error, e.agg_key
+FROM outbox.log l,
+     LATERAL (SELECT * FROM outbox.events v WHERE v.position = l.position AND v.event_id = l.event_id LIMIT 1) e
+WHERE l.inserted_by = CURRENT_USER::text COLLATE "default"
+  AND coalesce(l.inserted_by_oid = (SELECT r.oid FROM pg_catalog.pg_roles r WHERE r.rolname = CURRENT_USER), true)
+  AND (SELECT outbox.snapshot_is_complete());
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
 
 -- ---- sql/install/23-pending.sql
@@ -312,11 +344,61 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{archives, archive_troubles, archive_plan, archive_trouble}'::name[]);
 
+-- ---- sql/update/56-replay-errors.sql
+
+-- These errors may quote the source's data, and this prefix hides them from monitors.
+UPDATE outbox.replay_job SET last_error = 'SQLSTATE unknown: ' || last_error
+WHERE source NOT IN ('log', 'verify') AND last_error IS NOT NULL;
+
 -- ---- sql/install/56-replay.sql
 
+CREATE OR REPLACE FUNCTION outbox.report_removed(job outbox.replay_job, dry_run boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    removed text := outbox.removed_between(job.from_position, job.to_position, job.from_time, job.to_time);
+    remedy constant text := 'Have a superuser replay those from the archive, and give a from_position after them.';
+BEGIN
+    IF removed IS NULL THEN
+        RETURN;
+    ELSIF NOT job.has_start THEN
+        RAISE NOTICE USING MESSAGE = removed, DETAIL = 'The replay covers what the log still has.';
+    ELSIF dry_run THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'The replay would be incomplete, and would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = removed, DETAIL = 'The replay would be incomplete.', HINT = remedy;
+    END IF;
+END $$;
+CREATE FUNCTION outbox.without_source_text(error text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+RETURN pg_catalog.regexp_replace(error, '^(SQLSTATE [0-9A-Za-z]+): .*',
+                                 E'\\1; a superuser sees the text in outbox.replays');
+COMMENT ON FUNCTION outbox.without_source_text(text) IS 'a replay''s error as monitors see it';
+CREATE OR REPLACE VIEW outbox.replays AS
+SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
+            THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
+       j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
+       nullif(j.from_time, '-infinity') AS from_time, nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
+       pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
+       coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
+       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
+            ELSE outbox.without_source_text(j.last_error) END AS last_error,
+       j.started_at, j.updated_at, j.finished_at
+FROM outbox.replay_job j;
+CREATE OR REPLACE VIEW outbox.replay_progress AS
+SELECT p.batch_id, p.state, p.done, p.total, p.rate,
+       CASE WHEN p.state IN ('queued', 'running') AND p.rate > 0
+            THEN pg_catalog.make_interval(secs => greatest(p.total - p.done, 0)::double precision / p.rate) END AS eta,
+       p.position_reached, p.time_reached, p.repeated,
+       (SELECT r.last_error FROM outbox.replays r WHERE r.batch_id = p.batch_id) AS last_error, p.updated_at
+FROM (SELECT j.batch_id, j.state, j.done, j.total, j.position_reached, j.time_reached, j.repeated, j.updated_at,
+             pg_catalog.round((j.done - j.run_done) / nullif(extract(epoch FROM coalesce(j.finished_at, j.updated_at) - j.started_at), 0), 1) AS speed
+      FROM outbox.replay_job j) q,
+     LATERAL (SELECT q.batch_id, q.state, q.done, q.total, q.speed AS rate, q.position_reached, q.time_reached, q.repeated, q.updated_at) p;
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay, replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{replay_job, subject_matches, subject_of, tell_replayers, replay_query, replay_survey, check_replay, is_nats_url, is_clickhouse_url,
              positions_between, report_removed, require_replay, replay_for}'::name[]);
@@ -361,13 +443,40 @@ SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, 
 -- ---- sql/install/60-capture.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
+CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS
+SELECT s.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
+       s.insert_event, s.update_event, s.delete_event, s.truncate_event,
+       (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
+                                         '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
+        FROM pg_catalog.pg_trigger t
+        WHERE t.tgrelid = s.target AND t.tgqual IS NOT NULL AND pg_catalog.starts_with(t.tgname, outbox.rule_trigger_prefix('capture', s.id)) LIMIT 1) AS condition,
+       s.changed_columns AS changed, s.columns, s.except_columns, s.projection, s.old_values, s.unchanged_updates,
+       s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
+       CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
+       CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
+       CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
+       outbox.rule_state('capture', s.id, s.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
+                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, s.id
+FROM outbox.capture_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
+WHERE (SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+COMMENT ON VIEW outbox.captures IS
+'the captures, with the arguments of outbox.capture() and the state of their triggers.
+A producer sees those of its own tables';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{capture, uncapture, rule_save, rule_check, rule_primary_key, rule_trigger_prefix, capture_projection, capture_check,
              capture_has_truncate_event}'::name[]);
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state'), ('monitor', 'EXECUTE', 'rule_trigger_prefix');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL, '1.2.0'),
+    ('producer', 'SELECT', 'captures',
+     '{captured, name, aggregate_type, aggregate_id, insert_event, update_event, delete_event, truncate_event,
+       condition, changed, columns, except_columns, projection, old_values, unchanged_updates, subject_column,
+       header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, capture_settings_id_seq, guard_settings, guard_settings_id_seq, capture_truncate, guard_truncate, rule_tables,
+    unnest('{capture_settings, guard_settings, capture_truncate, guard_truncate, rule_tables,
              rule_complete, rule_drop_triggers, rule_save_for, rule_rename_column, follow_ddl, unconfined_conditions, confine_conditions}'::name[]);
 
 -- ---- sql/update/61-conditions.sql
@@ -383,8 +492,20 @@ END $$;
 
 -- ---- sql/install/61-guard.sql
 
+CREATE OR REPLACE VIEW outbox.guards WITH (security_barrier) AS
+SELECT s.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
+       CASE WHEN s.any_event THEN 'any' ELSE 'aggregate' END AS event,
+       CASE WHEN s.warns THEN 'warning' ELSE 'error' END AS on_missing, s.exempt_roles,
+       outbox.rule_state('guard', s.id, s.target, 2) AS state, s.id
+FROM outbox.guard_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
+WHERE (SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+COMMENT ON VIEW outbox.guards IS
+'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
+A producer sees its own tables';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
+    '{guarded, aggregate_type, aggregate_id, event, on_missing, exempt_roles, state, id}', '1.2.0');
 
 -- ---- sql/install/61-streams.sql
 
@@ -394,6 +515,11 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
+
+-- ---- sql/update/65-failure-code.sql
+
+DROP FUNCTION outbox.consumer_failed(integer, bigint, boolean, text);
+ALTER TABLE outbox.subscription_failure ADD error_code text;
 
 -- ---- sql/install/65-inbox.sql
 
@@ -406,19 +532,148 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/66-subscribe.sql
 
+COMMENT ON FUNCTION outbox.subscription_states() IS
+'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
+CREATE FUNCTION outbox.managed_subscriptions(caller oid, stream text, durable text) RETURNS integer[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.own_subscriptions(
+        CASE WHEN has_function_privilege($1, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE')
+             THEN (SELECT r.oid FROM pg_roles r WHERE r.rolname = current_user) ELSE $1 END, $2, $3)
+$$;
+COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
+'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
+CREATE OR REPLACE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    UPDATE outbox.subscription s SET paused = true WHERE s.id = ANY (own) AND NOT s.paused;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_consumers(true);
+    RETURN true;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.resume_subscription_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    UPDATE outbox.subscription s SET paused = false, revision = s.revision + 1
+    WHERE s.id = ANY (own) AND s.paused;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_consumers(true);
+    RETURN true;
+END $$;
+CREATE FUNCTION outbox.shown_failure(error text, error_code text, run_as name, handler text, stream_sequence bigint)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.may_read_all('parked_messages') OR outbox.has_privileges_of($3)) THEN $1
+                ELSE pg_catalog.format('%s in %s, at sequence %s', coalesce('SQLSTATE ' || $2, 'an error'), $4, $5) END;
+END;
+COMMENT ON FUNCTION outbox.shown_failure IS
+'a handler''s error if it is given and the current role may see the data, or else its SQLSTATE and place';
+CREATE OR REPLACE VIEW outbox.subscriptions WITH (security_barrier) AS
+SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
+       CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM outbox.subscription_failure f WHERE f.subscription = s.id ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route
+FROM outbox.subscription s
+LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
+COMMENT ON VIEW outbox.subscriptions IS
+'the subscriptions of this database, with their arguments, state and counters. A consumer sees its own';
+CREATE OR REPLACE VIEW outbox.parked_messages AS
+SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
+       (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
+       p.attempts, p.error_code,
+       outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
+           COLLATE "default" AS last_error,
+       p.parked_at, p.retry
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription;
+CREATE OR REPLACE VIEW outbox.own_parked_messages WITH (security_barrier) AS
+SELECT p.* FROM outbox.parked_messages p
+JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
+WHERE outbox.has_privileges_of(s.run_as) OFFSET 0;
+CREATE OR REPLACE FUNCTION outbox.retry_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+    chosen bigint;
+BEGIN
+    UPDATE outbox.parked_message p SET retry = true WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.retry;
+    GET DIAGNOSTICS chosen = ROW_COUNT;
+    PERFORM outbox.tell_consumers(false);
+    RETURN chosen;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+    chosen bigint;
+BEGIN
+    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id);
+    GET DIAGNOSTICS chosen = ROW_COUNT;
+    RETURN chosen;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.forget_missed_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    DELETE FROM outbox.subscription_loss l WHERE l.subscription = ANY (own);
+    RETURN FOUND;
+END $$;
+CREATE FUNCTION outbox.consumer_failure(
+    subscription integer, stream_sequence bigint, counts boolean, error_code text, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    INSERT INTO outbox.subscription_failure AS f (subscription, stream_sequence, attempts, error_code, last_error)
+    VALUES ($1, $2, $3::integer, $4, $5)
+    ON CONFLICT (subscription, stream_sequence) DO UPDATE
+    SET attempts = f.attempts + EXCLUDED.attempts, error_code = EXCLUDED.error_code, last_error = EXCLUDED.last_error,
+        failed_at = EXCLUDED.failed_at;
+END;
+COMMENT ON FUNCTION outbox.consumer_failure IS
+'for a subscription''s worker: counts an attempt that has failed or is about to begin';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
+INSERT INTO outbox.privileges VALUES
+    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
+    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
+    ('consumer', 'SELECT', 'subscriptions',
+     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
+                                       discard_parked, forget_missed}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
       last_error, parked_at, retry}');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subscription, subscription_id_seq, subscription_position, subscription_failure, parked_message, parked_message_id_seq, tell_consumers, subscription_changed,
+    unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
-             consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+             consumer_failure, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
 
 -- ---- sql/install/67-adopt.sql
 
@@ -571,7 +826,7 @@ FROM (VALUES
      'If the subscription does not recover, see the server log, and check that one of max_worker_processes is free.'),
     ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
     ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
-     'Repair the handler, or what it depends on. It is called again automatically.'),
+     'Repair the handler, which is called again automatically. Its role sees the whole error in outbox.subscriptions.'),
     ('messages_missed', 'critical', 'Messages missed', 'a stream removed messages before a subscription handled them',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
@@ -579,6 +834,88 @@ FROM (VALUES
     ('messages_parked', 'warning', 'Message parked', 'a subscription has parked messages',
      'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().')
 ) r(reason, verdict, section, meaning, remedy);
+CREATE OR REPLACE FUNCTION outbox.event_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    -- Of each only what there is costs more than a look.
+    RETURN QUERY
+        SELECT 'paused', format('publishing of %s was paused at %s by %s%s',
+                      coalesce(nullif(concat_ws(' and ', 'aggregate type "' || p.aggregate_type || '"', 'subject "' || p.subject || '"'), ''), 'all events'),
+                      p.paused_at, p.paused_by, ': ' || p.reason),
+               format('SELECT outbox.resume(%s);', concat_ws(', ', 'aggregate_type => ' || quote_literal(p.aggregate_type), 'subject => ' || quote_literal(p.subject)))
+        FROM (SELECT * FROM outbox.pauses LIMIT 100) p;
+    IF most > 0 THEN
+        RETURN QUERY
+            SELECT 'max_pending_reached', format('%s events are pending, and outbox.max_pending is %s', sum(s.backlog), most), NULL::text
+            FROM outbox.status() s WHERE s.database = current_database() HAVING sum(s.backlog) >= most;
+    END IF;
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at, coalesce(v.reason, 'another session is using it')), NULL::text
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+    IF EXISTS (SELECT FROM outbox.archive_troubles) THEN
+        RETURN QUERY
+            SELECT 'archive_failing', format('archiving of range %s has been failing since %s (attempts: %s): %s', t.range, t.since, t.failures, t.error), NULL::text
+            FROM outbox.archive_troubles t JOIN outbox.ring r ON r.generation = t.range;
+    END IF;
+    RETURN QUERY
+        SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
+                                        coalesce(j.updated_at, j.requested_at),
+                                        ': ' || outbox.without_source_text(j.last_error)),
+               CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
+        FROM outbox.replay_job j
+        WHERE j.source <> 'verify' -- Its caller gets the error.
+          AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
+    IF EXISTS (SELECT FROM outbox.capture_settings) OR EXISTS (SELECT FROM outbox.guard_settings) THEN
+        RETURN QUERY
+            SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
+            FROM outbox.lint_rules() l WHERE l.severity = 'error';
+    END IF;
+    RETURN QUERY
+        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
+        FROM outbox.adoptions a WHERE NOT a.enabled;
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN 'Check that NATS is reachable, that the stream exists, and that the NATS user may create consumers on it. The subscription keeps trying.' END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM outbox.subscription_failure f JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'EXECUTE', 'trouble'), ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_limit, remedy_text, event_findings, failure_findings, relay_findings, rule_findings, transaction_findings}'::name[]);
 
@@ -617,7 +954,7 @@ BEGIN
         ('reader', 'to read all events with their payloads'),
         ('tenant', 'to read its own events in outbox.own_events, as the policies of outbox.log define them'),
         ('monitor', 'to read states, counters and errors, but no payloads or headers'),
-        ('operator', 'to monitor, redrive, discard, pause, purge, arm, route, verify and replay')) AS k(name, meaning) LOOP
+        ('operator', 'to monitor, redrive, discard, pause, purge, arm, route, verify, replay and manage subscriptions')) AS k(name, meaning) LOOP
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.grant_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
             BEGIN ATOMIC SELECT outbox.grant_kind($1, %1$L); END', kind.name);
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
@@ -837,7 +1174,8 @@ sha256 :: the checksum of the compressed file'),
             ('subscriptions.missed', 'messages that the stream removed before they were handled, since outbox.forget_missed()'),
             ('subscriptions.doubts', 'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()'),
             ('subscriptions.route', 'the name under which all partitions were subscribed together; null without partitions'),
-            ('subscriptions.last_error', 'the last error of the connection, or of a message that is being retried'),
+            ('subscriptions.last_error', 'the last error of the connection, or of a message that is being retried. '
+                                         'Of a handler''s error, a monitor sees only the SQLSTATE and the place'),
             ('parked_messages.id', 'the id that outbox.retry_parked() and outbox.discard_parked() take'),
             ('parked_messages.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
             ('stream_sequence', 'the message''s sequence number in its stream'),
@@ -854,7 +1192,7 @@ sha256 :: the checksum of the compressed file'),
             ('attempt', 'the number of this attempt, from 1'),
             ('parked_messages.attempts', 'how often its handler failed'),
             ('parked_messages.error_code', 'SQLSTATE of the last failure'),
-            ('parked_messages.last_error', 'text of the last failure'),
+            ('parked_messages.last_error', 'text of the last failure; a monitor sees only its SQLSTATE and place'),
             ('parked_at', 'when the message was parked'),
             ('retry', 'whether outbox.retry_parked() has asked for another attempt'),
             -- adoption
@@ -948,6 +1286,7 @@ BEGIN
         EXECUTE pg_catalog.format('GRANT %s TO PUBLIC', privilege);
     END LOOP;
 END $$;
+GRANT USAGE ON SCHEMA outbox TO pg_database_owner;
 
 -- ---- sql/update/99-roles.sql
 
@@ -961,12 +1300,17 @@ WITH ours AS (
     UNION ALL
     SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, oid, proname, proowner, pg_catalog.acldefault('f', proowner)
     FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
+    UNION ALL
+    SELECT 'pg_catalog.pg_namespace'::pg_catalog.regclass, oid, nspname, nspowner, pg_catalog.acldefault('n', nspowner)
+    FROM pg_catalog.pg_namespace WHERE nspname = 'outbox'
 ), kept AS (
     SELECT i.classoid, i.objoid, i.objsubid, o.usual, ARRAY(
         SELECT item FROM pg_catalog.unnest(i.initprivs) item
         WHERE EXISTS (
             SELECT FROM pg_catalog.aclexplode(ARRAY[item]) a
-            WHERE a.grantee = o.owner OR EXISTS (
+            WHERE a.grantee = o.owner
+            OR o.name = 'outbox' AND a.grantee::pg_catalog.regrole::text IN ('pg_monitor', 'pg_database_owner')
+            OR EXISTS (
                 SELECT FROM outbox.privileges p
                 WHERE p.object = o.name AND a.grantee = CASE p.kind WHEN 'public' THEN 0 WHEN 'monitor' THEN 'pg_monitor'::pg_catalog.regrole::oid END))) AS items
     FROM pg_catalog.pg_init_privs i JOIN ours o ON o.class = i.classoid AND o.oid = i.objoid

@@ -11,7 +11,10 @@ CREATE TABLE outbox.privileges (
 );
 COMMENT ON TABLE outbox.privileges IS 'what outbox.grant_producer() and its like grant: the privileges of each kind of role; owner: for nobody else';
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{position, id_key, id_key_changed, ledger, ring, request, request_id_seq}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
+-- pg_dump reads every sequence that belongs into a dump, even with --schema-only.
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0';
 
 -- CACHE 1: a cached range would break "position order is commit order" within an aggregate.
 CREATE SEQUENCE outbox.position AS bigint CACHE 1;
@@ -51,7 +54,8 @@ CREATE TABLE outbox.log (
     headers           text,                  -- canonical jsonb text
     payload           bytea       NOT NULL,
     inserted_by       text,                  -- the role, of an INSERT into outbox.events
-    after_reset       boolean                -- true: the stream may know its event_id from before an outbox.reset()
+    after_reset       boolean,               -- true: the stream may know its event_id from before an outbox.reset()
+    inserted_by_oid   oid                    -- of that role; NULL also if a version before 1.2.0 wrote the row
 );
 -- Empty as the table is: without it the planner can't merge the children by position.
 CREATE INDEX log_position ON outbox.log (position);

@@ -202,7 +202,7 @@ CREATE FUNCTION outbox.report_removed(job outbox.replay_job, dry_run boolean) RE
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     removed text := outbox.removed_between(job.from_position, job.to_position, job.from_time, job.to_time);
-    remedy constant text := 'Replay those from the archive, and the log with a from_position after them.';
+    remedy constant text := 'Have a superuser replay those from the archive, and give a from_position after them.';
 BEGIN
     IF removed IS NULL THEN
         RETURN;
@@ -343,6 +343,12 @@ COMMENT ON FUNCTION outbox.replay_resume(uuid) IS
 'continues a stopped or cancelled replay after the position that it has reached. A few events may be sent twice, which outbox.replays counts as repeated.
 Returns false if the job is running, is done, or belongs to outbox.verify()';
 
+-- An error of a source that only superusers can give may quote its data. The worker puts the SQLSTATE before it.
+CREATE FUNCTION outbox.without_source_text(error text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+RETURN pg_catalog.regexp_replace(error, '^(SQLSTATE [0-9A-Za-z]+): .*',
+                                 E'\\1; a superuser sees the text in outbox.replays');
+COMMENT ON FUNCTION outbox.without_source_text(text) IS 'a replay''s error as monitors see it';
+
 -- source_text: for superusers, who alone can give one. A URL's password begins at "//" and ends at its last "@".
 CREATE VIEW outbox.replays AS
 SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
@@ -352,7 +358,10 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        nullif(j.from_time, '-infinity') AS from_time, nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
        pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
        coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
-       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached, j.last_error, j.started_at, j.updated_at, j.finished_at
+       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
+            ELSE outbox.without_source_text(j.last_error) END AS last_error,
+       j.started_at, j.updated_at, j.finished_at
 FROM outbox.replay_job j;
 COMMENT ON VIEW outbox.replays IS 'all replays, with their source, filters, target and progress';
 
@@ -360,16 +369,18 @@ CREATE VIEW outbox.replay_progress AS
 SELECT p.batch_id, p.state, p.done, p.total, p.rate,
        CASE WHEN p.state IN ('queued', 'running') AND p.rate > 0
             THEN pg_catalog.make_interval(secs => greatest(p.total - p.done, 0)::double precision / p.rate) END AS eta,
-       p.position_reached, p.time_reached, p.repeated, p.last_error, p.updated_at
-FROM (SELECT j.batch_id, j.state, j.done, j.total, j.position_reached, j.time_reached, j.repeated, j.last_error, j.updated_at,
+       p.position_reached, p.time_reached, p.repeated,
+       (SELECT r.last_error FROM outbox.replays r WHERE r.batch_id = p.batch_id) AS last_error, p.updated_at
+FROM (SELECT j.batch_id, j.state, j.done, j.total, j.position_reached, j.time_reached, j.repeated, j.updated_at,
              pg_catalog.round((j.done - j.run_done) / nullif(extract(epoch FROM coalesce(j.finished_at, j.updated_at) - j.started_at), 0), 1) AS speed
       FROM outbox.replay_job j) q,
-     LATERAL (SELECT q.batch_id, q.state, q.done, q.total, q.speed AS rate, q.position_reached, q.time_reached, q.repeated, q.last_error, q.updated_at) p;
+     LATERAL (SELECT q.batch_id, q.state, q.done, q.total, q.speed AS rate, q.position_reached, q.time_reached, q.repeated, q.updated_at) p;
 COMMENT ON VIEW outbox.replay_progress IS 'the progress of each replay';
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay, replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{replay_job, subject_matches, subject_of, tell_replayers, replay_query, replay_survey, check_replay, is_nats_url, is_clickhouse_url,
              positions_between, report_removed, require_replay, replay_for}'::name[]);

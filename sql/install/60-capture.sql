@@ -432,7 +432,7 @@ END;
 COMMENT ON FUNCTION outbox.trigger_definition(oid) IS 'pg_get_triggerdef() under the settings with which outbox.capture() reads a condition';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
 
-CREATE VIEW outbox.captures AS
+CREATE VIEW outbox.captures WITH (security_barrier) AS
 SELECT s.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
        s.insert_event, s.update_event, s.delete_event, s.truncate_event,
        (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
@@ -446,8 +446,11 @@ SELECT s.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregat
        CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
        outbox.rule_state('capture', s.id, s.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
                                                       + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, s.id
-FROM outbox.capture_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target;
-COMMENT ON VIEW outbox.captures IS 'the captures, with the arguments of outbox.capture() and the state of their triggers';
+FROM outbox.capture_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
+WHERE (SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+COMMENT ON VIEW outbox.captures IS
+'the captures, with the arguments of outbox.capture() and the state of their triggers.
+A producer sees those of its own tables';
 
 -- To capture a table of one's own is a way to enqueue. These run as their caller; rule_save() asks whose the table is.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
@@ -457,6 +460,14 @@ INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
 -- The functions are called from within the views with the rights of whoever reads them.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state'), ('monitor', 'EXECUTE', 'rule_trigger_prefix');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL, '1.2.0'),
+    ('producer', 'SELECT', 'captures',
+     '{captured, name, aggregate_type, aggregate_id, insert_event, update_event, delete_event, truncate_event,
+       condition, changed, columns, except_columns, projection, old_values, unchanged_updates, subject_column,
+       header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, capture_settings_id_seq, guard_settings, guard_settings_id_seq, capture_truncate, guard_truncate, rule_tables,
+    unnest('{capture_settings, guard_settings, capture_truncate, guard_truncate, rule_tables,
              rule_complete, rule_drop_triggers, rule_save_for, rule_rename_column, follow_ddl, unconfined_conditions, confine_conditions}'::name[]);

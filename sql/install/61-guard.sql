@@ -40,13 +40,18 @@ RETURNS boolean LANGUAGE sql VOLATILE PARALLEL UNSAFE
 AS $$SELECT outbox.rule_save('guard', $1, 'main', NULL) OPERATOR(pg_catalog.>) 0$$;
 COMMENT ON FUNCTION outbox.unguard(regclass) IS 'ends a guard and drops its triggers. Returns false if there was none. The table''s owner calls it';
 
-CREATE VIEW outbox.guards AS
+CREATE VIEW outbox.guards WITH (security_barrier) AS
 SELECT s.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
        CASE WHEN s.any_event THEN 'any' ELSE 'aggregate' END AS event,
        CASE WHEN s.warns THEN 'warning' ELSE 'error' END AS on_missing, s.exempt_roles,
        outbox.rule_state('guard', s.id, s.target, 2) AS state, s.id
-FROM outbox.guard_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target;
-COMMENT ON VIEW outbox.guards IS 'the guarded tables, with the arguments of outbox.guard() and the state of their triggers';
+FROM outbox.guard_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
+WHERE (SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+COMMENT ON VIEW outbox.guards IS
+'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
+A producer sees its own tables';
 
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
+    '{guarded, aggregate_type, aggregate_id, event, on_missing, exempt_roles, state, id}', '1.2.0');

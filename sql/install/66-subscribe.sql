@@ -69,6 +69,7 @@ CREATE TABLE outbox.subscription_failure (
     attempts        integer NOT NULL,
     last_error      text NOT NULL,
     failed_at       timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    error_code      text,                        -- NULL: recorded by a version before 1.2.0
     PRIMARY KEY (subscription, stream_sequence)
 ) WITH (fillfactor = 50, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 COMMENT ON TABLE outbox.subscription_failure IS 'messages whose handling has failed and is tried again';
@@ -111,7 +112,8 @@ CREATE FUNCTION outbox.subscription_states(
     OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint, OUT duplicates bigint,
     OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint, OUT last_error text)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_states';
-COMMENT ON FUNCTION outbox.subscription_states() IS 'what shared memory knows of this database''s subscriptions; counters since the server started';
+COMMENT ON FUNCTION outbox.subscription_states() IS
+'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
 
 -- May the one run code as the other? An error if there is no such role.
 CREATE FUNCTION outbox.may_act_as(caller oid, role name) RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -235,6 +237,17 @@ $$;
 COMMENT ON FUNCTION outbox.own_subscriptions(oid, text, text) IS
 'the ids of the subscriptions that a name stands for, one for each partition; an error unless the caller may change them';
 
+-- EXECUTE on this function is the privilege to manage the subscriptions of all roles. It runs as a superuser only
+-- within the functions that ask it, so calling it directly gains nothing.
+CREATE FUNCTION outbox.managed_subscriptions(caller oid, stream text, durable text) RETURNS integer[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.own_subscriptions(
+        CASE WHEN has_function_privilege($1, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE')
+             THEN (SELECT r.oid FROM pg_roles r WHERE r.rolname = current_user) ELSE $1 END, $2, $3)
+$$;
+COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
+'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
+
 CREATE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -270,7 +283,7 @@ CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable t
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
 BEGIN
     UPDATE outbox.subscription s SET paused = true WHERE s.id = ANY (own) AND NOT s.paused;
     IF NOT FOUND THEN
@@ -290,7 +303,7 @@ CREATE FUNCTION outbox.resume_subscription_for(caller oid, stream text, durable 
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
 BEGIN
     UPDATE outbox.subscription s SET paused = false, revision = s.revision + 1
     WHERE s.id = ANY (own) AND s.paused;
@@ -306,29 +319,47 @@ CREATE FUNCTION outbox.resume_subscription(stream text, durable text) RETURNS bo
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.resume_subscription(text, text) IS 'continues a paused subscription. Returns false if it was not paused';
 
-CREATE VIEW outbox.subscriptions AS
+-- An error's message can quote the data, so only those who may read the message get it.
+CREATE FUNCTION outbox.shown_failure(error text, error_code text, run_as name, handler text, stream_sequence bigint)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.may_read_all('parked_messages') OR outbox.has_privileges_of($3)) THEN $1
+                ELSE pg_catalog.format('%s in %s, at sequence %s', coalesce('SQLSTATE ' || $2, 'an error'), $4, $5) END;
+END;
+COMMENT ON FUNCTION outbox.shown_failure IS
+'a handler''s error if it is given and the current role may see the data, or else its SQLSTATE and place';
+
+CREATE VIEW outbox.subscriptions WITH (security_barrier) AS
 SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
        CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
        p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
-       coalesce(w.last_error, (SELECT f.last_error FROM outbox.subscription_failure f WHERE f.subscription = s.id ORDER BY f.failed_at DESC LIMIT 1)) AS last_error,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM outbox.subscription_failure f WHERE f.subscription = s.id ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route
 FROM outbox.subscription s
 LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
 LEFT JOIN outbox.subscription_states() w ON w.id = s.id
-LEFT JOIN outbox.subscription_position p ON p.subscription = s.id;
-COMMENT ON VIEW outbox.subscriptions IS 'the subscriptions of this database, with their arguments, state and counters';
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
+COMMENT ON VIEW outbox.subscriptions IS
+'the subscriptions of this database, with their arguments, state and counters. A consumer sees its own';
 
 CREATE VIEW outbox.parked_messages AS
 SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
        (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
-       p.attempts, p.error_code, p.last_error, p.parked_at, p.retry
+       p.attempts, p.error_code,
+       outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
+           COLLATE "default" AS last_error,
+       p.parked_at, p.retry
 FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription;
 COMMENT ON VIEW outbox.parked_messages IS 'the messages that subscriptions have set aside because their handler failed too often';
 
 CREATE VIEW outbox.own_parked_messages WITH (security_barrier) AS
 SELECT p.* FROM outbox.parked_messages p
-WHERE EXISTS (SELECT FROM outbox.subscription s JOIN pg_catalog.pg_roles r ON r.rolname = s.run_as
-              WHERE s.stream = p.stream AND s.durable = p.durable AND pg_catalog.pg_has_role(r.oid, 'USAGE'));
+JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
+WHERE outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON VIEW outbox.own_parked_messages IS
 'like outbox.parked_messages, for consumers. It shows only the subscriptions whose role''s privileges the reader has';
 
@@ -336,7 +367,7 @@ CREATE FUNCTION outbox.retry_parked_for(caller oid, stream text, durable text, i
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
     UPDATE outbox.parked_message p SET retry = true WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.retry;
@@ -355,7 +386,7 @@ CREATE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text,
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
     DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id);
@@ -372,7 +403,7 @@ CREATE FUNCTION outbox.forget_missed_for(caller oid, stream text, durable text) 
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
 BEGIN
     DELETE FROM outbox.subscription_loss l WHERE l.subscription = ANY (own);
     RETURN FOUND;
@@ -421,14 +452,17 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.consumer_missed IS 'for a subscription''s worker: records a range of messages that were missed, or may have been';
 
-CREATE FUNCTION outbox.consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+CREATE FUNCTION outbox.consumer_failure(
+    subscription integer, stream_sequence bigint, counts boolean, error_code text, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
-    INSERT INTO outbox.subscription_failure AS f (subscription, stream_sequence, attempts, last_error) VALUES ($1, $2, $3::integer, $4)
+    INSERT INTO outbox.subscription_failure AS f (subscription, stream_sequence, attempts, error_code, last_error)
+    VALUES ($1, $2, $3::integer, $4, $5)
     ON CONFLICT (subscription, stream_sequence) DO UPDATE
-    SET attempts = f.attempts + EXCLUDED.attempts, last_error = EXCLUDED.last_error, failed_at = EXCLUDED.failed_at;
+    SET attempts = f.attempts + EXCLUDED.attempts, error_code = EXCLUDED.error_code, last_error = EXCLUDED.last_error,
+        failed_at = EXCLUDED.failed_at;
 END;
-COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
+COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: counts an attempt that has failed or is about to begin';
 
 CREATE FUNCTION outbox.consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void
@@ -466,12 +500,24 @@ INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NU
 INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
 -- subscription_states() is called from within the view with the rights of whoever reads it.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
+INSERT INTO outbox.privileges VALUES
+    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
+    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
+    ('consumer', 'SELECT', 'subscriptions',
+     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
+                                       discard_parked, forget_missed}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
 -- All but headers, payload and data.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
       last_error, parked_at, retry}');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subscription, subscription_id_seq, subscription_position, subscription_failure, parked_message, parked_message_id_seq, tell_consumers, subscription_changed,
+    unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
-             consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+             consumer_failure, consumer_recovered, handler_is_usable, consumer_park}'::name[]);

@@ -78,7 +78,7 @@ FROM (VALUES
      'If the subscription does not recover, see the server log, and check that one of max_worker_processes is free.'),
     ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
     ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
-     'Repair the handler, or what it depends on. It is called again automatically.'),
+     'Repair the handler, which is called again automatically. Its role sees the whole error in outbox.subscriptions.'),
     ('messages_missed', 'critical', 'Messages missed', 'a stream removed messages before a subscription handled them',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
@@ -234,7 +234,8 @@ BEGIN
     END IF;
     RETURN QUERY
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
-                                        coalesce(j.updated_at, j.requested_at), ': ' || j.last_error),
+                                        coalesce(j.updated_at, j.requested_at),
+                                        ': ' || outbox.without_source_text(j.last_error)),
                CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
@@ -259,7 +260,11 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.subscription) THEN
         RETURN QUERY
             SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
-                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')', ': ' || s.last_error),
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
                    CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN 'Check that NATS is reachable, that the stream exists, and that the NATS user may create consumers on it. The subscription keeps trying.' END
@@ -272,7 +277,8 @@ BEGIN
             WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
-                                                  (array_agg(f.last_error ORDER BY f.failed_at DESC))[1]), NULL
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
             FROM outbox.subscription_failure f JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL

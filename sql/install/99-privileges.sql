@@ -12,5 +12,8 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Without it, pg_dump --schema-only fails for the database's owner, because it reads the sequences.
+GRANT USAGE ON SCHEMA outbox TO pg_database_owner;
+
 -- Who may watch the server may watch us.
 SELECT outbox.grant_monitor('pg_monitor');

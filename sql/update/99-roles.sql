@@ -8,12 +8,17 @@ WITH ours AS (
     UNION ALL
     SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, oid, proname, proowner, pg_catalog.acldefault('f', proowner)
     FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
+    UNION ALL
+    SELECT 'pg_catalog.pg_namespace'::pg_catalog.regclass, oid, nspname, nspowner, pg_catalog.acldefault('n', nspowner)
+    FROM pg_catalog.pg_namespace WHERE nspname = 'outbox'
 ), kept AS (
     SELECT i.classoid, i.objoid, i.objsubid, o.usual, ARRAY(
         SELECT item FROM pg_catalog.unnest(i.initprivs) item
         WHERE EXISTS (
             SELECT FROM pg_catalog.aclexplode(ARRAY[item]) a
-            WHERE a.grantee = o.owner OR EXISTS (
+            WHERE a.grantee = o.owner
+            OR o.name = 'outbox' AND a.grantee::pg_catalog.regrole::text IN ('pg_monitor', 'pg_database_owner')
+            OR EXISTS (
                 SELECT FROM outbox.privileges p
                 WHERE p.object = o.name AND a.grantee = CASE p.kind WHEN 'public' THEN 0 WHEN 'monitor' THEN 'pg_monitor'::pg_catalog.regrole::oid END))) AS items
     FROM pg_catalog.pg_init_privs i JOIN ours o ON o.class = i.classoid AND o.oid = i.objoid

@@ -206,7 +206,6 @@ handle(Consumer *consumer, QueuedMessage *queued, bool alone, bool counted_befor
 			outbox_consumer_record_recovery(consumer, queued->sequence);
 		return result;
 	}
-	outbox_consumer_say(consumer, failure.text);
 	*counted = failure.counted && !counted_before;
 	if (failure.counted && queued->attempts + (*counted ? 1 : 0) >= consumer->max_attempts)
 	{
@@ -217,7 +216,7 @@ handle(Consumer *consumer, QueuedMessage *queued, bool alone, bool counted_befor
 				 errhint("See outbox.parked_messages. See docs/failures.md, \"Message parked\".")));
 		return PARKED;
 	}
-	outbox_consumer_record_failure(consumer, queued->sequence, *counted, failure.text);
+	outbox_consumer_record_failure(consumer, queued->sequence, *counted, &failure);
 	return FAILED;
 }
 
@@ -289,7 +288,6 @@ note_failed_transaction(Consumer *consumer, int max, QueuedMessage *first, const
 {
 	ereport(LOG,
 			(errmsg("outbox consumer \"%s\" could not commit: %s", consumer->name, failure->text)));
-	outbox_consumer_say(consumer, failure->text);
 	consumer_queue_forget_assumptions(&consumer->queue);
 	for (QueuedMessage *at = consumer->queue.head; at != NULL; at = at->next)
 	{
@@ -301,9 +299,12 @@ note_failed_transaction(Consumer *consumer, int max, QueuedMessage *first, const
 		consumer->singly = max;
 		return;
 	}
+	/* If the failure can't be recorded either, the process ends, and this text remains. */
+	outbox_consumer_say(consumer, psprintf("could not commit: SQLSTATE %s", failure->code));
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer));
-	outbox_consumer_record_failure(consumer, first->sequence, failure->counted, failure->text);
+	outbox_consumer_record_failure(consumer, first->sequence, failure->counted, failure);
 	outbox_consumer_commit();
+	outbox_consumer_say(consumer, "");
 	first->attempts += failure->counted ? 1 : 0;
 	first->not_before = now + retry_delay(Max(first->attempts, 1));
 }
@@ -319,7 +320,7 @@ announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
 	if (queued->attempts < consumer->max_attempts)
 	{
-		outbox_consumer_record_failure(consumer, queued->sequence, true, text);
+		outbox_consumer_record_failure(consumer, queued->sequence, true, &failure);
 		ForceSyncCommit();
 		outbox_consumer_commit();
 		queued->attempts++;

@@ -199,14 +199,14 @@ outbox_consumer_record_position(const Consumer *consumer)
 }
 
 void
-outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const char *text)
+outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid			types[4] = {INT4OID, INT8OID, BOOLOID, TEXTOID};
-	Datum		values[4] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) sequence), BoolGetDatum(counted),
-					   CStringGetTextDatum(text)};
+	Oid			types[5] = {INT4OID, INT8OID, BOOLOID, TEXTOID, TEXTOID};
+	Datum		values[5] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) sequence), BoolGetDatum(counted),
+					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
 
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_failed($1, $2, $3, $4)", 4, types, values);
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_failure($1, $2, $3, $4, $5)", 5, types, values);
 }
 
 void

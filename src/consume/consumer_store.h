@@ -34,10 +34,11 @@ extern Datum outbox_consumer_column(int row, int number, bool *isnull);
 /* True: the event is new for this subscription. */
 extern bool outbox_consumer_accept(const Consumer *consumer, const BrokerReceived *received, Datum event_id);
 extern void outbox_consumer_record_position(const Consumer *consumer);
-extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const char *text);
+extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure);
 extern void outbox_consumer_record_recovery(const Consumer *consumer, uint64 sequence);
 extern void outbox_consumer_park(const Consumer *consumer, Datum message, int count, const OutboxConsumerFailure *failure);
 
+/* Monitors read this text, so it must not quote a message or a handler's error. */
 extern void outbox_consumer_say(Consumer *consumer, const char *error);
 
 #endif /* OUTBOX_CONSUMER_STORE_H */

@@ -12,6 +12,7 @@
 #include "consume/subscriptions.h"
 
 #include "access/xact.h"
+#include "catalog/namespace.h"
 #include "commands/trigger.h"
 #include "executor/spi.h"
 #include "fmgr.h"
@@ -21,7 +22,9 @@
 #include "storage/ipc.h"
 #include "storage/latch.h"
 #include "tcop/tcopprot.h"
+#include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
 
 #include "log/database.h"
@@ -107,16 +110,23 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
-/* outbox.subscription_states() */
+/* outbox.subscription_states(), which shows a role the same subscriptions as the view does. */
 Datum
 outbox_subscription_states(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	Oid view = get_relname_relid("subscriptions", get_namespace_oid(OUTBOX_SCHEMA, false));
+	bool sees_all = pg_class_aclcheck(view, GetUserId(), ACL_SELECT) == ACLCHECK_OK;
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int i = 0; database != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)
-		put_state(result, database, &database->consumers->subscriptions[i]);
+	{
+		OutboxSubscription *subscription = &database->consumers->subscriptions[i];
+
+		if (sees_all || has_privs_of_role(GetUserId(), subscription->role))
+			put_state(result, database, subscription);
+	}
 	return (Datum) 0;
 }
 

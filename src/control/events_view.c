@@ -76,9 +76,13 @@ static void
 redirect_if_refused(Query *query, RangeTblEntry *entry)
 {
 	OutboxPermissions *wanted = outbox_permissions_of(query, entry);
+	AclMode writes = wanted->requiredPerms & ~ACL_SELECT;
 	Oid			inserted;
 
 	if ((wanted->requiredPerms & ACL_SELECT) == 0 || may_select(entry->relid, wanted->selectedCols))
+		return;
+	/* The other view makes up only for SELECT. */
+	if (writes != 0 && pg_class_aclmask(entry->relid, GetUserId(), writes, ACLMASK_ALL) != writes)
 		return;
 	inserted = get_relname_relid(OUTBOX_INSERTED_EVENTS, get_rel_namespace(entry->relid));
 	if (!OidIsValid(inserted) || pg_class_aclmask(inserted, GetUserId(), wanted->requiredPerms, ACLMASK_ALL) != wanted->requiredPerms)

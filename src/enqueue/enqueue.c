@@ -448,7 +448,7 @@ outbox_events_insert(PG_FUNCTION_ARGS)
 	}
 	kind = choose_payload(trigger, &args[ARG_PAYLOAD]);
 	make_event(&event, args, kind);
-	event.inserted_by = GetUserNameFromId(GetUserId(), false);
+	event.inserted_by = GetUserId();
 	attempts = view_column(trigger, "attempts");
 	outbox_append_events(&event, 1,
 						 !attempts.isnull && DatumGetInt32(attempts.value) == OUTBOX_ATTEMPTS_DO_NOTHING ? OUTBOX_CONFLICT_RETURN : OUTBOX_CONFLICT_ERROR);

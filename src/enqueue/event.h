@@ -33,7 +33,7 @@ typedef struct OutboxNewEvent
 	const char *dataschema;
 	bool		aggregate_version_given;
 	int64		aggregate_version;
-	const char *inserted_by;	/* the role, if it came by an INSERT into a view */
+	Oid			inserted_by;	/* the role, if it came by an INSERT into a view */
 
 	/* Filled in by outbox_event_check(). */
 	char	   *headers_text;	/* NULL: none */

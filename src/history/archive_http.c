@@ -187,14 +187,15 @@ judge(ArchiveHttp *http, CURLcode result, ArchiveError *error)
 	hide_password(http, http->answer);
 	hide_password(http, http->server.error);
 	/* An answer that came before all was sent says more than that the connection is closed. */
-	if (status != 0 && status != 200)
+	if (!http->is_query && http->answer_length > 0)
+		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers with status %ld: error %ld for the INSERT, whose text is in PostgreSQL's log",
+								status, strncmp(http->answer, "Code: ", 6) == 0 ? strtol(http->answer + 6, NULL, 10) : 0);
+	else if (status != 0 && status != 200)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers with status %ld: %s", status, http->answer);
 	else if (result != CURLE_OK)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "%s", http->server.error[0] != '\0' ? http->server.error : curl_easy_strerror(result));
 	else if (http->is_query)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers a query with: %s", http->answer_length > 0 ? http->answer : "nothing");
-	else if (http->answer_length > 0)
-		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers an INSERT with: %s", http->answer);
 	else if (!http->rows_end || http->rows_left > 0)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers before it has everything");
 	else
@@ -242,7 +243,7 @@ outbox_archive_http_step(ArchiveHttp *http, ArchiveError *error)
 const char *
 outbox_archive_http_answer(const ArchiveHttp *http)
 {
-	return http->answer + strlen(ARCHIVE_ANSWER);
+	return http->answer + (http->is_query ? strlen(ARCHIVE_ANSWER) : 0);
 }
 
 int

@@ -46,7 +46,10 @@ extern ArchiveHttpState outbox_archive_http_step(ArchiveHttp *http, ArchiveError
 /* What to wait for, at most *timeout milliseconds. Returns the number of sockets. */
 extern int outbox_archive_http_sockets(ArchiveHttp *http, ArchiveHttpSocket sockets[ARCHIVE_HTTP_SOCKETS], long *timeout);
 
-/* Returns the result of a query that is done, without ARCHIVE_ANSWER. */
+/*
+ * Returns the result of a query that is done, without ARCHIVE_ANSWER, or the answer to an INSERT that has failed.
+ * That answer can quote rows, so it is no part of the error, which monitors read.
+ */
 extern const char *outbox_archive_http_answer(const ArchiveHttp *http);
 
 /* NULL is allowed. */

@@ -38,7 +38,8 @@ enum
 	LOG_PAYLOAD,
 	LOG_INSERTED_BY,			/* since 1.1.0 */
 	LOG_AFTER_RESET,
-	LOG_COLUMNS = LOG_AFTER_RESET
+	LOG_INSERTED_BY_OID,		/* since 1.2.0 */
+	LOG_COLUMNS = LOG_INSERTED_BY_OID
 };
 
 /* The views that take an INSERT. */

@@ -108,6 +108,15 @@ start_figures(const OutboxReplayJob *job)
 	replay.run.player.reached = job->reached;
 }
 
+/* The error of a query, a file or another server may quote its data. The views show a monitor only this prefix. */
+static const char *
+source_error(const OutboxReplayJob *job, int sqlstate, const char *text)
+{
+	if (outbox_replay_is_log(job) || outbox_replay_is_verify(job))
+		return text;
+	return psprintf("SQLSTATE %s: %s", unpack_sql_state(sqlstate), text);
+}
+
 void
 outbox_replay_last_figures(const OutboxJobWorker *worker, const char *error, OutboxReplayFigures *figures)
 {
@@ -119,7 +128,9 @@ outbox_replay_last_figures(const OutboxJobWorker *worker, const char *error, Out
 	get_figures(figures);
 	if (error != NULL)
 		figures->error = error;
-	else if (run->state == OUTBOX_RUN_BAD_SOURCE || (target_failed && run->player.trouble == OUTBOX_PLAYER_FINE))
+	else if (run->state == OUTBOX_RUN_BAD_SOURCE)
+		figures->error = source_error(replay.job, ERRCODE_DATA_EXCEPTION, run->text);
+	else if (target_failed && run->player.trouble == OUTBOX_PLAYER_FINE)
 		figures->error = run->text;
 	if (figures->ahead == 0 && figures->done == replay.job->done)
 		figures->ahead = run->ahead, figures->repeated = replay.job->repeated;
@@ -347,7 +358,7 @@ static void
 stop(OutboxJobWorker *worker, const ErrorData *error)
 {
 	if (worker->claimed && !worker->finished)
-		finish(worker, "stopped", error->message);
+		finish(worker, "stopped", source_error(&worker->job, error->sqlerrcode, error->message));
 }
 
 void

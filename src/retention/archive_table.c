@@ -133,6 +133,9 @@ outbox_archive_send(OutboxArchiveRows *rows, bool (*may_end)(void *arg, ArchiveE
 	PG_TRY();
 	{
 		good = send_batches(http, rows, may_end, arg, error);
+		if (!good && outbox_archive_http_answer(http)[0] != '\0')
+			ereport(LOG,
+					(errmsg("ClickHouse answered the INSERT of outbox with: %s", outbox_archive_http_answer(http))));
 	}
 	PG_FINALLY();
 	{

@@ -228,7 +228,7 @@ $node->safe_psql($db, q{SELECT outbox.grant_consumer('north'), outbox.grant_cons
 is(as_role('north', 'SELECT durable, payload, last_error FROM outbox.own_parked_messages'), 'north|"S3cret"|refused', 'a consumer sees what is parked of its own');
 is(as_role('south', 'SELECT count(*) FROM outbox.own_parked_messages'), 0, '... and another one doesn\'t');
 like(as_role('watcher', 'SELECT payload FROM outbox.parked_messages'), qr/permission denied/, 'a monitor sees no parked payload');
-is(as_role('watcher', 'SELECT durable, last_error FROM outbox.parked_messages'), 'north|refused', '... but the error');
+like(as_role('watcher', 'SELECT durable, last_error FROM outbox.parked_messages'), qr/^north\|(?!.*refused).*P0001/, '... and of the error only the code');
 $node->safe_psql($db, q{DELETE FROM outbox.parked_message; DELETE FROM outbox.subscription});
 
 my $urls = 'nats://u:S3cret@S3cret@127.0.0.1:1, nats://S3cret@127.0.0.1:2';

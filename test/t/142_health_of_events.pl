@@ -115,7 +115,7 @@ healthy('archived');
 
 # --- replays: one that fails, one that nobody works on
 $id = start_replay($node, $db, q{query => 'SELECT * FROM nothing', target_stream => 'OUTBOX'});
-reason('warning', 'replay_stopped', "replay $id is stopped; it has reached position 0, .*\"nothing\" does not exist");
+reason('warning', 'replay_stopped', "replay $id is stopped; it has reached position 0, .*SQLSTATE 42P01");
 like(remedy('replay_stopped'), qr/SELECT outbox.replay_resume\('$id'\)/, 'the remedy has its id');
 ask("SELECT outbox.replay_cancel('$id')");
 healthy('cancelled');
@@ -165,7 +165,7 @@ ask(q{
 		RAISE EXCEPTION 'not today';
 	END $$});
 ask(qq{SELECT outbox.enqueue('order', 'traced', 'placed', '{}', headers => '{"traceparent": "$trace"}')});
-reason('warning', 'subscription_failing', 'subscription OUTBOX/health has messages waiting for another attempt: 1; last error: .*not today');
+reason('warning', 'subscription_failing', 'subscription OUTBOX/health has messages waiting for another attempt: 1; last error: SQLSTATE P0001 in public.handle');
 ask(q{SELECT outbox.subscribe('OUTBOX', 'health', 'public.handle', subject => 'outbox.order.>', max_attempts => 1)});
 reason('warning', 'messages_parked', 'subscription OUTBOX/health has parked messages: 1');
 ask(q{

@@ -1,0 +1,22 @@
+-- ------------------------------------------------ views that differ by role
+
+-- A role with SELECT on a whole view reads all that it has. A role with SELECT on its columns reads a part: its own
+-- rows, or no payloads. A view that hides rows ends in OFFSET 0 or LIMIT, because security_barrier alone lets a
+-- condition such as ^@ run on hidden rows, and EXPLAIN ANALYZE then shows how many of them it has matched.
+CREATE FUNCTION outbox.may_read_all(view name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+    WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = $1;
+END;
+COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether the current role has SELECT on the whole of a view';
+
+CREATE FUNCTION outbox.has_privileges_of(role name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolname = $1 AND pg_catalog.pg_has_role(r.oid, 'USAGE'));
+END;
+COMMENT ON FUNCTION outbox.has_privileges_of(name) IS
+'whether the current role has the privileges of a role; false if there is no such role';
+
+-- Views call these with the rights of whoever reads them.
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]), '1.2.0';
