@@ -733,6 +733,29 @@ LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_versio
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_launcher_runs'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'launcher_runs' AND prosrc = 'outbox_library_version';
 COMMENT ON FUNCTION outbox.launcher_runs() IS 'whether the launcher runs and does not hang';
+CREATE FUNCTION outbox.awaited_locks(OUT kind text, OUT since timestamptz, OUT relation regclass, OUT transaction xid)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_awaited_locks'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'awaited_locks' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.awaited_locks() IS 'the locks for which workers of this database have exited';
+CREATE FUNCTION outbox.lock_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT CASE w.kind WHEN 'a relay' THEN 'relay_waits_for_lock' ELSE 'worker_waits_for_lock' END,
+                   format('%s has been waiting since %s for a lock%s%s', w.kind, w.since, ' on ' || w.relation, (
+                       SELECT string_agg(DISTINCT CASE WHEN l.granted THEN ' held by ' ELSE ' requested by ' END
+                                         || coalesce('process ' || l.pid, 'a prepared transaction'), ',')
+                       FROM pg_locks l LEFT JOIN pg_database d ON d.oid = l.database
+                       WHERE l.granted AND l.transactionid = w.transaction
+                          OR l.locktype = 'relation' AND l.relation = w.relation AND d.datname = current_database()
+                             AND l.mode ~ '^(Share|ShareRowExclusive|Exclusive|AccessExclusive)Lock$')),
+                   NULL::text
+            FROM outbox.awaited_locks() w;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lock_findings() IS 'workers that stay away until a lock is available, for outbox.health()';
 CREATE OR REPLACE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -746,7 +769,8 @@ BEGIN
     END IF;
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'launcher_runs', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
 
 -- ---- sql/install/90-health.sql
 
@@ -773,10 +797,12 @@ FROM (VALUES
      'See the server log. Each relay needs one of max_worker_processes.'),
     ('waits_for_worker', 'warning', 'No background worker free', 'a process waits for a background worker',
      'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.'),
-    ('relay_starting', 'warning', 'Relay starts or hangs', 'a relay is starting', 'Wait. If this lasts, the relay is reading a large backlog or waiting for a lock.'),
+    ('relay_starting', 'warning', 'Relay starts or hangs', 'a relay is starting', 'Wait. If this lasts, the relay is reading a large backlog.'),
     ('relay_frozen', 'critical', 'Relay starts or hangs', 'a relay hangs, and its lease has expired',
      'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end it with pg_terminate_backend().'),
     ('relay_waits_for_lock', 'critical', 'Tables locked', 'a relay waits for a table lock',
+     'End the transaction that holds the lock, or end its process with pg_terminate_backend().'),
+    ('worker_waits_for_lock', 'warning', 'Tables locked', 'retention, a replay or a subscription waits for a lock',
      'End the transaction that holds the lock, or end its process with pg_terminate_backend().'),
     ('not_connected', 'critical', 'NATS unreachable', 'a relay has no connection to NATS',
      'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.'),
@@ -834,6 +860,42 @@ FROM (VALUES
     ('messages_parked', 'warning', 'Message parked', 'a subscription has parked messages',
      'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().')
 ) r(reason, verdict, section, meaning, remedy);
+CREATE OR REPLACE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    workers integer := current_setting('outbox.workers')::integer;
+    troubled text;
+    named text[] := '{}';
+    locked_out boolean := EXISTS (SELECT FROM outbox.lock_findings() f WHERE f.reason = 'relay_waits_for_lock');
+BEGIN
+    FOR troubled, reason, detail, remedy IN SELECT * FROM outbox.stream_findings() LOOP
+        named := named || troubled;
+        RETURN NEXT;
+    END LOOP;
+    RETURN QUERY
+        SELECT CASE s.state WHEN 'not running' THEN CASE workers WHEN 0 THEN 'relays_off' ELSE 'relay_missing' END
+                   WHEN 'starting' THEN 'relay_starting' WHEN 'lease expired' THEN 'relay_frozen' WHEN 'not connected' THEN 'not_connected'
+                   WHEN 'stream unavailable' THEN 'stream_trouble' WHEN 'broker unavailable' THEN 'circuit_open'
+                   WHEN 'not armed' THEN 'not_armed' WHEN 'version mismatch' THEN 'wrong_version' END,
+               CASE s.state WHEN 'not running' THEN format('this database has %s; pending events: %s', coalesce('had no relay since ' || s.since, 'no relay'), coalesce(s.backlog, 0))
+                   ELSE format('%s%s since %s%s', 'relay ' || s.relay || ' (process ' || s.pid || '): ', s.state, s.since, ': ' || s.last_error) END,
+               outbox.stream_remedy(s.state, s.last_error)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
+            AND NOT (s.state = 'not running' AND locked_out)
+            AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
+        UNION ALL
+        SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
+               format('SELECT pg_terminate_backend(%s);', s.pid)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
+        UNION ALL
+        SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
+        FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) BETWEEN 1 AND workers - 1
+        UNION ALL
+        SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
+        FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
+    RETURN QUERY SELECT * FROM outbox.lock_findings();
+END $$;
 CREATE OR REPLACE FUNCTION outbox.event_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column

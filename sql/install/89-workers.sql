@@ -8,6 +8,30 @@ CREATE FUNCTION outbox.launcher_runs() RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_launcher_runs';
 COMMENT ON FUNCTION outbox.launcher_runs() IS 'whether the launcher runs and does not hang';
 
+CREATE FUNCTION outbox.awaited_locks(OUT kind text, OUT since timestamptz, OUT relation regclass, OUT transaction xid)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_awaited_locks';
+COMMENT ON FUNCTION outbox.awaited_locks() IS 'the locks for which workers of this database have exited';
+
+-- Workers ask for weak locks, so only the strong modes are in their way, including those that are still queued.
+CREATE FUNCTION outbox.lock_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT CASE w.kind WHEN 'a relay' THEN 'relay_waits_for_lock' ELSE 'worker_waits_for_lock' END,
+                   format('%s has been waiting since %s for a lock%s%s', w.kind, w.since, ' on ' || w.relation, (
+                       SELECT string_agg(DISTINCT CASE WHEN l.granted THEN ' held by ' ELSE ' requested by ' END
+                                         || coalesce('process ' || l.pid, 'a prepared transaction'), ',')
+                       FROM pg_locks l LEFT JOIN pg_database d ON d.oid = l.database
+                       WHERE l.granted AND l.transactionid = w.transaction
+                          OR l.locktype = 'relation' AND l.relation = w.relation AND d.datname = current_database()
+                             AND l.mode ~ '^(Share|ShareRowExclusive|Exclusive|AccessExclusive)Lock$')),
+                   NULL::text
+            FROM outbox.awaited_locks() w;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lock_findings() IS 'workers that stay away until a lock is available, for outbox.health()';
+
 -- A replay process also starts only to find that there is no job, which nobody waits for.
 CREATE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -24,4 +48,5 @@ END $$;
 COMMENT ON FUNCTION outbox.worker_findings() IS 'what waits for a background worker, for outbox.health()';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'launcher_runs', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';

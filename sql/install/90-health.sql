@@ -25,10 +25,12 @@ FROM (VALUES
      'See the server log. Each relay needs one of max_worker_processes.'),
     ('waits_for_worker', 'warning', 'No background worker free', 'a process waits for a background worker',
      'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.'),
-    ('relay_starting', 'warning', 'Relay starts or hangs', 'a relay is starting', 'Wait. If this lasts, the relay is reading a large backlog or waiting for a lock.'),
+    ('relay_starting', 'warning', 'Relay starts or hangs', 'a relay is starting', 'Wait. If this lasts, the relay is reading a large backlog.'),
     ('relay_frozen', 'critical', 'Relay starts or hangs', 'a relay hangs, and its lease has expired',
      'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end it with pg_terminate_backend().'),
     ('relay_waits_for_lock', 'critical', 'Tables locked', 'a relay waits for a table lock',
+     'End the transaction that holds the lock, or end its process with pg_terminate_backend().'),
+    ('worker_waits_for_lock', 'warning', 'Tables locked', 'retention, a replay or a subscription waits for a lock',
      'End the transaction that holds the lock, or end its process with pg_terminate_backend().'),
     ('not_connected', 'critical', 'NATS unreachable', 'a relay has no connection to NATS',
      'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.'),
@@ -132,6 +134,7 @@ DECLARE
     workers integer := current_setting('outbox.workers')::integer;
     troubled text;
     named text[] := '{}';
+    locked_out boolean := EXISTS (SELECT FROM outbox.lock_findings() f WHERE f.reason = 'relay_waits_for_lock');
 BEGIN
     FOR troubled, reason, detail, remedy IN SELECT * FROM outbox.stream_findings() LOOP
         named := named || troubled;
@@ -146,6 +149,7 @@ BEGIN
                    ELSE format('%s%s since %s%s', 'relay ' || s.relay || ' (process ' || s.pid || '): ', s.state, s.since, ': ' || s.last_error) END,
                outbox.stream_remedy(s.state, s.last_error)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
+            AND NOT (s.state = 'not running' AND locked_out)
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
         SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
@@ -157,15 +161,7 @@ BEGIN
         UNION ALL
         SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
         FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
-    -- pg_locks stops the lock manager for a moment: only when there is something to see.
-    IF EXISTS (SELECT FROM outbox.status() s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a WHERE s.database = current_database() AND a.wait_event_type = 'Lock') THEN
-        RETURN QUERY
-            -- waitstart tells a wait from a moment
-            SELECT 'relay_waits_for_lock', format('relay %s (process %s) has been waiting since %s for a lock%s held by process %s', s.relay, s.pid, l.waitstart,
-                                                  ' on ' || l.relation::regclass, array_to_string(pg_blocking_pids(s.pid), ', ')), NULL::text
-            FROM outbox.status() s JOIN pg_locks l ON l.pid = s.pid AND NOT l.granted
-            WHERE s.database = current_database() AND l.waitstart < clock_timestamp() - interval '1 s';
-    END IF;
+    RETURN QUERY SELECT * FROM outbox.lock_findings();
 END $$;
 COMMENT ON FUNCTION outbox.relay_findings() IS 'what is wrong with this database''s relays, for outbox.health()';
 

@@ -42,6 +42,7 @@
 #include "runtime/compat.h"
 #include "runtime/config_check.h"
 #include "runtime/extension.h"
+#include "runtime/lock_waits.h"
 #include "runtime/nats_client.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
@@ -207,7 +208,7 @@ note_running(const BrokerConsumeStatus *status)
 	consumer.running = true;
 	consumer.stream_created_ns = status->stream_created_ns;
 	/* Of this process's own connections it is known that none of their messages has ended it. */
-	consumer.careful_up_to = first ? status->tried_up_to : 0;
+	consumer.careful_up_to = first && pg_atomic_exchange_u32(&consumer.self->timed_out, 0) == 0 ? status->tried_up_to : 0;
 	first = false;
 	consumer_queue_reset(&consumer.queue, status->position);
 	outbox_consumer_account_begin(&consumer, status);
@@ -325,7 +326,9 @@ leave(int code, Datum arg)
 
 	set_state(OUTBOX_CONSUMER_STOPPED, "");
 	pg_atomic_write_u64(&self->held, 0);
-	if (terminated || code == 0 || must_leave())
+	if (outbox_lock_waits_timed_out() && consumer.running)
+		pg_atomic_write_u32(&self->timed_out, 1);
+	if (terminated || code == 0 || must_leave() || outbox_lock_waits_timed_out())
 		pg_atomic_write_u32(&self->asked, 1);
 	pg_atomic_write_u32(&self->pid, 0);
 	outbox_shmem_wake_launcher();
@@ -461,8 +464,6 @@ OutboxConsumerMain(Datum main_arg)
 	OutboxConsumerOrder order;
 	MemoryContext loop_context;
 
-	/* A handler can be cancelled; that is a failure of the message. */
-	pqsignal(SIGINT, StatementCancelHandler);
 	pqsignal(SIGTERM, terminate);
 	pqsignal(SIGHUP, SignalHandlerForConfigReload);
 	memcpy(&order, MyBgworkerEntry->bgw_extra, sizeof(order));

@@ -35,6 +35,7 @@
 #include "broker/signals.h"
 #include "consume/consumer_event.h"
 #include "runtime/clock.h"
+#include "runtime/lock_waits.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
 
@@ -74,10 +75,11 @@ prepare_handler(const Consumer *consumer)
 		elog(ERROR, "could not prepare \"%s\"", query);
 }
 
-/* As the role whose session this is; its statement_timeout counts. */
+/* As the role whose session this is; its statement_timeout and lock_timeout count. */
 static void
 call_handler(const Consumer *consumer, Datum message)
 {
+	outbox_lock_waits_limit(false);
 	prepare_handler(consumer);
 	pgstat_report_activity(STATE_RUNNING, consumer->handler);
 	if (StatementTimeout > 0)
@@ -120,6 +122,8 @@ take_error(MemoryContext context)
 	OutboxConsumerFailure failure;
 	ErrorData  *error;
 
+	if (outbox_lock_waits_timed_out())
+		PG_RE_THROW();
 	MemoryContextSwitchTo(context);
 	error = CopyErrorData();
 	FlushErrorState();
@@ -182,6 +186,7 @@ try_message(const Consumer *consumer, Datum message, const BrokerReceived *recei
 	CurrentResourceOwner = owner;
 	/* What the handler has set with SET ends with it. */
 	AtEOXact_GUC(false, settings);
+	outbox_lock_waits_limit(true);
 	if (result == FAILED && failure->counted && strncmp(failure->code, "42", 2) == 0)
 		failure->counted = handler_is_usable(consumer);
 	return result;

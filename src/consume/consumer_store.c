@@ -25,6 +25,7 @@
 #include "consume/consumer_event.h"
 #include "log/catalog.h"
 #include "runtime/clock.h"
+#include "runtime/lock_waits.h"
 
 /* Attempts that failed, of messages behind the position; read when a connection begins. */
 typedef struct Attempts
@@ -47,6 +48,7 @@ outbox_consumer_begin(const Consumer *consumer)
 {
 	alive_at = &consumer->self->alive_at;
 	pg_atomic_write_u64(alive_at, 0);
+	outbox_lock_waits_limit(true);
 	return outbox_transaction_begin_spi(consumer->sequence);
 }
 
@@ -54,6 +56,8 @@ void
 outbox_consumer_commit(void)
 {
 	SPI_finish();
+	/* Deferred triggers are the handler's work. */
+	outbox_lock_waits_limit(false);
 	outbox_transaction_commit(true);
 	pg_atomic_write_u64(alive_at, outbox_clock_now());
 	pgstat_report_activity(STATE_IDLE, NULL);

@@ -364,7 +364,6 @@ OutboxScoutMain(Datum main_arg)
 	Oid			sequence;
 	uint32		changes;
 
-	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
 	outbox_worker_connect(DatumGetObjectId(main_arg), InvalidOid);
 	database = outbox_database_begin_attach(&sequence);

@@ -13,7 +13,8 @@
  *
  * with a pause before the next start if it failed. A relay that lost its
  * membership (it stands still, and its lease has run out) keeps its place until
- * its process has gone, and another place gets the relay that is wanted.
+ * its process has gone. Another place gets a relay instead, but only one does,
+ * because whatever stopped the first may stop them all.
  *
  * Every start goes through the queue of runtime/pool.c. When workers are short,
  * relays give theirs back (make_room.c) and are started again when they are due.
@@ -52,6 +53,7 @@
 #include "runtime/clock.h"
 #include "runtime/compat.h"
 #include "runtime/config_check.h"
+#include "runtime/lock_waits.h"
 #include "runtime/ownership.h"
 #include "runtime/pool.h"
 #include "runtime/relays.h"
@@ -209,6 +211,12 @@ report_of(const Place *place)
 	return pg_atomic_read_u32(&outbox_shared->reports[place->report]);
 }
 
+static bool
+relay_awaits_lock(OutboxDatabase *shared)
+{
+	return shared != NULL && outbox_lock_waits_get(shared, OUTBOX_WORKER_RELAY).since != 0;
+}
+
 /* Takes note of relays that have ended. */
 static void
 reap_all(int64 now, uint32 hint)
@@ -227,7 +235,7 @@ reap_all(int64 now, uint32 hint)
 				pg_atomic_write_u64(&shared->relays->places[p].give_back, 0);
 			/* An extension may have been created while it looked. */
 			databases[i].absent = report_of(place) == OUTBOX_REPORT_ABSENT && place->hint == hint;
-			outbox_worker_back_off(&place->relay, report_of(place) == OUTBOX_REPORT_ASKED, now);
+			outbox_worker_back_off(&place->relay, report_of(place) == OUTBOX_REPORT_ASKED || relay_awaits_lock(shared), now);
 		}
 	}
 }
@@ -291,6 +299,7 @@ typedef struct Census
 	OutboxDatabase *shared;		/* NULL: nobody has used the extension there since the start */
 	int			members;		/* at work */
 	int			healthy;		/* those, and the ones on the way in, or out and not reaped */
+	int			processes;		/* all, including those that stand still */
 	int			last_member;	/* highest place of a member; -1: none */
 	int			first_free;		/* lowest place without a process; -1: none */
 } Census;
@@ -298,7 +307,7 @@ typedef struct Census
 static void
 count_relays(const Database *database, Census *census)
 {
-	*census = (Census) {outbox_shmem_find(database->dboid), 0, 0, -1, -1};
+	*census = (Census) {outbox_shmem_find(database->dboid), 0, 0, 0, -1, -1};
 	if (census->shared != NULL)
 		LWLockAcquire(&census->shared->relays->slots_lock, LW_SHARED);
 	for (int i = 0; i < OUTBOX_SERVER_RELAYS; i++)
@@ -314,7 +323,9 @@ count_relays(const Database *database, Census *census)
 		/* A process without membership is one that stands still. */
 		if (is_member || (database->places[i].relay.handle != NULL && !has_process))
 			census->healthy++;
-		if (database->places[i].relay.handle == NULL && !has_process && census->first_free < 0)
+		if (database->places[i].relay.handle != NULL || has_process)
+			census->processes++;
+		else if (census->first_free < 0)
 			census->first_free = i;
 	}
 	if (census->shared != NULL)
@@ -354,9 +365,7 @@ count_looking(void)
 typedef struct Needs
 {
 	int			looking;		/* see MAX_LOOKING */
-	int			reserve;		/* workers to keep free for parallel queries */
 	int			absent;			/* relays that are wanted and don't run */
-	int			helpers;		/* those of them that a busy database could use now */
 } Needs;
 
 static bool
@@ -368,37 +377,24 @@ may_work(const Database *database)
 static bool
 may_publish(const Database *database, const Census *census)
 {
-	return !database->absent && (census->shared == NULL || !outbox_shmem_is_barred(census->shared));
+	return !database->absent && !relay_awaits_lock(census->shared) && (census->shared == NULL || !outbox_shmem_is_barred(census->shared));
 }
 
-/* A server on which only one database publishes keeps no worker free: the relay would only have to come back. */
 static Needs
-count_needs(int64 now)
+count_needs(void)
 {
 	Needs		needs = {.looking = count_looking()};
-	int			publishing = 0;
 
 	for (int i = 0; i < database_count; i++)
 	{
 		Census		census;
-		int			absent;
-		int64		idle_since;
 
 		if (!databases[i].served || databases[i].absent)
 			continue;
 		count_relays(&databases[i], &census);
-		if (census.shared == NULL || !may_publish(&databases[i], &census))
-			continue;
-		publishing++;
-		absent = Max(outbox_workers - census.healthy, 0);
-		needs.absent += absent;
-		if (census.members == 0)
-			continue;
-		idle_since = pg_atomic_read_u64(&census.shared->relays->places[census.last_member].idle_since);
-		if (idle_since == 0 || idle_since > now - RETRY_US)
-			needs.helpers += absent;
+		if (census.shared != NULL && may_publish(&databases[i], &census))
+			needs.absent += Max(outbox_workers - census.healthy, 0);
 	}
-	needs.reserve = publishing > 1;
 	return needs;
 }
 
@@ -409,14 +405,14 @@ start_spare(Database *database, const Census *census, int64 now, Needs *needs)
 	/* A relay without work returns only when all can, or it would soon have to leave again. */
 	int			needed = census->members > 0 ? 1 : needs->absent;
 
-	if (outbox_pool_free() - needs->reserve >= needed && start_relay(database, &database->places[census->first_free], true, now))
+	if (outbox_pool_free() >= needed && start_relay(database, &database->places[census->first_free], true, now))
 	{
 		needs->absent--;
 		return now + PROBE_US;
 	}
 	if (census->members == 0)
 		return now + SCAN_US;
-	if (needs->reserve == 0 && outbox_pool_free() == 0)
+	if (outbox_pool_free() == 0)
 		complain(now);
 	return now + RETRY_US;
 }
@@ -439,7 +435,7 @@ adjust(Database *database, int64 now, Needs *needs)
 		send_away_one(&census);
 	/* The first one finds out whether the extension is there at all. */
 	if (census.healthy >= (census.members > 0 ? outbox_workers : Min(outbox_workers, 1)) || census.first_free < 0 ||
-		!may_work(database) || !may_publish(database, &census))
+		census.processes > outbox_workers || !may_work(database) || !may_publish(database, &census))
 		return never;
 	if (database->places[census.first_free].relay.not_before > now)
 		return database->places[census.first_free].relay.not_before;
@@ -590,7 +586,7 @@ start_all(int64 now)
 	/* A cleaner would keep the settings that it starts with, also after their correction. */
 	bool		may_clean = !outbox_config_forbade(OUTBOX_WORK_REMOVE);
 	int64		next = now + SCAN_US;
-	Needs		needs = count_needs(now);
+	Needs		needs = count_needs();
 	OutboxDemand demand;
 
 	outbox_pool_begin_round();
@@ -606,12 +602,12 @@ start_all(int64 now)
 	demand = outbox_pool_end_round();
 	if (demand.any_since < now - OUTBOX_WORKER_WAIT_US)
 		complain(now);
-	return earlier(next, outbox_make_room(&demand, needs.reserve == 0 ? 0 : needs.reserve + needs.helpers - outbox_pool_free(), now));
+	return earlier(next, outbox_make_room(&demand, now));
 }
 
-/* Takes the slots from relays that stand still. Returns when the next lease may run out. */
+/* Takes the slots from relays that stand still, and tries the locks that workers await. Returns when to look again. */
 static int64
-watch_leases(int64 now)
+watch(int64 now)
 {
 	int64		next = now + SCAN_US;
 
@@ -622,6 +618,7 @@ watch_leases(int64 now)
 
 		if (shared == NULL)
 			continue;
+		next = earlier(next, outbox_lock_waits_check(shared, now));
 		outbox_ownership_revoke_expired(shared);
 		left = outbox_ownership_time_to_expiry(shared);
 		if (left < SCAN_US)
@@ -669,7 +666,7 @@ OutboxLauncherMain(Datum main_arg)
 	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
 	pqsignal(SIGHUP, SignalHandlerForConfigReload);
-	outbox_worker_unblock_signals();
+	BackgroundWorkerUnblockSignals();
 	BackgroundWorkerInitializeConnection(NULL, NULL, 0);
 
 	pg_atomic_write_u32(&outbox_shared->launcher_procno, OUTBOX_MY_BACKEND_INDEX);
@@ -708,7 +705,7 @@ OutboxLauncherMain(Datum main_arg)
 		if (pg_atomic_read_u32(&outbox_shared->settings_changes) != seen_settings)
 			clean_anew();
 		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);
-		next = watch_leases(now);
+		next = watch(now);
 		next = earlier(next, start_all(now));
 		pg_atomic_write_u64(&outbox_shared->launcher_round_at, now);
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, Max(1, (next - outbox_clock_now()) / 1000 + 1),

@@ -14,9 +14,8 @@
 #include "runtime/compat.h"
 #include "runtime/relays.h"
 
-/* A relay must have been idle this long to go for a process that waits, and this long to keep a worker free. */
+/* A relay must have been idle this long to go for a process that waits. */
 #define IDLE_US INT64CONST(100000)
-#define LONG_IDLE_US INT64CONST(3000000)
 
 /* Busy relays go when nobody has got a worker for a turn, or when somebody has waited for two. */
 #define TURN_US INT64CONST(1000000)
@@ -88,12 +87,12 @@ survey_all(int64 now)
 
 /* The next relay to go, or NULL. */
 static OutboxPlace *
-choose(const Survey *survey, const OutboxDemand *demand, int lacking, int64 now)
+choose(const Survey *survey, const OutboxDemand *demand, int64 now)
 {
 	bool		is_stuck;
 
 	if (survey->leaving >= demand->waiting)
-		return survey->leaving < lacking && survey->idle_since <= now - LONG_IDLE_US ? survey->idle : NULL;
+		return NULL;
 	if (survey->idle_since <= now - IDLE_US)
 		return survey->idle;
 	is_stuck = Max(demand->since, demand->last_start) <= now - TURN_US || demand->since <= now - 2 * TURN_US;
@@ -103,22 +102,19 @@ choose(const Survey *survey, const OutboxDemand *demand, int lacking, int64 now)
 	return NULL;
 }
 
-/*
- * Frees a worker for each process that waits, and if nobody does, as many as are
- * lacking otherwise. Returns when to look again.
- */
+/* Frees a worker for each process that waits. Returns when to look again. */
 int64
-outbox_make_room(const OutboxDemand *demand, int lacking, int64 now)
+outbox_make_room(const OutboxDemand *demand, int64 now)
 {
-	if (demand->waiting == 0 && lacking <= 0)
+	if (demand->waiting == 0)
 		return demand->any_since == PG_INT64_MAX ? PG_INT64_MAX : now + TURN_US;
 	for (;;)
 	{
 		Survey		survey = survey_all(now);
-		OutboxPlace *place = choose(&survey, demand, lacking, now);
+		OutboxPlace *place = choose(&survey, demand, now);
 
 		if (place == NULL)
-			return now + (demand->waiting > 0 && survey.relays > 0 ? LOOK_US : TURN_US);
+			return now + (survey.relays > 0 ? LOOK_US : TURN_US);
 		pg_atomic_write_u64(&place->give_back, now);
 		SetLatch(outbox_proc_latch(pg_atomic_read_u32(&place->procno)));
 	}

@@ -9,6 +9,6 @@
 
 #include "runtime/pool.h"
 
-extern int64 outbox_make_room(const OutboxDemand *demand, int lacking, int64 now);
+extern int64 outbox_make_room(const OutboxDemand *demand, int64 now);
 
 #endif							/* OUTBOX_MAKE_ROOM_H */

@@ -14,6 +14,7 @@
 
 #include "log/catalog.h"
 #include "runtime/clock.h"
+#include "runtime/lock_waits.h"
 #include "runtime/ownership.h"
 #include "runtime/relays.h"
 #include "runtime/settings.h"
@@ -33,6 +34,9 @@ PG_FUNCTION_INFO_V1(outbox_relay_streams);
 PG_FUNCTION_INFO_V1(outbox_in_flight_positions);
 PG_FUNCTION_INFO_V1(outbox_worker_waits);
 PG_FUNCTION_INFO_V1(outbox_launcher_runs);
+PG_FUNCTION_INFO_V1(outbox_awaited_locks);
+
+static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay"};
 
 static const char *
 state_in_words(OutboxRelayState state)
@@ -306,7 +310,6 @@ outbox_launcher_runs(PG_FUNCTION_ARGS)
 Datum
 outbox_worker_waits(PG_FUNCTION_ARGS)
 {
-	static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay"};
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
 
@@ -319,6 +322,28 @@ outbox_worker_waits(PG_FUNCTION_ARGS)
 		bool		nulls[lengthof(values)] = {false};
 
 		if (since != 0 && waited.time > OUTBOX_WORKER_WAIT_US)
+			tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+	}
+	return (Datum) 0;
+}
+
+/* outbox.awaited_locks() */
+Datum
+outbox_awaited_locks(PG_FUNCTION_ARGS)
+{
+	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
+	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+
+	InitMaterializedSRF(fcinfo, 0);
+	for (int kind = 0; database != NULL && kind < OUTBOX_WORKER_KINDS; kind++)
+	{
+		OutboxAwaitedLock lock = outbox_lock_waits_get(database, kind);
+		TimestampTz since = GetCurrentTimestamp() - (outbox_clock_now() - lock.since);
+		Datum		values[] = {CStringGetTextDatum(kinds[kind]), TimestampTzGetDatum(since), ObjectIdGetDatum(lock.tag.locktag_field2),
+						  TransactionIdGetDatum(lock.tag.locktag_field1)};
+		bool		nulls[] = {false, false, lock.tag.locktag_type != LOCKTAG_RELATION, lock.tag.locktag_type != LOCKTAG_TRANSACTION};
+
+		if (lock.since != 0)
 			tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 	}
 	return (Datum) 0;

@@ -114,7 +114,6 @@ stop_for_error(const OutboxJobKind *kind)
 void
 outbox_job_worker_connect(Oid dboid)
 {
-	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
 	outbox_worker_connect(dboid, InvalidOid);
 	OUTBOX_TEST_POINT("worker-connected");

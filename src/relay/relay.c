@@ -585,7 +585,6 @@ OutboxRelayMain(Datum main_arg)
 	WaitEventSet *events;
 	bool		woken = true;
 
-	pqsignal(SIGINT, SIG_IGN);	/* nothing here is worth cancelling */
 	pqsignal(SIGTERM, terminate);
 	report_index = OUTBOX_RELAY_ARG_REPORT(main_arg);
 	pqsignal(SIGHUP, SignalHandlerForConfigReload);

@@ -72,7 +72,7 @@ is_about_row(int sqlerrcode)
 	int			category = ERRCODE_TO_CATEGORY(sqlerrcode);
 
 	return category != ERRCODE_TO_CATEGORY(ERRCODE_INSUFFICIENT_RESOURCES) &&
-		category != ERRCODE_TO_CATEGORY(ERRCODE_OPERATOR_INTERVENTION);
+		category != ERRCODE_TO_CATEGORY(ERRCODE_OPERATOR_INTERVENTION) && sqlerrcode != ERRCODE_LOCK_NOT_AVAILABLE;
 }
 
 static const char *

@@ -25,6 +25,7 @@
 #include "runtime/clock.h"
 #include "runtime/compat.h"
 #include "runtime/live_traffic.h"
+#include "runtime/lock_waits.h"
 #include "runtime/pool.h"
 #include "runtime/worker.h"
 
@@ -357,7 +358,8 @@ replay_one(OutboxJobWorker *worker)
 static void
 stop(OutboxJobWorker *worker, const ErrorData *error)
 {
-	if (worker->claimed && !worker->finished)
+	/* After a lock timeout, another worker continues when the lock is available. */
+	if (worker->claimed && !worker->finished && !outbox_lock_waits_timed_out())
 		finish(worker, "stopped", source_error(&worker->job, error->sqlerrcode, error->message));
 }
 

@@ -19,6 +19,7 @@
 #include "utils/wait_event.h"
 
 #include "runtime/clock.h"
+#include "runtime/lock_waits.h"
 #include "runtime/settings.h"
 
 /* A session waits this long for a worker, and asks again at this interval. */
@@ -87,20 +88,17 @@ outbox_worker_has_ended(BackgroundWorkerHandle **handle)
 static void
 count_running(void)
 {
-	static const char *const types[OUTBOX_WORKER_KINDS] = {"outbox relay", "outbox cleaner", "outbox scout", "outbox consumer", "outbox replay"};
-
 	usage = (Usage) {0};
 	for (uint32 i = 0; i < ProcGlobal->allProcCount; i++)
 	{
 		const PGPROC *process = &ProcGlobal->allProcs[i];
 		pid_t		pid = process->pid;
 		const char *type;
-		int			kind = 0;
+		OutboxWorkerKind kind;
 
 		if (process->procgloballist != &ProcGlobal->bgworkerFreeProcs || pid == 0 || (type = GetBackgroundWorkerTypeByPid(pid)) == NULL)
 			continue;
-		while (kind < OUTBOX_WORKER_KINDS && strcmp(type, types[kind]) != 0)
-			kind++;
+		kind = outbox_worker_kind(type);
 		if (kind < OUTBOX_WORKER_KINDS)
 			usage.ours[kind]++;
 		else
@@ -240,14 +238,19 @@ start(OutboxWorkerKind kind, BackgroundWorker *worker, BackgroundWorkerHandle **
 }
 
 /*
- * Starts a process if it is its turn and a worker is free. Otherwise the caller
- * asks again in the next round, or loses its place. handle may be NULL.
+ * Starts a process if it is its turn, a worker is free, and its kind awaits no lock.
+ * Otherwise the caller asks again in the next round, or loses its place. handle may
+ * be NULL.
  */
 bool
 outbox_pool_start(OutboxWorkerKind kind, Oid dboid, BackgroundWorker *worker, BackgroundWorkerHandle **handle)
 {
-	Waiter	   *waiter = join_queue(kind, dboid);
+	OutboxDatabase *database = outbox_shmem_find(dboid);
+	Waiter	   *waiter;
 
+	if (database != NULL && outbox_lock_waits_get(database, kind).since != 0)
+		return false;
+	waiter = join_queue(kind, dboid);
 	waiter->asked = true;
 	if (borrower_since != 0 || waiter != first_in_line() || !start(kind, worker, handle))
 		return false;

@@ -56,6 +56,18 @@ outbox_shmem_wake_launcher(void)
 		SetLatch(outbox_proc_latch(pg_atomic_read_u32(&outbox_shared->launcher_procno)));
 }
 
+/* The kind of a worker by its bgw_type; OUTBOX_WORKER_KINDS for the launcher and for other extensions' workers. */
+OutboxWorkerKind
+outbox_worker_kind(const char *type)
+{
+	static const char *const types[OUTBOX_WORKER_KINDS] = {"outbox relay", "outbox cleaner", "outbox scout", "outbox consumer", "outbox replay"};
+	int			kind = 0;
+
+	while (kind < OUTBOX_WORKER_KINDS && strcmp(type, types[kind]) != 0)
+		kind++;
+	return kind;
+}
+
 /* Our processes are to stay out of this database for this backend's sake; InvalidOid: of none. */
 void
 outbox_give_way_set(Oid dboid)

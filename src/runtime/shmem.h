@@ -21,6 +21,7 @@
 #include "postgres.h"
 
 #include "port/atomics.h"
+#include "storage/lock.h"
 #include "storage/lwlock.h"
 #include "utils/timestamp.h"
 
@@ -37,6 +38,14 @@ typedef enum OutboxWorkerKind
 /* A process that waits for a background worker for longer than this is reported. */
 #define OUTBOX_WORKER_WAIT_US INT64CONST(2000000)
 
+/* A lock that a worker has exited for, see lock_waits.c. */
+typedef struct OutboxAwaitedLock
+{
+	int64		since;			/* by outbox_clock_now(); 0: there is none */
+	LOCKTAG		tag;
+	LOCKMODE	mode;
+} OutboxAwaitedLock;
+
 /* One database that has, or had, the extension. */
 typedef struct OutboxDatabase
 {
@@ -50,6 +59,7 @@ typedef struct OutboxDatabase
 	pg_atomic_uint32 leave_calls; /* raised when all relays shall go: extension or database changes */
 	pg_atomic_uint64 waits_since[OUTBOX_WORKER_KINDS]; /* for a background worker; 0: none waits. By the launcher, see pool.c */
 	LWLock		status_lock;
+	OutboxAwaitedLock awaited[OUTBOX_WORKER_KINDS];
 
 	/* The parts, each with the file that owns it. */
 	struct OutboxFeedRing *ring; /* feed_ring.c */
@@ -102,6 +112,7 @@ extern OutboxShared *outbox_shared;
 extern void outbox_shmem_require(void);
 extern OutboxDatabase *outbox_shmem_find(Oid dboid);
 extern void outbox_shmem_wake_launcher(void);
+extern OutboxWorkerKind outbox_worker_kind(const char *type);
 extern OutboxDatabase *outbox_shmem_find_locked(Oid dboid);
 extern void outbox_give_way_set(Oid dboid);
 extern bool outbox_give_way_is_due(Oid dboid);

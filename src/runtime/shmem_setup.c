@@ -188,6 +188,7 @@ static void
 reset_database(OutboxDatabase *database)
 {
 	pg_atomic_write_u32(&database->ready_for, 0);
+	memset(database->awaited, 0, sizeof(database->awaited));
 	for (int i = 0; i < OUTBOX_WORKER_KINDS; i++)
 		pg_atomic_write_u64(&database->waits_since[i], 0);
 	for (int i = 0; i < lengthof(parts); i++)

@@ -5,6 +5,7 @@
 #include "runtime/worker.h"
 
 #include "runtime/fixed_settings.h"
+#include "runtime/lock_waits.h"
 #include "runtime/shmem.h"
 
 #include <openssl/crypto.h>
@@ -105,27 +106,6 @@ outbox_worker_pause(long ms, uint32 wait_event)
 	ResetLatch(MyLatch);
 }
 
-static emit_log_hook_type next_log_hook = NULL;
-
-/* The same where it is PostgreSQL's own CHECK_FOR_INTERRUPTS() that ends the worker. */
-static void
-end_quietly(ErrorData *error)
-{
-	if (error->elevel == FATAL && error->sqlerrcode == ERRCODE_ADMIN_SHUTDOWN)
-		error->output_to_server = false;
-	if (next_log_hook != NULL)
-		next_log_hook(error);
-}
-
-/* Signals come from here on, for which the worker has its handlers. */
-void
-outbox_worker_unblock_signals(void)
-{
-	next_log_hook = emit_log_hook;
-	emit_log_hook = end_quietly;
-	BackgroundWorkerUnblockSignals();
-}
-
 /*
  * Whatever ALTER DATABASE or ALTER ROLE set as defaults must not reach our
  * few statements. For processes of ours.
@@ -139,7 +119,6 @@ pin_session(void)
 		{"default_transaction_read_only", "off"},
 		{"default_transaction_deferrable", "off"},
 		{"statement_timeout", "0"},
-		{"lock_timeout", "0"},
 		{"idle_in_transaction_session_timeout", "0"},
 		OUTBOX_FIXED_SETTINGS,
 		{"row_security", "off"},
@@ -158,14 +137,16 @@ pin_session(void)
 }
 
 /*
- * Connects a worker that has set its signal handlers. Without a role it is a
- * superuser's session with fixed settings; with one, it has that role's settings.
+ * Connects a worker that has set its handlers for SIGTERM and SIGHUP. Without a role
+ * it is a superuser's session with fixed settings, which ignores a cancel; with one,
+ * it has that role's settings.
  */
 void
 outbox_worker_connect(Oid dboid, Oid role)
 {
 	pg_atomic_write_u64(&outbox_shared->postmaster_loaded_at, PgReloadTime);
-	outbox_worker_unblock_signals();
+	outbox_lock_waits_begin(dboid, OidIsValid(role));
+	BackgroundWorkerUnblockSignals();
 	BackgroundWorkerInitializeConnectionByOid(dboid, role, 0);
 	pgstat_report_appname(MyBgworkerEntry->bgw_type);
 	if (!OidIsValid(role))

@@ -20,7 +20,6 @@ typedef struct OutboxWorker
 
 extern void outbox_worker_back_off(OutboxWorker *worker, bool asked, int64 now);
 extern void outbox_worker_prepare(BackgroundWorker *worker, const char *function, const char *name);
-extern void outbox_worker_unblock_signals(void);
 extern void outbox_worker_connect(Oid dboid, Oid role);
 extern bool outbox_worker_reload_is_due(void);
 extern void outbox_worker_check(int code);

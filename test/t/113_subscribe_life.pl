@@ -173,11 +173,21 @@ ok(waits_for("($gate_pid)", 'advisory'), 'a handler that waits');
 $pid = $node->safe_psql('d', $gate_pid);
 
 # Three cancels meet the handler, the record of its failure, and the record of that transaction's failure.
+$node->safe_psql('d', q{
+	CREATE FUNCTION hold_record() RETURNS trigger LANGUAGE plpgsql AS $$
+	BEGIN
+		WHILE NOT pg_try_advisory_xact_lock(2) LOOP
+			PERFORM pg_sleep(0.05);
+		END LOOP;
+		RETURN NULL;
+	END $$;
+	CREATE TRIGGER hold_record BEFORE INSERT ON outbox.subscription_failure EXECUTE FUNCTION hold_record()});
+sub is_recording { return wait_for_query($node, 'd', "SELECT wait_event = 'PgSleep' FROM pg_stat_activity WHERE pid = $pid") }
 $mark = log_mark($node);
-$holder->query_safe("BEGIN; LOCK TABLE outbox.subscription_failure IN SHARE MODE; SELECT pg_cancel_backend($pid)");
-ok(waits_for($pid, 'relation'), 'cancelled: it records the failure');
+$holder->query_safe("BEGIN; SELECT pg_advisory_xact_lock(2); SELECT pg_cancel_backend($pid)");
+ok(is_recording(), 'cancelled: it records the failure');
 $holder->query_safe("SELECT pg_cancel_backend($pid)");
-ok(wait_until(60, sub { log_lines($node, $mark, qr/could not commit/) }) && waits_for($pid, 'relation'), 'cancelled again: it records that');
+ok(wait_until(60, sub { log_lines($node, $mark, qr/could not commit/) }) && is_recording(), 'cancelled again: it records that');
 $holder->query_safe("SELECT pg_cancel_backend($pid); COMMIT");
 ok(waits_for($pid, 'advisory'), 'cancelled a third time: the same process tries again');
 

@@ -82,18 +82,24 @@ reason('critical', 'stream_trouble', 'stream unavailable since');
 alter_system($node, "outbox.stream_create = on", "outbox.stream = 'OUTBOX'");
 healthy('stream');
 
-# --- locks: on what a relay writes, on what it reads when it starts, on what health() reads
+# --- locks: on what a relay writes, and on what health() reads
 my $session = $node->background_psql($db);
 $session->query_safe(q{BEGIN; LOCK TABLE outbox.ledger_0 IN ACCESS EXCLUSIVE MODE});
 enqueue(4);
 reason('critical', 'relay_waits_for_lock', 'has been waiting since .* for a lock on outbox.ledger_0 held by process \d+');
-$node->safe_psql($db, 'SELECT pg_terminate_backend(' . relay_pid($node, $db) . ')');
-reason('warning', 'relay_starting', 'starting since');
-$session->query_safe('COMMIT; BEGIN; LOCK TABLE outbox.delivery IN ACCESS EXCLUSIVE MODE');
+$session->query_safe('LOCK TABLE outbox.delivery IN ACCESS EXCLUSIVE MODE');
 reason('critical', 'tables_locked', 'some checks could not run');
 $session->query_safe('COMMIT');
 $session->quit;
 healthy('unlocked');
+
+# --- a relay is slow to start, because a function that it calls then sleeps
+my $original = $node->safe_psql($db, q{SELECT pg_get_functiondef('outbox.load_mark'::regproc)});
+$node->safe_psql($db, $original =~ s/^BEGIN$/BEGIN PERFORM pg_sleep(3600);/mr);
+$node->safe_psql($db, 'SELECT pg_terminate_backend(' . relay_pid($node, $db) . ', 60000)');
+reason('warning', 'relay_starting', 'starting since');
+$node->safe_psql($db, "$original; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'outbox relay'");
+healthy('started');
 
 # --- versions
 $node->safe_psql($db, q{UPDATE pg_extension SET extversion = '0.0' WHERE extname = 'outbox'});

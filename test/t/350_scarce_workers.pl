@@ -77,10 +77,8 @@ is(scalar(log_lines($node, $mark, qr/publishes nothing/)), 0, 'events in a copy 
 in_each('SELECT outbox.arm()', @apps[ 1 .. $#apps ]);
 in_each($enqueue, @apps);
 is_deeply([ grep { !published($_, 2) } @apps ], [], 'twenty databases publish');
-ok(wait_for_query($node, 'app1', q{SELECT bool_and(state IN ('active', 'idle')) AND count(pid) < 6 FROM outbox.status()}, timeout => 30),
-	'idle, they leave a worker free');
-my $forced = $node->pg_version < 16 ? 'force_parallel_mode' : 'debug_parallel_query';
-ok(wait_until(30, sub { sql('postgres', "SET $forced = on; EXPLAIN ANALYZE SELECT 1") =~ /Workers Launched: 1/ }), '... which a parallel query gets');
+ok(wait_for_query($node, 'app1', q{SELECT bool_and(state IN ('active', 'idle')) FROM outbox.status()}, timeout => 30),
+	'then they are idle');
 
 # ------------------------------------------------------- what brings a relay back
 

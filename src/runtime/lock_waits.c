@@ -1,0 +1,128 @@
+/*
+ * lock_waits.c
+ *	  Keeps a worker that cannot get a lock from holding on to its place.
+ *
+ * Workers run with a lock_timeout, whose error ends them. Such a worker leaves the
+ * lock's tag in shared memory, where outbox.health() finds it. The launcher starts
+ * no worker of that kind in that database until the lock is available. So a locked
+ * database takes no worker from the others, and its relay does not send the same
+ * events again and again without being able to record them.
+ *
+ * OutboxDatabase.status_lock guards OutboxDatabase.awaited.
+ */
+#include "runtime/lock_waits.h"
+
+#include "postmaster/bgworker.h"
+#include "storage/ipc.h"
+#include "storage/proc.h"
+#include "tcop/tcopprot.h"
+#include "utils/guc.h"
+#include "utils/timeout.h"
+
+#include "runtime/clock.h"
+#include "runtime/replayers.h"
+
+#define WORKER_LOCK_TIMEOUT "1s"
+
+/* The launcher tries an awaited lock at this interval. */
+#define PAUSE_US INT64CONST(500000)
+
+static bool is_cancellable;
+static volatile sig_atomic_t is_limited;
+static volatile sig_atomic_t has_timed_out;
+static OutboxAwaitedLock awaited;
+
+/* PostgreSQL delivers a lock timeout as SIGINT, like pg_cancel_backend(), which most workers must ignore. */
+static void
+handle_cancel(SIGNAL_ARGS)
+{
+	const LOCK *lock = is_limited && get_timeout_indicator(LOCK_TIMEOUT, false) && MyProc != NULL ? MyProc->waitLock : NULL;
+
+	if (lock != NULL)
+	{
+		awaited.tag = lock->tag;
+		/* To take an AccessExclusiveLock on a relation, the launcher would need a transaction. */
+		awaited.mode = Min(MyProc->waitLockMode, ExclusiveLock);
+		has_timed_out = true;
+	}
+	if (lock != NULL || is_cancellable)
+		StatementCancelHandler(postgres_signal_arg);
+}
+
+/* A database that has no place in shared memory yet is tried again like after any other failure. */
+static void
+leave(int code, Datum dboid)
+{
+	OutboxDatabase *database = has_timed_out ? outbox_shmem_find(DatumGetObjectId(dboid)) : NULL;
+
+	if (database == NULL)
+		return;
+	awaited.since = outbox_clock_now();
+	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
+	database->awaited[outbox_worker_kind(MyBgworkerEntry->bgw_type)] = awaited;
+	LWLockRelease(&database->status_lock);
+	outbox_shmem_wake_launcher();
+}
+
+/* Call this before connecting, which takes locks too. */
+void
+outbox_lock_waits_begin(Oid dboid, bool cancellable)
+{
+	is_cancellable = cancellable;
+	pqsignal(SIGINT, handle_cancel);
+	before_shmem_exit(leave, ObjectIdGetDatum(dboid));
+	outbox_lock_waits_limit(true);
+}
+
+/* Without the limit, the lock_timeout of the worker's role applies. */
+void
+outbox_lock_waits_limit(bool limit)
+{
+	SetConfigOption("lock_timeout", limit ? WORKER_LOCK_TIMEOUT : NULL, PGC_SUSET, PGC_S_SESSION);
+	is_limited = limit;
+}
+
+/* Code that catches errors must let the worker end if this is true. */
+bool
+outbox_lock_waits_timed_out(void)
+{
+	return has_timed_out;
+}
+
+OutboxAwaitedLock
+outbox_lock_waits_get(OutboxDatabase *database, OutboxWorkerKind kind)
+{
+	OutboxAwaitedLock lock;
+
+	LWLockAcquire(&database->status_lock, LW_SHARED);
+	lock = database->awaited[kind];
+	LWLockRelease(&database->status_lock);
+	return lock;
+}
+
+/* Forgets the awaited locks that are available again. Returns when to look again. */
+int64
+outbox_lock_waits_check(OutboxDatabase *database, int64 now)
+{
+	int64		next = PG_INT64_MAX;
+
+	for (int kind = 0; kind < OUTBOX_WORKER_KINDS; kind++)
+	{
+		OutboxAwaitedLock lock = outbox_lock_waits_get(database, kind);
+
+		if (lock.since == 0)
+			continue;
+		if (now - lock.since < PAUSE_US || LockAcquire(&lock.tag, lock.mode, true, true) == LOCKACQUIRE_NOT_AVAIL)
+		{
+			next = now + PAUSE_US;
+			continue;
+		}
+		LockRelease(&lock.tag, lock.mode, true);
+		LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
+		database->awaited[kind].since = 0;
+		LWLockRelease(&database->status_lock);
+		if (kind == OUTBOX_WORKER_REPLAY)
+			outbox_shmem_wake_replayers(database);
+	}
+	return next;
+}
