@@ -104,6 +104,8 @@ BEGIN
         PERFORM pg_catalog.pg_extension_config_dump(('outbox.log_' || i)::pg_catalog.regclass, pg_catalog.format('WHERE outbox.require_complete(%s)', i));
     END LOOP;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.snapshot_is_complete() RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
+RETURN outbox.require_complete();
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 'EXECUTE', unnest('{require_complete, snapshot_is_complete}'::name[]), '1.1.0';
 
 -- ---- sql/install/19-own-rows.sql
@@ -183,6 +185,15 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer'
 
 -- ---- sql/install/23-pending.sql
 
+CREATE OR REPLACE FUNCTION outbox.pending_positions(max_rows integer DEFAULT 1000) RETURNS SETOF bigint
+LANGUAGE sql VOLATILE ROWS 10 SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+    (SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' ORDER BY 1 LIMIT $1)
+    UNION
+    (SELECT e.position FROM outbox.events e
+     WHERE e.position > (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w) AND e.publish_state IN ('pending', 'processing') ORDER BY 1 LIMIT $1)
+    ORDER BY 1 LIMIT $1
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
 
 -- ---- sql/install/30-operators.sql
@@ -367,6 +378,67 @@ BEGIN
     ELSE
         RAISE no_data_found USING MESSAGE = removed, DETAIL = 'The replay would be incomplete.', HINT = remedy;
     END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    END IF;
+    IF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
 END $$;
 CREATE FUNCTION outbox.without_source_text(error text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
 RETURN pg_catalog.regexp_replace(error, '^(SQLSTATE [0-9A-Za-z]+): .*',
@@ -983,6 +1055,81 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_
 
 -- ---- sql/install/91-report.sql
 
+CREATE OR REPLACE FUNCTION outbox.report_pending(
+    max_rows integer, OUT aggregate_type text, OUT event_type text, OUT subject text, OUT due_at timestamptz, OUT weight double precision)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    behind bigint := coalesce((SELECT max(w.position) FROM outbox.watermark w), 0);
+    last bigint := coalesce((SELECT max(l.position) FROM outbox.log l), 0);
+    reached bigint;
+    step bigint;
+    rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
+    counted bigint;
+    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' AND d.position <= behind ORDER BY d.position LIMIT max_rows);
+BEGIN
+    -- The log is locked by now.
+    PERFORM outbox.require_complete();
+    -- Below the watermark lie redriven events, and events that it has passed without an acknowledgement.
+    IF outbox.library_fits() THEN
+        passed := passed || ARRAY(SELECT outbox.passed_positions(behind, max_rows));
+    END IF;
+    SELECT max(h.position) INTO reached
+    FROM (SELECT l.position FROM outbox.log l WHERE l.position > behind ORDER BY l.position LIMIT max_rows) h;
+    RETURN QUERY
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1::double precision
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position > behind AND l.position <= reached
+          AND (d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
+        UNION ALL
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1
+        FROM outbox.log l WHERE l.position = ANY (passed);
+    GET DIAGNOSTICS counted = ROW_COUNT;
+    IF reached IS NULL OR reached >= last THEN
+        RETURN;
+    END IF;
+    step := (last - reached + max_rows - 1) / max_rows;
+    rest := CASE WHEN rest > 0 THEN greatest(rest - counted, 0) END;
+    RETURN QUERY
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before),
+               coalesce(rest::double precision / count(*) OVER (), step)
+        -- not at even distances: events may come in a rhythm of their own
+        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos FROM generate_series(reached + 1, last, step) g) p
+        CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
+                            FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
+        LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.report_dead_letters(
+    max_rows integer DEFAULT 50, of_type text DEFAULT NULL,
+    OUT failed_at timestamptz, OUT aggregate_type text, OUT aggregate_id text, OUT event_type text, OUT attempts integer,
+    OUT error_code integer, OUT state text, OUT last_error text, OUT event_id uuid, OUT created_at timestamptz)
+RETURNS SETOF record LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT d.failed_at, d.aggregate_type, d.aggregate_id, d.event_type, d.attempts, d.error_code, d.state, d.last_error, d.event_id, d.created_at
+    FROM outbox.dead_letters d WHERE $2 IS NULL OR d.aggregate_type = $2
+    ORDER BY d.failed_at DESC NULLS LAST, d.position DESC LIMIT $1;
+END;
+CREATE OR REPLACE FUNCTION outbox.report_blocked(
+    max_rows integer DEFAULT 50, of_type text DEFAULT NULL,
+    OUT since timestamptz, OUT aggregate_type text, OUT aggregate_id text, OUT depth bigint, OUT attempts integer, OUT next_attempt_at timestamptz,
+    OUT reason text, OUT error_code integer, OUT last_error text, OUT head_event_id uuid)
+RETURNS SETOF record LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT h.created_at, h.aggregate_type, h.aggregate_id,
+           (SELECT count(*) FROM (SELECT FROM outbox.log s WHERE s.agg_key = ANY ((SELECT outbox.aggregate_keys(h.aggregate_type, h.aggregate_id, h.position))::bigint[])
+                                    AND s.position > h.position LIMIT 10000) b),
+           h.attempts, h.next_attempt_at, CASE h.state WHEN 'r' THEN 'retrying' WHEN 'b' THEN 'blocked' ELSE 'parked' END, h.last_code, h.last_error, h.event_id
+    FROM (SELECT d.*, l.created_at, l.aggregate_type, l.aggregate_id, l.event_id
+          FROM (SELECT DISTINCT ON (x.agg_hash) x.position, x.state, x.attempts, x.next_attempt_at, x.last_code, x.last_error
+                FROM outbox.delivery x WHERE x.state IN ('r', 'b', 'p') ORDER BY x.agg_hash, x.position) d,
+               -- A plain join becomes a merge with the log from its beginning: the planner doesn't know that these lie at its end.
+               LATERAL (SELECT e.created_at, e.aggregate_type, e.aggregate_id, e.event_id FROM outbox.log e WHERE e.position = d.position LIMIT 1) l
+          WHERE $2 IS NULL OR l.aggregate_type = $2
+          ORDER BY d.position LIMIT $1) h
+    WHERE (SELECT outbox.snapshot_is_complete())
+    ORDER BY h.position;
+END;
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, report_subject}'::name[]);
 

@@ -42,10 +42,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- At READ COMMITTED a statement gets its snapshot after its locks, so it need not pay for the check.
+-- At READ COMMITTED a plain query gets its snapshot after its locks, and so it passes. COPY, EXECUTE, DECLARE and a
+-- STABLE function lock later. The extension's own functions that read the log are VOLATILE for that reason.
 CREATE FUNCTION outbox.snapshot_is_complete() RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
-RETURN CASE WHEN pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'read committed' THEN true
-            ELSE outbox.require_complete() END;
+RETURN outbox.require_complete();
 COMMENT ON FUNCTION outbox.snapshot_is_complete() IS 'outbox.require_complete() for the views of the log';
 
 -- Whoever dumps the log or reads one of its views calls these.

@@ -3,7 +3,8 @@
 -- An event that waits lies above the watermark, or it has a row in outbox.delivery. The low ROWS makes the caller's
 -- query look each position up by index.
 CREATE FUNCTION outbox.pending_positions(max_rows integer DEFAULT 1000) RETURNS SETOF bigint
-LANGUAGE sql STABLE ROWS 10 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+LANGUAGE sql VOLATILE ROWS 10 SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
     (SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' ORDER BY 1 LIMIT $1)
     UNION
     (SELECT e.position FROM outbox.events e

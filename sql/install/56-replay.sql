@@ -237,7 +237,7 @@ BEGIN
     has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
     IF NOT dry_run AND NOT has_target THEN
         RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
-            HINT = format('Name the stream: target_stream => ''%s''.', current_setting('outbox.stream'));
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
     END IF;
     job.batch_id := gen_random_uuid();
     job.requested_by := session_user;
@@ -259,9 +259,11 @@ BEGIN
     END IF;
     IF job.source = 'log' THEN
         asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
         SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
         FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
-        -- The log is locked by now, so no range is removed before this transaction ends.
         PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     END IF;

@@ -16,6 +16,8 @@ DECLARE
     counted bigint;
     passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' AND d.position <= behind ORDER BY d.position LIMIT max_rows);
 BEGIN
+    -- The log is locked by now.
+    PERFORM outbox.require_complete();
     -- Below the watermark lie redriven events, and events that it has passed without an acknowledgement.
     IF outbox.library_fits() THEN
         passed := passed || ARRAY(SELECT outbox.passed_positions(behind, max_rows));
@@ -109,7 +111,7 @@ CREATE FUNCTION outbox.report_dead_letters(
     max_rows integer DEFAULT 50, of_type text DEFAULT NULL,
     OUT failed_at timestamptz, OUT aggregate_type text, OUT aggregate_id text, OUT event_type text, OUT attempts integer,
     OUT error_code integer, OUT state text, OUT last_error text, OUT event_id uuid, OUT created_at timestamptz)
-RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURNS SETOF record LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
     SELECT d.failed_at, d.aggregate_type, d.aggregate_id, d.event_type, d.attempts, d.error_code, d.state, d.last_error, d.event_id, d.created_at
     FROM outbox.dead_letters d WHERE $2 IS NULL OR d.aggregate_type = $2
@@ -122,7 +124,7 @@ CREATE FUNCTION outbox.report_blocked(
     max_rows integer DEFAULT 50, of_type text DEFAULT NULL,
     OUT since timestamptz, OUT aggregate_type text, OUT aggregate_id text, OUT depth bigint, OUT attempts integer, OUT next_attempt_at timestamptz,
     OUT reason text, OUT error_code integer, OUT last_error text, OUT head_event_id uuid)
-RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURNS SETOF record LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
     SELECT h.created_at, h.aggregate_type, h.aggregate_id,
            (SELECT count(*) FROM (SELECT FROM outbox.log s WHERE s.agg_key = ANY ((SELECT outbox.aggregate_keys(h.aggregate_type, h.aggregate_id, h.position))::bigint[])
@@ -135,6 +137,7 @@ BEGIN ATOMIC
                LATERAL (SELECT e.created_at, e.aggregate_type, e.aggregate_id, e.event_id FROM outbox.log e WHERE e.position = d.position LIMIT 1) l
           WHERE $2 IS NULL OR l.aggregate_type = $2
           ORDER BY d.position LIMIT $1) h
+    WHERE (SELECT outbox.snapshot_is_complete())
     ORDER BY h.position;
 END;
 COMMENT ON FUNCTION outbox.report_blocked(integer, text) IS
