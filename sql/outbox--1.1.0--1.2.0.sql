@@ -340,6 +340,16 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/49-dumps.sql
 
+CREATE OR REPLACE FUNCTION outbox.running_dumps(OUT pid integer, OUT started timestamptz)
+RETURNS SETOF record LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    -- A transaction otherwise keeps its first view of pg_stat_activity.
+    SELECT pg_stat_clear_snapshot();
+    SELECT a.pid, a.xact_start FROM pg_stat_activity a
+    WHERE a.datname = current_database() AND a.backend_xmin IS NOT NULL AND a.xact_start IS NOT NULL
+      AND (a.application_name = 'pg_dump' OR a.pid IN (
+          SELECT l.pid FROM pg_locks l WHERE l.relation IN ('pg_extension'::regclass, 'pg_foreign_table'::regclass)
+          GROUP BY l.pid HAVING count(DISTINCT l.relation) = 2))
+$$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
 -- ---- sql/install/50-retention.sql

@@ -12,6 +12,8 @@ COMMENT ON TABLE outbox.awaited_dumps IS 'the dumps that were under way when a r
 -- locks on two catalogs that it reads at its start, and that hardly any other transaction reads together.
 CREATE FUNCTION outbox.running_dumps(OUT pid integer, OUT started timestamptz)
 RETURNS SETOF record LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    -- A transaction otherwise keeps its first view of pg_stat_activity.
+    SELECT pg_stat_clear_snapshot();
     SELECT a.pid, a.xact_start FROM pg_stat_activity a
     WHERE a.datname = current_database() AND a.backend_xmin IS NOT NULL AND a.xact_start IS NOT NULL
       AND (a.application_name = 'pg_dump' OR a.pid IN (

@@ -11,6 +11,7 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "miscadmin.h"
+#include "port/pg_bitutils.h"
 #include "storage/lmgr.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"
@@ -169,28 +170,23 @@ child_has_event_id(const OutboxCatalog *catalog, int child, const pg_uuid_t *eve
 /*
  * Whether an event_id is in the log. Its key is locked, so nobody is in the
  * middle of adding it, and what others have committed counts even for a
- * transaction whose snapshot is older. Nor does it wait for a child that is
- * just being emptied: what stays of that is in another one, perhaps not
- * committed yet, and that is looked into after the locks were tried.
+ * transaction whose snapshot is older. It waits for a child that is
+ * being emptied, because that may still roll back.
  */
 static bool
 event_id_exists(const OutboxCatalog *catalog, OutboxDatabase *database, const pg_uuid_t *event_id)
 {
-	uint32		used = outbox_ring_used(database);
+	uint32		wanted;
 	uint32		locked = 0;
 	int64		highest = database == NULL ? PG_INT64_MAX : (int64) pg_atomic_read_u64(&database->max_assigned);
 	bool		exists = false;
 
-	for (int child = 0; child < OUTBOX_CHILDREN; child++)
+	/* During a wait, events may be carried over into a child that was not in use. */
+	while ((wanted = outbox_ring_used(database) & ~locked) != 0)
 	{
-		if ((used & 1U << child) == 0)
-			continue;
-		if (!ConditionalLockRelationOid(catalog->log[child], AccessShareLock))
-		{
-			if (outbox_ring_is_retiring(database, child))
-				continue;
-			LockRelationOid(catalog->log[child], AccessShareLock);
-		}
+		int			child = pg_rightmost_one_pos32(wanted);
+
+		LockRelationOid(catalog->log[child], AccessShareLock);
 		locked |= 1U << child;
 	}
 	for (int child = 0; child < OUTBOX_CHILDREN; child++)

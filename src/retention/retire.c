@@ -373,7 +373,7 @@ lock_child(const OutboxRetention *retention, const OutboxCatalog *catalog, int c
 {
 	OutboxDatabase *database = retention->database;
 
-	/* Enqueue passes the child by from here on, see append.c: what stays is copied. */
+	/* Relays pass the child by from here on, see ring.c: what stays is copied. */
 	pg_atomic_write_u32(&database->children->retiring, child + 1);
 	pg_memory_barrier();
 	if (!ConditionalLockRelationOid(catalog->log[child], AccessExclusiveLock))
@@ -396,21 +396,19 @@ is_true(const char *query)
 	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
 }
 
-/* A dump may have begun while the range was counted and archived. */
 static bool
-lock_unless_dumped(const OutboxRetention *retention, int child)
+try_to_lock(const OutboxRetention *retention, int child)
 {
-	for (int i = 1; is_true("SELECT outbox.dump_trouble() IS NULL"); i++)
+	for (int i = 1;; i++)
 	{
 		if (lock_child(retention, outbox_database_catalog(false), child))
 			return true;
 		if (!retention->patient || i == LOCK_TRIES)
-			break;
+			return false;
 		pg_atomic_write_u32(&retention->database->children->retiring, 0);
 		OUTBOX_TEST_POINT("retire-refused");
 		outbox_worker_pause(LOCK_PAUSE_MS, OUTBOX_WAIT_EVENT("OutboxCleanerSeal"));
 	}
-	return false;
 }
 
 /* Copies, locks, looks again, empties. In a transaction of its own. */
@@ -436,8 +434,9 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 						  1, &type, &kept);
 	note_purge(retention, child, events, count);
 	OUTBOX_TEST_POINT("retire-copied");
-	if (count < MAX_CARRIED && lock_unless_dumped(retention, child))
-		done = is_still_right(retention, child, archived, kept, settled);
+	/* A dump may have begun at any time up to here, so it is looked for last. */
+	if (count < MAX_CARRIED && try_to_lock(retention, child))
+		done = is_still_right(retention, child, archived, kept, settled) && is_true("SELECT outbox.dump_trouble() IS NULL");
 	if (done)
 	{
 		empty(child, archived);

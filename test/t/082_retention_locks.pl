@@ -54,7 +54,8 @@ sub is_free
 	my $from = time();
 
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
-	$node->safe_psql($db, qq{
+	# Once the range is emptied, only the end of that transaction tells whether its ids are still in the log.
+	$node->safe_psql($db, $name eq 'retire-emptied' ? qq{SET statement_timeout = '@{[ slack(3) ]}s'; SELECT outbox.enqueue('free', '1', '$name', '1')} : qq{
 		SET statement_timeout = '@{[ slack(3) ]}s';
 		SELECT outbox.enqueue('free', '1', '$name', '1', event_id => gen_random_uuid());
 		SELECT outbox.enqueue('held', 'a', 'first', '1', event_id => md5('first $n')::uuid, on_conflict => 'return')});
