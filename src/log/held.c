@@ -94,6 +94,11 @@ outbox_held_payload_to_utf8(OutboxRow *row)
 {
 	if (GetDatabaseEncoding() != PG_UTF8 && outbox_envelope == OUTBOX_ENVELOPE_STRUCTURED && row->payload_kind == PAYLOAD_TEXT)
 	{
+		/* PostgreSQL's own error would quote bytes of the payload, and monitors read it. */
+		if (GetDatabaseEncoding() == PG_SQL_ASCII && !pg_verify_mbstr(PG_UTF8, row->payload, (int) row->payload_len, true))
+			ereport(ERROR,
+					(errcode(ERRCODE_CHARACTER_NOT_IN_REPERTOIRE),
+					 errmsg("the text payload of position %lld is not valid UTF-8", (long long) row->position)));
 		row->payload = outbox_event_utf8(pnstrdup(row->payload, row->payload_len));
 		row->payload_len = strlen(row->payload);
 	}
