@@ -56,7 +56,7 @@ report_before() {
 		## before: no routes, against release $release
 
 		$events events of 256 bytes over 10,000 aggregates are enqueued by two sessions and then drained. Each turn has a new cluster.
-		Enqueueing has its targets in the sections enqueue and bulk, because a btree has replaced the cheaper index of 1.0.0.
+		Enqueueing has its targets in the sections enqueue and bulk.
 
 	TEXT
 	table_head '' "release $release" 'this commit' ratio

@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # 100,000 events in one statement: outbox.enqueue_many() against INSERT ... SELECT
 # into the plain table of make_plain_table(), both from the same source table.
+# The plain table gets two more indexes, because the log can be searched by aggregate and by id.
 
 EVENTS=100000
 
@@ -31,6 +32,8 @@ run_bulk() {
 		CREATE TABLE source AS
 		SELECT (i % 10000)::text AS aggregate_id, :'payload'::jsonb AS payload FROM generate_series(1, $EVENTS) i;
 		VACUUM ANALYZE source;
+		CREATE INDEX ON plain_outbox (aggregate_type, aggregate_id, id);
+		CREATE UNIQUE INDEX ON plain_outbox (event_id);
 	SQL
 	# The first statement finds empty tables, and segments of WAL that have yet to be made.
 	round=0
@@ -45,13 +48,14 @@ report_bulk() {
 	cat <<-TEXT
 		## bulk: $EVENTS events in one statement
 
-		Events of 256 bytes over 10,000 aggregates, from one source table.
+		Events of 256 bytes over 10,000 aggregates, from one source table. Like the log, the plain table has an index on the
+		aggregate and a unique one on the event's id. Its ids are those of gen_random_uuid().
 
 	TEXT
 	table_head '' events/s 'WAL bytes an event'
 	table_row 'outbox.enqueue_many' "$(spread outbox)" "$(spread outbox_wal)"
 	table_row 'INSERT ... SELECT, plain table' "$(spread plain)" "$(spread plain_wal)"
 	table_row ratio "$(spread ratio 2)" "$(spread ratio_wal 2)"
-	target 'enqueue_many / INSERT ... SELECT' ratio at_least 0.8
+	target 'enqueue_many / INSERT ... SELECT' ratio at_least 0.9
 	plot bulk '100,000 events in one statement' 'events/s' 'outbox.enqueue_many=outbox' 'INSERT ... SELECT=plain'
 }

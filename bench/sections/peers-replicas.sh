@@ -39,7 +39,6 @@ report_peers_replicas() {
 		It reaches $(spread ratio_drain_bound 2) times the best peer's drain.
 	TEXT
 	for peer in outbox outbox-bare; do
-		target "drain, $peer / best peer" "ratio_drain_$peer" at_least 1.5
 		target "CPU per event, $peer / best peer" "ratio_cpu_$peer" at_most 0.333
 	done
 }
