@@ -67,7 +67,7 @@ FROM pg_proc p JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid =
 JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid
 WHERE e.extname = 'outbox';
 
--- Tables and views whose columns have comments, and the others.
+-- Tables and views are listed if their columns have comments.
 CREATE TEMP VIEW relations AS
 SELECT c.oid, c.relname::text AS name, c.relkind, obj_description(c.oid, 'pg_class') AS comment,
        (SELECT string_agg(format('| `%s` | %s | %s |', a.attname, format_type(a.atttypid, NULL), pg_temp.cell(col_description(c.oid, a.attnum))), E'\n' ORDER BY a.attnum)
@@ -77,7 +77,8 @@ WHERE n.nspname = 'outbox' AND c.relkind IN ('r', 'v', 'S', 'c') AND c.relname !
 
 \qecho '# Reference'
 \qecho
-\qecho 'This page lists every setting, function, view, table and type. `scripts/reference` generates it from the comments in the catalog, so change those and not this page.'
+\qecho 'This page lists the settings, functions, views, tables and types for users. Whatever else is in schema `outbox` is internal, and any release may change it.'
+\qecho '`scripts/reference` generates this page from the comments in the catalog, so change those and not this page.'
 \qecho 'psql shows the same comments with `\\df+ outbox.*` and `\\d+ outbox.events`.'
 \qecho
 \qecho '## Settings'
@@ -111,16 +112,3 @@ FROM functions f WHERE f.documented AND NOT f.only_casts ORDER BY f.name COLLATE
 SELECT format(E'\n### outbox.%s\n\n%s\n\n| column | type | meaning |\n|---|---|---|\n%s', r.name, pg_temp.sentence(r.comment), r.columns)
 FROM (SELECT oid, name, coalesce(comment, obj_description(to_regtype('outbox.' || quote_ident(name)), 'pg_type')) AS comment, columns FROM relations) r
 WHERE r.columns IS NOT NULL ORDER BY r.name COLLATE "C";
-\qecho
-\qecho '## Internals'
-\qecho
-\qecho 'Applications should not call or read these objects, because any release may change them.'
-\qecho
-\qecho '| | |'
-\qecho '|---|---|'
-SELECT format('| `outbox.%s(%s)` | %s |', f.name, (SELECT string_agg(format_type(t, NULL), ', ' ORDER BY n) FROM unnest(p.proargtypes) WITH ORDINALITY a (t, n)), pg_temp.cell(f.comment))
-FROM functions f JOIN pg_proc p ON p.oid = f.oid WHERE NOT f.documented
-UNION ALL
-SELECT format('| %s `outbox.%s` | %s |', CASE r.relkind WHEN 'S' THEN 'sequence' ELSE 'table' END, r.name, pg_temp.cell(r.comment))
-FROM relations r WHERE r.columns IS NULL
-ORDER BY 1;
