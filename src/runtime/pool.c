@@ -322,20 +322,33 @@ outbox_pool_end_round(void)
 
 /* ---------------------------------------------------------------- sessions */
 
+/* One call can always run, even on a small server. Further ones must leave relays a worker. */
+static bool
+may_borrow(OutboxWorkerKind kind)
+{
+	count_running();
+	return usage.ours[kind] == 0 || is_eligible(&usage, kind);
+}
+
 /* Starts a worker for a session, before all that wait in the queue. False: none has become free for some seconds. */
 bool
 outbox_pool_borrow(BackgroundWorker *worker, BackgroundWorkerHandle **handle)
 {
 	int64		until = outbox_clock_now() + BORROW_US;
 	bool		has_waited = false;
-	bool		has_started;
+	bool		has_started = false;
 
 	worker->bgw_notify_pid = MyProcPid;
-	while (!(has_started = RegisterDynamicBackgroundWorker(worker, handle)) && outbox_clock_now() < until)
+	while (outbox_clock_now() < until)
 	{
-		has_waited = true;
-		pg_atomic_write_u64(&outbox_shared->borrower_until, outbox_clock_now() + BORROW_NOTE_US);
-		outbox_shmem_wake_launcher();
+		if (may_borrow(outbox_worker_kind(worker->bgw_type)))
+		{
+			if ((has_started = RegisterDynamicBackgroundWorker(worker, handle)))
+				break;
+			has_waited = true;
+			pg_atomic_write_u64(&outbox_shared->borrower_until, outbox_clock_now() + BORROW_NOTE_US);
+			outbox_shmem_wake_launcher();
+		}
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, BORROW_LOOK_MS, PG_WAIT_EXTENSION);
 		ResetLatch(MyLatch);
 		CHECK_FOR_INTERRUPTS();
