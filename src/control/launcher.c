@@ -5,8 +5,8 @@
  *
  * The launcher is connected to no database: it reads pg_database and starts a
  * dynamic worker in each database it doesn't know yet; a relay that finds no
- * extension leaves again, and is not tried there until somebody creates an
- * extension. Relays are never restarted by the postmaster, so that a dropped
+ * extension leaves again, and is not tried there until somebody creates
+ * it there. Relays are never restarted by the postmaster, so that a dropped
  * database can't make one loop. For each of a database's places for relays:
  *
  *	  free --a relay is wanted--> running --it has ended--> free
@@ -79,7 +79,7 @@ typedef struct Place
 	OutboxWorker relay;
 	bool		looks;			/* it was started in a database without a slot */
 	int			report;			/* where that relay reports */
-	uint32		hint;			/* OutboxShared.database_hint before it was started */
+	uint32		hint;			/* its database's, when it was started */
 } Place;
 
 typedef struct Database
@@ -88,6 +88,7 @@ typedef struct Database
 	bool		exists;			/* seen in the last scan, */
 	bool		served;			/* and one of those that have relays */
 	bool		absent;			/* looked into: no extension */
+	uint32		hint;			/* outbox_shmem_hint() as last seen */
 	Place		places[OUTBOX_SERVER_RELAYS];
 	BackgroundWorkerHandle *cleaner;	/* NULL: none is at work that this launcher has started */
 	bool		has_replayed;	/* one replayer was started: replays of before this start go on */
@@ -219,7 +220,7 @@ relay_awaits_lock(OutboxDatabase *shared)
 
 /* Takes note of relays that have ended. */
 static void
-reap_all(int64 now, uint32 hint)
+reap_all(int64 now)
 {
 	for (int i = 0; i < database_count; i++)
 	{
@@ -234,7 +235,7 @@ reap_all(int64 now, uint32 hint)
 			if ((shared = outbox_shmem_find(databases[i].dboid)) != NULL)
 				pg_atomic_write_u64(&shared->relays->places[p].give_back, 0);
 			/* An extension may have been created while it looked. */
-			databases[i].absent = report_of(place) == OUTBOX_REPORT_ABSENT && place->hint == hint;
+			databases[i].absent = report_of(place) == OUTBOX_REPORT_ABSENT && place->hint == databases[i].hint;
 			outbox_worker_back_off(&place->relay, report_of(place) == OUTBOX_REPORT_ASKED || relay_awaits_lock(shared), now);
 		}
 	}
@@ -276,7 +277,7 @@ start_relay(const Database *database, Place *place, bool spare, int64 now)
 	static int	next_report = 0;
 	BackgroundWorker worker;
 
-	place->hint = pg_atomic_read_u32(&outbox_shared->database_hint);
+	place->hint = database->hint;
 	place->report = next_report;
 	pg_atomic_write_u32(&outbox_shared->reports[place->report], OUTBOX_REPORT_NONE);
 
@@ -644,12 +645,17 @@ has_missed_reload(void)
 	return (TimestampTz) pg_atomic_exchange_u64(&outbox_shared->postmaster_loaded_at, 0) > PgReloadTime;
 }
 
-/* Somebody has created an extension somewhere. */
+/* A database in which somebody has created the extension is looked into again. */
 static void
-look_everywhere(void)
+follow_hints(void)
 {
 	for (int i = 0; i < database_count; i++)
 	{
+		uint32		hint = pg_atomic_read_u32(outbox_shmem_hint(databases[i].dboid));
+
+		if (hint == databases[i].hint)
+			continue;
+		databases[i].hint = hint;
 		databases[i].absent = false;
 		databases[i].consumers.scouted = false;
 		for (int p = 0; p < OUTBOX_SERVER_RELAYS; p++)
@@ -660,7 +666,6 @@ look_everywhere(void)
 void
 OutboxLauncherMain(Datum main_arg)
 {
-	uint32		seen_hint = 0;
 	uint32		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);
 
 	pqsignal(SIGINT, SIG_IGN);
@@ -677,7 +682,6 @@ OutboxLauncherMain(Datum main_arg)
 
 	for (;;)
 	{
-		uint32		hint = pg_atomic_read_u32(&outbox_shared->database_hint);
 		int64		now;
 		int64		next;
 
@@ -698,10 +702,8 @@ OutboxLauncherMain(Datum main_arg)
 		now = outbox_clock_now();
 		if (outbox_clock_was_set())
 			wake_all_relays();
-		reap_all(now, hint);
-		if (hint != seen_hint)
-			look_everywhere();
-		seen_hint = hint;
+		reap_all(now);
+		follow_hints();
 		if (pg_atomic_read_u32(&outbox_shared->settings_changes) != seen_settings)
 			clean_anew();
 		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);

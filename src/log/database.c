@@ -233,7 +233,10 @@ outbox_database_end_attach(void)
 	CommitTransactionCommand();
 }
 
-/* The current transaction creates an extension. If that is ours, it may use the slot before others can see why. */
+/*
+ * The current transaction creates or drops the extension, and may use the slot before
+ * others can see why. A prepared transaction keeps this lock, even across a restart.
+ */
 void
 outbox_database_note_creation(void)
 {
@@ -243,15 +246,22 @@ outbox_database_note_creation(void)
 	(void) LockAcquire(&tag, ShareLock, false, false);
 }
 
+/* If no transaction is creating or dropping the extension, keeps it so until the end of this one. */
+bool
+outbox_database_exclude_changes(void)
+{
+	LOCKTAG		tag;
+
+	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_CREATION);
+	return LockAcquire(&tag, RowExclusiveLock, false, true) != LOCKACQUIRE_NOT_AVAIL;
+}
+
 /* Returns whether the database hasn't got the extension, and gives its slot back unless somebody may be creating it. */
 bool
 outbox_database_free_if_absent(void)
 {
-	LOCKTAG		tag;
-	bool		is_locked;
+	bool		is_locked = outbox_database_exclude_changes();
 
-	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_CREATION);
-	is_locked = LockAcquire(&tag, ExclusiveLock, false, true) != LOCKACQUIRE_NOT_AVAIL;
 	AcceptInvalidationMessages();
 	if (outbox_database_catalog(true) != NULL)
 		return false;

@@ -14,6 +14,7 @@ extern OutboxDatabase *outbox_database_attach(const OutboxCatalog *catalog);
 extern OutboxDatabase *outbox_database_begin_attach(Oid *sequence);
 extern void outbox_database_end_attach(void);
 extern void outbox_database_note_creation(void);
+extern bool outbox_database_exclude_changes(void);
 extern bool outbox_database_free_if_absent(void);
 
 /* Draws the next position for the current transaction. database is NULL if the library isn't preloaded. */

@@ -137,7 +137,7 @@ outbox_feed_note_position(OutboxDatabase *database, int64 position)
 }
 
 /*
- * The current transaction creates some extension, or drops ours: when it
+ * The current transaction creates the extension, or may drop it: when it
  * commits, the launcher is to look at this database again, and in the latter
  * case the relay is to go.
  */
@@ -191,7 +191,7 @@ tell_extension_changes(void)
 		outbox_shmem_wake_relays(database);
 		outbox_shmem_wake_consumers(database);
 	}
-	pg_atomic_fetch_add_u32(&outbox_shared->database_hint, 1);
+	pg_atomic_fetch_add_u32(outbox_shmem_hint(MyDatabaseId), 1);
 	outbox_shmem_wake_launcher();
 }
 

@@ -56,6 +56,13 @@ outbox_shmem_wake_launcher(void)
 		SetLatch(outbox_proc_latch(pg_atomic_read_u32(&outbox_shared->launcher_procno)));
 }
 
+/* A counter that is raised when the database may have gained or lost the extension. Databases may share one. */
+pg_atomic_uint32 *
+outbox_shmem_hint(Oid dboid)
+{
+	return &outbox_shared->database_hints[dboid % OUTBOX_HINTS];
+}
+
 /* The kind of a worker by its bgw_type; OUTBOX_WORKER_KINDS for the launcher and for other extensions' workers. */
 OutboxWorkerKind
 outbox_worker_kind(const char *type)

@@ -84,6 +84,8 @@ typedef enum OutboxReport
 /* More than relays can run at a time. */
 #define OUTBOX_REPORTS 2048
 
+#define OUTBOX_HINTS 1024
+
 typedef struct OutboxShared
 {
 	LWLock		lock;
@@ -94,7 +96,7 @@ typedef struct OutboxShared
 	pg_atomic_uint64 launcher_round_at; /* when it last completed a round, by outbox_clock_now(); 0: this launcher has not */
 	pg_atomic_uint64 postmaster_loaded_at; /* the PgReloadTime that a new worker has inherited, until the launcher takes it */
 	pg_atomic_uint32 reports[OUTBOX_REPORTS];	/* OutboxReport, written by relays */
-	pg_atomic_uint32 database_hint; /* raised when some database may have gained the extension */
+	pg_atomic_uint32 database_hints[OUTBOX_HINTS]; /* see outbox_shmem_hint() */
 	pg_atomic_uint32 settings_changes;	/* raised when ALTER DATABASE has changed some database's settings of ours */
 	pg_atomic_uint32 reloads;	/* of the configuration, as the launcher has seen them */
 	pg_atomic_uint64 asynchronous_before;	/* FullTransactionId: who has enqueued under synchronous_commit = off has a lower one */
@@ -112,6 +114,7 @@ extern OutboxShared *outbox_shared;
 extern void outbox_shmem_require(void);
 extern OutboxDatabase *outbox_shmem_find(Oid dboid);
 extern void outbox_shmem_wake_launcher(void);
+extern pg_atomic_uint32 *outbox_shmem_hint(Oid dboid);
 extern OutboxWorkerKind outbox_worker_kind(const char *type);
 extern OutboxDatabase *outbox_shmem_find_locked(Oid dboid);
 extern void outbox_give_way_set(Oid dboid);

@@ -129,12 +129,13 @@ init_shared(OutboxShared *shared)
 	pg_atomic_init_u32(&shared->launcher_procno, 0);
 	pg_atomic_init_u64(&shared->launcher_round_at, 0);
 	pg_atomic_init_u64(&shared->postmaster_loaded_at, 0);
-	pg_atomic_init_u32(&shared->database_hint, 0);
 	pg_atomic_init_u32(&shared->settings_changes, 0);
 	pg_atomic_init_u32(&shared->reloads, 0);
 	pg_atomic_init_u64(&shared->asynchronous_before, 0);
 	pg_atomic_init_u64(&shared->disarming_before, 0);
 	pg_atomic_init_u64(&shared->borrower_until, 0);
+	for (int i = 0; i < OUTBOX_HINTS; i++)
+		pg_atomic_init_u32(&shared->database_hints[i], 0);
 	for (int i = 0; i < OUTBOX_REPORTS; i++)
 		pg_atomic_init_u32(&shared->reports[i], OUTBOX_REPORT_NONE);
 
