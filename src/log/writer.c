@@ -243,7 +243,7 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 	memcpy(slot->tts_values, values, count * sizeof(Datum));
 	memcpy(slot->tts_isnull, nulls, count * sizeof(bool));
 	ExecStoreVirtualTuple(slot);
-	if (may_be_refused(slot))
+	if (!writer->skips_checks && may_be_refused(slot))
 	{
 		need_executor(writer);
 		ExecConstraints(writer->result, slot, writer->estate);

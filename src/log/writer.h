@@ -23,6 +23,7 @@ typedef struct OutboxWriter
 	ResultRelInfo *result;
 	void		(*written) (void *arg, HeapTuple row);	/* the caller's to set: gets each row once it is in the table */
 	void	   *written_arg;
+	bool		skips_checks;	/* the caller's to set: its rows are known to satisfy the CHECK constraints */
 	int			row_count;		/* that aren't written yet */
 	Size		row_bytes;
 	int			simple_count;	/* indexes; result has the others */
