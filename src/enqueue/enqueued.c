@@ -56,10 +56,15 @@ start(void)
 void *
 outbox_enqueued_make_room(void *array, int count, int *space, Size size)
 {
+	int			larger;
+
 	if (count < *space)
 		return array;
-	*space = *space == 0 ? 16 : *space * 2;
-	return array == NULL ? MemoryContextAlloc(TopMemoryContext, *space * size) : repalloc_huge(array, *space * size);
+	larger = Max(16, *space * 2);
+	array = array == NULL ? MemoryContextAlloc(TopMemoryContext, larger * size) : repalloc_huge(array, larger * size);
+	/* The allocation may raise an error, and the session goes on after it. */
+	*space = larger;
+	return array;
 }
 
 /* The current transaction has enqueued an event of this aggregate. */
