@@ -14,6 +14,16 @@
 #include "log/log.h"
 #include "log/log_merge.h"
 
+/* After so many spans without an event of the aggregate, a search asks where the log goes on. */
+#define EMPTY_SPANS 16
+
+static void
+reach_end(OutboxLogMerge *merge)
+{
+	merge->from = 1;
+	merge->to = 0;
+}
+
 static void
 choose(OutboxLogMerge *merge)
 {
@@ -38,16 +48,16 @@ next_keys(OutboxLogMerge *merge, ScanKey keys)
 	int64		to = merge->to;
 	int			count = 0;
 
-	if (!merge->of_aggregate)
-		merge->to = merge->from - 1;
+	if (!merge->of_aggregate || to <= (from | LOG_SPAN_MASK))
+		reach_end(merge);
 	else if (ScanDirectionIsForward(merge->direction))
 	{
-		to = Min(to, from | LOG_SPAN_MASK);
+		to = from | LOG_SPAN_MASK;
 		merge->from = to + 1;
 	}
 	else
 	{
-		from = Max(from, to & ~LOG_SPAN_MASK);
+		from = to & ~LOG_SPAN_MASK;
 		merge->to = from - 1;
 	}
 	if (merge->of_aggregate)
@@ -57,12 +67,52 @@ next_keys(OutboxLogMerge *merge, ScanKey keys)
 	return count;
 }
 
+static void
+open_scans(OutboxLogMerge *merge)
+{
+	const OutboxCatalog *catalog = outbox_database_catalog(false);
+	ScanKeyData keys[OUTBOX_SCAN_KEYS];
+	int			key_count = next_keys(merge, keys);
+
+	for (int child = 0; child < OUTBOX_CHILDREN; child++)
+	{
+		if ((merge->children & 1U << child) != 0)
+			outbox_log_scan_open(&merge->scans[merge->count++], outbox_ring_home(merge->database, child),
+								 merge->of_aggregate ? catalog->log_aggregate[child] : catalog->log_position[child],
+								 keys, key_count, merge->direction);
+	}
+	choose(merge);
+}
+
+void
+outbox_log_merge_open(OutboxLogMerge *merge, OutboxDatabase *database, uint32 children, int64 from, int64 to, ScanDirection direction)
+{
+	*merge = (OutboxLogMerge) {.database = database, .children = children, .direction = direction, .from = from, .to = to};
+	open_scans(merge);
+}
+
+/* Leaves out the positions before the next event of any aggregate. There can be more empty spans than a process could ever visit. */
+static void
+skip_gap(OutboxLogMerge *merge, ScanDirection direction)
+{
+	OutboxLogMerge any;
+
+	outbox_log_merge_open(&any, merge->database, merge->children, merge->from, merge->to, direction);
+	if (any.at == NULL)
+		reach_end(merge);
+	else if (ScanDirectionIsForward(direction))
+		merge->from = outbox_log_merge_position(&any);
+	else
+		merge->to = outbox_log_merge_position(&any);
+	outbox_log_merge_close(&any);
+}
+
 /* Finds the next row, in later spans if the scans are at their end. */
 static void
 find(OutboxLogMerge *merge)
 {
 	choose(merge);
-	while (merge->at == NULL && merge->count > 0 && merge->from <= merge->to)
+	for (int spans = 1; merge->at == NULL && merge->count > 0 && merge->from <= merge->to; spans++)
 	{
 		ScanKeyData keys[OUTBOX_SCAN_KEYS];
 		int			key_count = next_keys(merge, keys);
@@ -71,55 +121,21 @@ find(OutboxLogMerge *merge)
 		for (int i = 0; i < merge->count; i++)
 			outbox_log_scan_again(&merge->scans[i], keys, key_count);
 		choose(merge);
+		if (merge->at == NULL && spans % EMPTY_SPANS == 0)
+			skip_gap(merge, merge->direction);
 	}
-}
-
-static void
-open_scans(OutboxLogMerge *merge, OutboxDatabase *database, uint32 children)
-{
-	const OutboxCatalog *catalog = outbox_database_catalog(false);
-	ScanKeyData keys[OUTBOX_SCAN_KEYS];
-	int			key_count = next_keys(merge, keys);
-
-	for (int child = 0; child < OUTBOX_CHILDREN; child++)
-	{
-		if ((children & 1U << child) != 0)
-			outbox_log_scan_open(&merge->scans[merge->count++], outbox_ring_home(database, child),
-								 merge->of_aggregate ? catalog->log_aggregate[child] : catalog->log_position[child],
-								 keys, key_count, merge->direction);
-	}
-	find(merge);
-}
-
-void
-outbox_log_merge_open(OutboxLogMerge *merge, OutboxDatabase *database, uint32 children, int64 from, int64 to, ScanDirection direction)
-{
-	*merge = (OutboxLogMerge) {.direction = direction, .from = from, .to = to};
-	open_scans(merge, database, children);
-}
-
-/* The highest position in these children; 0: they are empty. */
-static int64
-last_position(OutboxDatabase *database, uint32 children)
-{
-	OutboxLogMerge merge;
-	int64		last;
-
-	outbox_log_merge_open(&merge, database, children, 1, PG_INT64_MAX, BackwardScanDirection);
-	last = merge.at == NULL ? 0 : outbox_log_merge_position(&merge);
-	outbox_log_merge_close(&merge);
-	return last;
 }
 
 void
 outbox_log_merge_open_aggregate(OutboxLogMerge *merge, OutboxDatabase *database, uint32 children, uint64 agg_hash,
 								int64 from, int64 to, ScanDirection direction)
 {
-	/* Where the end is open there would be spans without end. */
+	*merge = (OutboxLogMerge) {.database = database, .children = children, .direction = direction, .of_aggregate = true, .agg_hash = agg_hash, .from = from, .to = to};
+	/* Where the end is open, the search ends with the last event of the log. */
 	if (to == PG_INT64_MAX)
-		to = last_position(database, children);
-	*merge = (OutboxLogMerge) {.direction = direction, .of_aggregate = true, .agg_hash = agg_hash, .from = from, .to = to};
-	open_scans(merge, database, children);
+		skip_gap(merge, BackwardScanDirection);
+	open_scans(merge);
+	find(merge);
 }
 
 void

@@ -11,6 +11,8 @@
 
 typedef struct OutboxLogMerge
 {
+	OutboxDatabase *database;
+	uint32		children;
 	ScanDirection direction;
 	bool		of_aggregate;	/* which is read span by span, see log.h */
 	uint64		agg_hash;

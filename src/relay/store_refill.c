@@ -139,13 +139,13 @@ static void
 go_on(Refill *refill)
 {
 	int64		position = outbox_log_merge_position(&refill->log);
-	int64		target = outbox_tracker_watermark(refill->reader->relay->tracker) + 1;
+	int64		target = Min(outbox_tracker_watermark(refill->reader->relay->tracker), PG_INT64_MAX - 1) + 1;
 
 	/* The delivery row of this position stays: version 1.0.0 could give two events one position. */
 	while (delivery_position(&refill->deliveries) < position)
 		delivery_next(&refill->deliveries);
 	target = Min(target, delivery_position(&refill->deliveries));
-	if (refill->reader->relay->preserve_order && target - position > WORTH_A_JUMP)
+	if (refill->reader->relay->preserve_order && target > position && (uint64) target - position > WORTH_A_JUMP)
 	{
 		outbox_log_merge_close(&refill->log);
 		open_log(refill, target);
