@@ -116,7 +116,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- NOT VALID spares the update a scan of the ledger. Readers check each row, see src/log/ledger_lookup.c.
+-- NOT VALID spares the update a scan of the ledger. Readers check each row, see src/log/ledger_row.c.
 ALTER TABLE outbox.ledger ADD CONSTRAINT ledger_positions CHECK (
     bucket BETWEEN 0 AND 9007199254740991 AND lo BETWEEN 0 AND hi AND hi < 1024
     AND pg_catalog.length(bits) = (hi::integer - lo) / 8 + 1) NOT VALID;

@@ -37,6 +37,9 @@ CREATE TABLE outbox.subscription (
     UNIQUE (stream, durable)
 );
 COMMENT ON TABLE outbox.subscription IS 'what outbox.subscribe() was told; read it through outbox.subscriptions';
+-- A consumer sizes its memory by these. NOT VALID keeps a row that was edited by hand from failing the update.
+ALTER TABLE outbox.subscription ADD CONSTRAINT subscription_limits
+    CHECK (max_attempts >= 1 AND batch_size BETWEEN 1 AND 1000 AND ack_wait BETWEEN '1 s' AND '1 hour') NOT VALID;
 
 -- The truth of what is done; the durable consumer's own acknowledgements follow it.
 CREATE TABLE outbox.subscription_position (

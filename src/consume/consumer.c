@@ -190,7 +190,7 @@ start_connection(int64 now)
 	config.window = Max(MIN_WINDOW, WINDOW_BATCHES * consumer.batch_size);
 	/* This comes last: whatever time passes before the client is started moves the beginning past messages that are wanted. */
 	if (config.start_new)
-		config.start_age_us = GetCurrentTimestamp() - consumer.from_time;
+		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
 	consumer.running = false;
 	if (!connect_to_broker(&config))
 		ereport(ERROR,

@@ -116,11 +116,13 @@ enum
 #define DELIVERY_PARKED 'p'
 #define DELIVERY_DISCARDED 'x'
 
-/* Microseconds since 1970 of a timestamp, whose own epoch is 2000. */
+/* Microseconds since 1970 of a timestamp, whose own epoch is 2000. The last 30 years before infinity count as infinity. */
 static inline int64
 outbox_unix_us(TimestampTz t)
 {
-	return t + (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY;
+	const int64 shift = (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY;
+
+	return Min(t, PG_INT64_MAX - shift) + shift;
 }
 
 /* What encode.c wants: UTF-8. A copy is made only in databases of another encoding. */

@@ -362,7 +362,8 @@ read_late(OutboxReader *reader)
 		}
 		finished++;
 	}
-	memmove(late->ranges, late->ranges + finished, (late->count - finished) * sizeof(OutboxRange));
+	if (finished > 0)
+		memmove(late->ranges, late->ranges + finished, (late->count - finished) * sizeof(OutboxRange));
 	late->count -= finished;
 }
 

@@ -137,7 +137,7 @@ read_listed(int *count)
 {
 	Listed	   *rows;
 
-	if (SPI_execute("SELECT range, directory, file, first_position, last_position, events, sha256 FROM outbox.archive_files"
+	if (SPI_execute("SELECT range, directory, file, first_position, last_position, events, coalesce(sha256, '') FROM outbox.archive_files"
 					" ORDER BY range, archived_at",
 					true, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not read outbox.archive_files");
