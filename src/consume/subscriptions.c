@@ -29,6 +29,7 @@
 
 #include "log/database.h"
 #include "log/standing.h"
+#include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/extension.h"
 #include "runtime/pool.h"
@@ -90,7 +91,7 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 	nulls[3] = subscription->since == 0;
 	values[4] = CStringGetTextDatum(subscription->server);
 	nulls[4] = subscription->server[0] == '\0';
-	values[11] = CStringGetTextDatum(subscription->last_error);
+	values[11] = outbox_text_datum(subscription->last_error);
 	nulls[11] = subscription->last_error[0] == '\0';
 	LWLockRelease(&database->status_lock);
 	if (pid != 0 && alive_at != 0 && now - alive_at > FROZEN_US)

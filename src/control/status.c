@@ -13,6 +13,7 @@
 #include "utils/builtins.h"
 
 #include "log/catalog.h"
+#include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 #include "runtime/ownership.h"
@@ -101,7 +102,7 @@ put_text(Datum *values, bool *nulls, int column, const char *text)
 {
 	nulls[column] = text == NULL || text[0] == '\0';
 	if (!nulls[column])
-		values[column] = CStringGetTextDatum(text);
+		values[column] = outbox_text_datum(text);
 }
 
 static Datum

@@ -126,7 +126,7 @@ static bool
 finds_event_id(Oid log_oid, Oid index_oid, ScanKey key, const pg_uuid_t *event_id)
 {
 	Relation	log = table_open(log_oid, NoLock);
-	Relation	index = index_open(index_oid, AccessShareLock);
+	Relation	index = outbox_index_open(index_oid);
 	SnapshotData dirty;
 	SysScanDesc scan;
 	HeapTuple	tuple;

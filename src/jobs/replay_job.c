@@ -25,6 +25,7 @@
 
 #include "log/database.h"
 #include "log/standing.h"
+#include "log/text.h"
 #include "jobs/replay_job.h"
 #include "runtime/config_check.h"
 #include "runtime/extension.h"
@@ -261,7 +262,7 @@ write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, co
 	if (figures->error == NULL)
 		nulls[7] = 'n';
 	else
-		values[7] = CStringGetTextDatum(figures->error);
+		values[7] = outbox_text_datum(figures->error);
 	/* Who is about to cancel may have all the time in the world: the network isn't to wait for that. */
 	snprintf(query, sizeof(query),
 			 "UPDATE outbox.replay_job SET total = $2, done = $3, repeated = $4, ahead = $5, position_reached = $6,"

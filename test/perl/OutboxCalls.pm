@@ -15,6 +15,7 @@ use List::Util qw(uniq);
 our @EXPORT = qw(create_subjects all_calls);
 
 my $EVENT = '00000000-0000-4000-8000-000000000001';
+my $REPLAY = q{target_stream => 'AGAIN', target_prefix => 'again'};
 
 # An argument gets the first of these that is listed: "function.argument", "argument type", "argument", or its type.
 my %VALUES = (
@@ -36,7 +37,7 @@ my %VALUES = (
 # What a function needs beyond its required arguments to get past its first checks.
 my %ALSO = (
 	redrive => q{aggregate_type => 'order'}, discard => q{aggregate_type => 'order'}, purge => q{older_than => '0'},
-	replay => q{from_position => 1}, adopt => q{preset => 'debezium'});
+	replay => $REPLAY, adopt => q{preset => 'debezium'});
 
 # Creates the objects that the calls name.
 sub create_subjects
@@ -53,7 +54,7 @@ CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE sql AS '';
 SELECT outbox.route('order', 'ORDERS'), outbox.capture('orders', 'order'), outbox.guard('orders', 'order'), outbox.adopt('messages', 'debezium');
 SELECT outbox.subscribe('ORDERS', 'billing', 'handle');
 SELECT outbox.enqueue('order', '1', 'placed', '{}', event_id => '$EVENT');
-SELECT outbox.replay(from_position => 1);
+SELECT outbox.replay($REPLAY);
 SQL
 }
 

@@ -57,5 +57,16 @@ my $not_utf8 = q{convert_from('\xe9', 'SQL_ASCII')};
 is(join(' ', map { $_->[0] } sqlstates($node, 'sql_ascii', "SELECT outbox.route($not_utf8, 'A')",
 	"SELECT outbox.route('a', 'A', stream_config => jsonb_build_object('description', $not_utf8))")), '22021 22021', 'SQL_ASCII: a route that is not UTF-8 is refused');
 
+# Shared memory has room for the beginning of an error only. One of the three subjects is cut within a character.
+foreach my $shift (1 .. 3)
+{
+	run('utf8', "SELECT outbox.enqueue_text('large', '$shift', 'placed', repeat('x', 5000), subject => 'outbox.' || repeat('x', $shift) || repeat('日', 100))");
+	wait_for_query($node, 'utf8', "SELECT count(*) = $shift FROM outbox.dead_letters") or die;
+	foreach my $db (qw(utf8 euc_jp))
+	{
+		is((sqlstates($node, $db, q{SELECT convert_from(textsend(last_error), getdatabaseencoding()) FROM outbox.status()}))[0][0], '00000', "$db: the status is valid text");
+	}
+}
+
 check_no_crash($node);
 done_testing();

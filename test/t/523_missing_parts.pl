@@ -1,4 +1,5 @@
 # A reader that meets an error, a dropped index or a dropped constraint says so, and works again once the cause is gone.
+# Missing positions do not hold it up.
 
 use strict;
 use warnings;
@@ -34,6 +35,14 @@ run('ALTER TABLE outbox.log ALTER payload DROP NOT NULL; UPDATE outbox.log SET p
 $node->append_conf('postgresql.conf', 'outbox.workers = 1');
 $node->reload;
 ok(wait_for_query($node, 'postgres', $read, expected => 'failed', timeout => 10), 'an event with a null where none may be becomes a dead letter');
+
+# Between the two events lie hundreds of millions of empty spans.
+run(q{SELECT outbox.enqueue('order', 'far', 'placed', '{}'); SELECT setval('outbox.position', 3e13::bigint)});
+run(q{SELECT outbox.enqueue('order', 'other', 'placed', '{}'), outbox.enqueue('order', 'far', 'shipped', '{}')});
+wait_published($node, 'postgres', 3) or die;
+run(q{SELECT outbox.replay(aggregate_type => 'order', aggregate_id => 'far', target_stream => 'AGAIN', target_prefix => 'again')});
+ok(wait_for_query($node, 'postgres', 'SELECT state, done FROM outbox.replay_job', expected => 'done|2', timeout => 10),
+	'the events of an aggregate are found on both sides of a wide gap of positions');
 
 check_no_crash($node);
 done_testing();
