@@ -258,6 +258,20 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 
 -- ---- sql/install/37-stream-status.sql
 
+CREATE FUNCTION outbox.shell_word(word text) RETURNS text
+LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN word ~ '^[A-Za-z0-9_-]+$' THEN word ELSE '''' || replace(word, '''', $$'"'"'$$) || '''' END;
+COMMENT ON FUNCTION outbox.shell_word(text) IS 'a name as one word of a shell command';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
+CREATE OR REPLACE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
+            WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
+            WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
+            WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
+            WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
+            WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
+            ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
+                        outbox.shell_word(stream)) END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
     ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
@@ -354,9 +368,165 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, run
 
 -- ---- sql/install/50-retention.sql
 
+CREATE FUNCTION outbox.lock_trouble(child integer) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format(CASE WHEN l.mode = 'RowExclusiveLock' THEN 'a transaction that may have written into it is open (%s)'
+                       ELSE 'another session is using it (%s)' END,
+                  coalesce('process ' || l.pid, 'a prepared transaction'))
+    FROM pg_locks l JOIN pg_database d ON d.oid = l.database AND d.datname = current_database()
+    WHERE l.relation IN (('outbox.log_' || child)::regclass, ('outbox.ledger_' || child)::regclass)
+      AND l.granted AND l.mode <> 'SIReadLock'
+      AND (l.pid IS DISTINCT FROM pg_backend_pid() OR l.mode <> 'AccessShareLock')
+    ORDER BY l.mode <> 'RowExclusiveLock', l.mode = 'AccessShareLock', l.pid LIMIT 1
+$$;
+COMMENT ON FUNCTION outbox.lock_trouble(integer) IS 'who holds a lock on a range; null: nobody';
+CREATE FUNCTION outbox.range_trouble(child integer) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coalesce('this database is not armed: ' || outbox.not_armed_because(),
+                    CASE WHEN NOT outbox.library_fits() THEN 'library and extension have different versions' END,
+                    (SELECT min(f.detail) FROM outbox.setting_findings() f),
+                    outbox.dump_trouble(), outbox.archive_trouble(child), outbox.lock_trouble(child));
+END $$;
+COMMENT ON FUNCTION outbox.range_trouble(integer) IS
+'what keeps the cleaner from removing a range that is due; null: nothing can be seen';
+CREATE OR REPLACE FUNCTION outbox.range_survey(
+    child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
+    OUT newest timestamptz, OUT kept bigint, OUT reason text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    closed timestamptz;
+    sealed boolean;
+    positions bigint[];
+    size bigint;
+    recent tstzmultirange := outbox.stamps_since(before);
+    young timestamptz;
+BEGIN
+    SELECT r.closed_at, r.last_position IS NOT NULL INTO closed, sealed FROM outbox.ring r WHERE r.child = child;
+    EXECUTE format('SELECT max(settled_at), max(settled_at) FILTER (WHERE settled_at <@ $1) FROM outbox.ledger_%s', child) INTO newest, young USING recent;
+    newest := coalesce(young, newest);
+    -- A range that has published nothing waits as well, or its events would be carried over again and again.
+    IF newest IS NULL AND (closed <@ recent) IS NOT FALSE AND NOT outbox.range_has_expired(child, before, dead_before) THEN
+        young := coalesce(closed, clock_timestamp());
+    END IF;
+    IF closed IS NULL AND NOT as_if_closed THEN
+        reason := 'it takes new events';
+    ELSIF before IS NULL THEN
+        reason := 'outbox.retention is off';
+    ELSIF young IS NOT NULL THEN
+        reason := CASE WHEN newest IS NULL THEN 'none of its events is published, and it took new events until '
+                       ELSE 'its newest event was published at ' END || young;
+    ELSIF NOT sealed AND NOT as_if_closed THEN
+        reason := coalesce(outbox.range_trouble(child), 'the cleaner has not got its lock yet');
+    ELSE
+        reason := outbox.loss_trouble(child);
+    END IF;
+    IF reason IS NULL THEN
+        SELECT array_agg(k) INTO positions FROM outbox.range_keeps(child, before, dead_before, max_kept) k;
+        kept := coalesce(cardinality(positions), 0);
+        EXECUTE format('SELECT sum(octet_length(payload)) FROM outbox.log_%s WHERE position = ANY ($1)', child) INTO size USING positions;
+        IF kept >= max_kept OR size > 67108864 THEN
+            reason := format('too much of it must be kept: %s events that are pending, blocked or dead letters', CASE WHEN kept >= max_kept THEN kept || ' or more' ELSE kept::text END);
+        END IF;
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.ranges(
+    OUT child integer, OUT generation bigint, OUT opened_at timestamptz, OUT closed_at timestamptz, OUT oldest timestamptz,
+    OUT newest timestamptz, OUT bytes bigint, OUT kept_because text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    r record;
+BEGIN
+    FOR r IN SELECT g.*, c.before, least(c.dead_before, c.before) AS dead_before
+             FROM (SELECT t.child, t.generation, t.opened_at, t.closed_at FROM outbox.ring t
+                   UNION ALL SELECT 0, 1, NULL, NULL WHERE NOT EXISTS (SELECT FROM outbox.ring)) g, outbox.retention_cutoffs() c
+             ORDER BY g.generation LOOP
+        child := r.child; generation := r.generation; opened_at := r.opened_at; closed_at := r.closed_at;
+        EXECUTE format('SELECT (SELECT created_at FROM outbox.log_%1$s ORDER BY position LIMIT 1),
+            pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
+        SELECT s.newest, coalesce(s.reason, outbox.range_trouble(child), 'it is due for removal') INTO newest, kept_because
+        FROM outbox.range_survey(child, r.before, r.dead_before, 10000) s;
+        RETURN NEXT;
+    END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so it must be said what to remove',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 10000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.purge IS
+'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
+It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing.
+
+- It needs READ COMMITTED and a background worker, and a rollback does not undo it. If no worker is free within 5 seconds, it fails with SQLSTATE 53000.
+- If its worker fails, it raises the worker''s error. Ranges that were removed before are in outbox.purges.
+- It fails with SQLSTATE 55P03 if the worker waits for a lock of the calling transaction.
+- It waits up to a second for a range that another session is reading, and then keeps that range.
+- It returns when the disk space has been freed. If it is cancelled, the space of ranges that are already removed is freed at once.
+- `before` counts back from the clock as it is set now, so `now() - interval ''1 day''` means one day ago even if the clock is wrong';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges'), ('operator', 'EXECUTE', 'purge');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey, retention_cutoffs, run_cleaner}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
 
 -- ---- sql/install/55-archive.sql
 
@@ -591,6 +761,67 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
 
 -- ---- sql/install/61-streams.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    many_subjects CONSTANT bigint := 100000;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+    SELECT 'stream ' || s.stream, f.problem, f.reason, f.remedy, f.severity
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s
+    CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
+                               count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
+                        FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (VALUES
+        (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
+         'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.clustered AND s.replicas = 1,
+         'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
+         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting OR ids.by_route),
+         'has a number of subjects that grows with the aggregates',
+         format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
+         format('Leave the aggregate''s id out of the subjects: %s, after changing the filters of consumers.',
+                CASE WHEN ids.routed AND NOT ids.by_setting THEN 'call outbox.route() with another subject_template'
+                     ELSE 'set outbox.subject_template to ''outbox.{aggregate_type}.{event_path}''' END),
+         CASE WHEN s.subjects >= many_subjects THEN 'warning' ELSE 'info' END),
+        (s.in_memory OR s.persists_late,
+         'acknowledges events that are not on disk', 'Published events are lost when its servers stop.',
+         'Create the stream with file storage and the default persist_mode.', 'warning'),
+        (NOT s.seen,
+         'takes events, but JetStream''s API does not show it', 'Its limits and storage are not checked, and batches, times to live and schedules are not used.',
+         'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
+    ) f (found, problem, reason, remedy, severity)
+    WHERE f.found
+    UNION ALL
+    SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
+           'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',
+           format('Update outbox, or install libnats %s.', l.known_up_to), 'warning'
+    FROM outbox.nats_library() l WHERE NOT l.known;
+END $$;
+CREATE FUNCTION outbox.relay_hint(connected boolean, last_error text) RETURNS text
+LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_relay_hint'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'relay_hint' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.relay_hint(boolean, text) IS 'the hint that the server log gives for this error of a relay';
+CREATE OR REPLACE FUNCTION outbox.stream_remedy(state text, last_error text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF state IN ('not connected', 'stream unavailable') AND outbox.library_fits() THEN
+        RETURN outbox.relay_hint(state <> 'not connected', last_error);
+    END IF;
+    RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.stream_remedy(text, text) IS
+'part of outbox.health(): the remedy for the trouble of a connection or a stream, if it has one of its own';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
 
 -- ---- sql/install/62-lint.sql
@@ -1001,9 +1232,12 @@ BEGIN
     END IF;
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
-            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at, coalesce(v.reason, 'another session is using it')), NULL::text
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
-                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 outbox.range_trouble(r.child) t(trouble)
             WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
     END IF;
     IF EXISTS (SELECT FROM outbox.archive_troubles) THEN
@@ -1044,7 +1278,10 @@ BEGIN
                            WHERE t.stream = s.stream AND t.durable = s.durable)),
                    CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
-                       WHEN 'not connected' THEN 'Check that NATS is reachable, that the stream exists, and that the NATS user may create consumers on it. The subscription keeps trying.' END
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
             UNION ALL
             SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
@@ -1061,6 +1298,62 @@ BEGIN
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription GROUP BY s.stream, s.durable;
     END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.remedy_text(remedy text, section text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT CASE WHEN $1 ~ ' See docs/failures[.]md, "[^"]*"[.]$' THEN $1
+                ELSE $1 || CASE WHEN $1 ~ ';$' THEN ' --' ELSE '' END || format(' See docs/failures.md, "%s".', $2) END;
+END;
+CREATE OR REPLACE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+DECLARE
+    library text := outbox.library_version();
+    installed text := (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    alone text := CASE WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN 'library_not_preloaded'
+                      WHEN pg_is_in_recovery() THEN 'standby' END;
+BEGIN
+    -- A transaction otherwise keeps its first view of the other sessions.
+    PERFORM pg_stat_clear_snapshot();
+    IF alone = 'standby' THEN
+        RETURN QUERY
+            SELECT r.verdict, r.reason, f.detail, outbox.remedy_text(r.remedy, r.section)
+            FROM outbox.setting_findings() f JOIN outbox.health_reasons r ON r.reason = f.reason ORDER BY f.detail;
+    END IF;
+    IF alone IS NOT NULL THEN
+        RETURN QUERY SELECT r.verdict, r.reason, r.meaning, outbox.remedy_text(r.remedy, r.section) FROM outbox.health_reasons r WHERE r.reason = alone;
+        RETURN;
+    END IF;
+    -- The sort reads all before it gives any: none is left behind by an error.
+    RETURN QUERY
+        SELECT r.verdict, r.reason, coalesce(f.detail, r.meaning), outbox.remedy_text(coalesce(f.remedy, r.remedy), r.section)
+        FROM (SELECT 'wrong_version', format('the extension has version %s, but the loaded library has version %s', installed, library), NULL WHERE library <> installed
+              UNION ALL SELECT * FROM outbox.relay_findings()
+              UNION ALL SELECT * FROM outbox.worker_findings()
+              UNION ALL SELECT * FROM outbox.setting_findings()
+              UNION ALL SELECT * FROM outbox.event_findings()
+              UNION ALL SELECT * FROM outbox.dump_findings()
+              UNION ALL SELECT * FROM outbox.clock_findings()
+              UNION ALL SELECT * FROM outbox.failure_findings()
+              UNION ALL SELECT * FROM outbox.duplicate_findings()
+              UNION ALL SELECT * FROM outbox.storage_findings()
+              UNION ALL SELECT * FROM outbox.stream_loss_findings()
+              UNION ALL SELECT * FROM outbox.audit_findings()
+              UNION ALL SELECT * FROM outbox.loss_findings()
+              UNION ALL SELECT * FROM outbox.partition_findings()
+              UNION ALL SELECT * FROM outbox.rule_findings()
+              UNION ALL SELECT * FROM outbox.transaction_findings()) f(reason, detail, remedy)
+        JOIN outbox.health_reasons r ON r.reason = f.reason
+        ORDER BY r.verdict, r.reason, f.detail;
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT 'ok', NULL::text, NULL::text, NULL::text;
+    END IF;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN QUERY
+        SELECT r.verdict, r.reason, coalesce(f.detail, r.meaning), outbox.remedy_text(coalesce(f.remedy, r.remedy), r.section)
+        FROM (SELECT 'tables_locked', NULL, NULL UNION ALL SELECT * FROM outbox.relay_findings()) f(reason, detail, remedy)
+        JOIN outbox.health_reasons r ON r.reason = f.reason
+        ORDER BY r.verdict, r.reason, f.detail;
 END $$;
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'EXECUTE', 'trouble'), ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_limit, remedy_text, event_findings, failure_findings, relay_findings, rule_findings, transaction_findings}'::name[]);

@@ -43,6 +43,12 @@ SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight,
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
 COMMENT ON VIEW outbox.stream_status IS 'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the server';
 
+CREATE FUNCTION outbox.shell_word(word text) RETURNS text
+LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN word ~ '^[A-Za-z0-9_-]+$' THEN word ELSE '''' || replace(word, '''', $$'"'"'$$) || '''' END;
+COMMENT ON FUNCTION outbox.shell_word(text) IS 'a name as one word of a shell command';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
+
 CREATE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
             WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
@@ -50,7 +56,8 @@ RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and 
             WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
             WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
             WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
-            ELSE format('Check that the stream has a leader, has storage and takes the subjects: nats stream info %s.', stream) END;
+            ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
+                        outbox.shell_word(stream)) END;
 COMMENT ON FUNCTION outbox.named_stream_remedy(text, text, text) IS 'part of outbox.health(): the remedy for one of several streams';
 
 -- Without routes, and for a relay that has no connection at all, the relay's own state says everything.

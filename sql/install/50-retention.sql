@@ -48,6 +48,31 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.range_figures(integer) IS 'what a range holds, counted';
 
+-- The caller's own reads do not count, because surveying a range takes the same locks.
+CREATE FUNCTION outbox.lock_trouble(child integer) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format(CASE WHEN l.mode = 'RowExclusiveLock' THEN 'a transaction that may have written into it is open (%s)'
+                       ELSE 'another session is using it (%s)' END,
+                  coalesce('process ' || l.pid, 'a prepared transaction'))
+    FROM pg_locks l JOIN pg_database d ON d.oid = l.database AND d.datname = current_database()
+    WHERE l.relation IN (('outbox.log_' || child)::regclass, ('outbox.ledger_' || child)::regclass)
+      AND l.granted AND l.mode <> 'SIReadLock'
+      AND (l.pid IS DISTINCT FROM pg_backend_pid() OR l.mode <> 'AccessShareLock')
+    ORDER BY l.mode <> 'RowExclusiveLock', l.mode = 'AccessShareLock', l.pid LIMIT 1
+$$;
+COMMENT ON FUNCTION outbox.lock_trouble(integer) IS 'who holds a lock on a range; null: nobody';
+
+CREATE FUNCTION outbox.range_trouble(child integer) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coalesce('this database is not armed: ' || outbox.not_armed_because(),
+                    CASE WHEN NOT outbox.library_fits() THEN 'library and extension have different versions' END,
+                    (SELECT min(f.detail) FROM outbox.setting_findings() f),
+                    outbox.dump_trouble(), outbox.archive_trouble(child), outbox.lock_trouble(child));
+END $$;
+COMMENT ON FUNCTION outbox.range_trouble(integer) IS
+'what keeps the cleaner from removing a range that is due; null: nothing can be seen';
+
 CREATE FUNCTION outbox.range_survey(
     child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
     OUT newest timestamptz, OUT kept bigint, OUT reason text)
@@ -73,9 +98,10 @@ BEGIN
     ELSIF before IS NULL THEN
         reason := 'outbox.retention is off';
     ELSIF young IS NOT NULL THEN
-        reason := 'its newest event was published at ' || young;
+        reason := CASE WHEN newest IS NULL THEN 'none of its events is published, and it took new events until '
+                       ELSE 'its newest event was published at ' END || young;
     ELSIF NOT sealed AND NOT as_if_closed THEN
-        reason := 'a transaction that may have written into it is open, or it is in use';
+        reason := coalesce(outbox.range_trouble(child), 'the cleaner has not got its lock yet');
     ELSE
         reason := outbox.loss_trouble(child);
     END IF;
@@ -115,7 +141,7 @@ BEGIN
         child := r.child; generation := r.generation; opened_at := r.opened_at; closed_at := r.closed_at;
         EXECUTE format('SELECT (SELECT created_at FROM outbox.log_%1$s ORDER BY position LIMIT 1),
             pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
-        SELECT s.newest, coalesce(s.reason, outbox.archive_trouble(child), outbox.dump_trouble(), 'it will go soon') INTO newest, kept_because
+        SELECT s.newest, coalesce(s.reason, outbox.range_trouble(child), 'it is due for removal') INTO newest, kept_because
         FROM outbox.range_survey(child, r.before, r.dead_before, 10000) s;
         RETURN NEXT;
     END LOOP;
@@ -136,6 +162,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path 
 DECLARE
     cutoffs record;
     marked bigint;
+    held oid[];
     r record;
 BEGIN
     cutoffs := outbox.retention_cutoffs();
@@ -161,6 +188,7 @@ BEGIN
             RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
                 HINT = 'A preview (dry_run => true) is possible.';
         END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
         marked := outbox.run_cleaner(before);
     END IF;
     FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
@@ -179,8 +207,10 @@ BEGIN
         oldest := r.oldest; newest := r.newest;
         carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
         events := r.events - coalesce(carried_over, 0);
-        reason := CASE WHEN r.why IS NULL AND NOT dry_run
-            THEN coalesce(outbox.dump_trouble(), outbox.archive_trouble(child), 'another session is using it, or it changed just now') ELSE r.why END;
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
         RETURN NEXT;
     END LOOP;
 END $$;
@@ -189,6 +219,8 @@ COMMENT ON FUNCTION outbox.purge IS
 It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing.
 
 - It needs READ COMMITTED and a background worker, and a rollback does not undo it. If no worker is free within 5 seconds, it fails with SQLSTATE 53000.
+- If its worker fails, it raises the worker''s error. Ranges that were removed before are in outbox.purges.
+- It fails with SQLSTATE 55P03 if the worker waits for a lock of the calling transaction.
 - It waits up to a second for a range that another session is reading, and then keeps that range.
 - It returns when the disk space has been freed. If it is cancelled, the space of ranges that are already removed is freed at once.
 - `before` counts back from the clock as it is set now, so `now() - interval ''1 day''` means one day ago even if the clock is wrong';
@@ -196,3 +228,5 @@ It returns a row for each range, with the reason if the range is kept. With `dry
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges'), ('operator', 'EXECUTE', 'purge');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey, retention_cutoffs, run_cleaner}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';

@@ -30,10 +30,12 @@ BEGIN
     CROSS JOIN LATERAL (VALUES
         (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
          'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
-         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.', s.stream), 'warning'),
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
         (s.clustered AND s.replicas = 1,
          'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
-         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.', s.stream), 'warning'),
+         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
         (s.subjects >= many_subjects OR s.seen AND (ids.by_setting OR ids.by_route),
          'has a number of subjects that grows with the aggregates',
          format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
@@ -75,10 +77,20 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.storage_findings() IS 'storage of NATS that will soon refuse events, for outbox.health()';
 
-CREATE FUNCTION outbox.stream_remedy(state text, last_error text) RETURNS text LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
-RETURN CASE WHEN state <> 'stream unavailable' THEN NULL
-            WHEN last_error ~ '"no_ack"' THEN 'Set "no_ack" to false in the stream''s configuration.'
-            WHEN last_error ~ E' outbox\\.stream_config' THEN 'Correct outbox.stream_config as the detail says and reload, or create the stream yourself.' END;
-COMMENT ON FUNCTION outbox.stream_remedy(text, text) IS 'part of outbox.health(): the remedy for a stream''s trouble, if it has one of its own';
+CREATE FUNCTION outbox.relay_hint(connected boolean, last_error text) RETURNS text
+LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_relay_hint';
+COMMENT ON FUNCTION outbox.relay_hint(boolean, text) IS 'the hint that the server log gives for this error of a relay';
 
+CREATE FUNCTION outbox.stream_remedy(state text, last_error text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF state IN ('not connected', 'stream unavailable') AND outbox.library_fits() THEN
+        RETURN outbox.relay_hint(state <> 'not connected', last_error);
+    END IF;
+    RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.stream_remedy(text, text) IS
+'part of outbox.health(): the remedy for the trouble of a connection or a stream, if it has one of its own';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);

@@ -218,9 +218,12 @@ BEGIN
     END IF;
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
-            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at, coalesce(v.reason, 'another session is using it')), NULL::text
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
-                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 outbox.range_trouble(r.child) t(trouble)
             WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
     END IF;
     IF EXISTS (SELECT FROM outbox.archive_troubles) THEN
@@ -263,7 +266,10 @@ BEGIN
                            WHERE t.stream = s.stream AND t.durable = s.durable)),
                    CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
-                       WHEN 'not connected' THEN 'Check that NATS is reachable, that the stream exists, and that the NATS user may create consumers on it. The subscription keeps trying.' END
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
             UNION ALL
             SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
@@ -325,7 +331,8 @@ COMMENT ON FUNCTION outbox.transaction_findings() IS 'transactions that are open
 -- A statement stays one that can be run.
 CREATE FUNCTION outbox.remedy_text(remedy text, section text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
-    SELECT $1 || CASE WHEN $1 ~ ';$' THEN ' --' ELSE '' END || format(' See docs/failures.md, "%s".', $2);
+    SELECT CASE WHEN $1 ~ ' See docs/failures[.]md, "[^"]*"[.]$' THEN $1
+                ELSE $1 || CASE WHEN $1 ~ ';$' THEN ' --' ELSE '' END || format(' See docs/failures.md, "%s".', $2) END;
 END;
 COMMENT ON FUNCTION outbox.remedy_text(text, text) IS 'a remedy of outbox.health() with its section of docs/failures.md';
 
@@ -339,6 +346,8 @@ DECLARE
     alone text := CASE WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN 'library_not_preloaded'
                       WHEN pg_is_in_recovery() THEN 'standby' END;
 BEGIN
+    -- A transaction otherwise keeps its first view of the other sessions.
+    PERFORM pg_stat_clear_snapshot();
     IF alone = 'standby' THEN
         RETURN QUERY
             SELECT r.verdict, r.reason, f.detail, outbox.remedy_text(r.remedy, r.section)

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #define SEE(name) " See docs/failures.md, \"" name "\"."
+#define PERMIT_REPLIES "Permit the NATS user to subscribe to that subject, or set \"outbox.inbox_prefix\" to a prefix that it may subscribe to." SEE("Replies not permitted")
 
 /* The first one whose words occur, which begin with a blank lest a host name have them; the last one has none. */
 typedef struct Remedy
@@ -26,9 +27,11 @@ typedef struct Remedy
 
 static const Remedy connection_remedies[] = {
 	{"no answer through the reply subject", "Check that the server works, and is nats-server 2.2 or newer." SEE("No answer from NATS")},
-	{"reply subject", "Permit the NATS user to subscribe to it, or set \"outbox.inbox_prefix\" to what it may subscribe to." SEE("Replies not permitted")},
+	{"reply subject", PERMIT_REPLIES},
+	{"violation for subscription", PERMIT_REPLIES},
 	{"Timeout; if", "Check that a NATS server listens at \"outbox.nats_url\", and whether it has handshake_first." SEE("NATS unreachable")},
 	{" outbox.", "Correct the setting or the file; it is read again at the next attempt." SEE("Connection settings unusable")},
+	{" maximum", "Raise the limit on connections of the NATS server or of the account, or close other connections." SEE("NATS unreachable")},
 	{" auth", "Check user, password, token, credentials or key: \"outbox.login_file\", \"outbox.credentials_file\", \"outbox.nkey_seed_file\","
 			  " or those in \"outbox.nats_url\"." SEE("Login refused")},
 	{" TLS", "Check \"outbox.tls_ca_file\", the name in the server's certificate, and the client's certificate." SEE("TLS refused")},
@@ -43,7 +46,8 @@ static const Remedy stream_remedies[] = {
 	{"does not exist", "Create it, or set \"outbox.stream_create\" to on; \"outbox.stream\" or a route gives its name." SEE("Stream not found")},
 	{"JetStream is not", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
 	{"JetStream not enabled", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
-	{"permission", "Permit the NATS user to publish to the subjects of the events, and to \"$JS.API.STREAM.INFO.*\"." SEE("Stream not permitted")},
+	{"permissions violation", "Permit the NATS user to publish to the subject that the error names." SEE("Stream not permitted")},
+	{"no permission", "Permit the NATS user to publish to the subjects of the events, and to \"$JS.API.STREAM.INFO.*\"." SEE("Stream not permitted")},
 	{"could not create", "Correct what is in the way, or create the stream by yourself." SEE("Stream not created")},
 	{NULL, "Check that the stream exists, takes the events' subjects and has room." SEE("Stream unavailable")},
 };

@@ -32,7 +32,7 @@ sub purge_everything
 
 	wait_until(15, sub {
 		$kept = $node->safe_psql($db, q{SELECT reason FROM outbox.purge(older_than => '0') WHERE action = 'kept'});
-		return $kept !~ /another session is using it|it is in use/;
+		return $kept !~ /another session is using it|was in use|has not got its lock|may have written into it/;
 	});
 	diag("kept: $kept") if $kept ne '';
 	return $node->safe_psql($db, 'SELECT count(*) FROM outbox.events') == 0;

@@ -39,5 +39,8 @@ main(void)
 	leads_to(OUTBOX_TROUBLE_STREAM, "could not create stream \"OUTBOX\": Permissions Violation for Publish to \"$JS.API.STREAM.CREATE.OUTBOX\"", "Stream not permitted");
 	leads_to(OUTBOX_TROUBLE_STREAM, "could not create stream \"OUTBOX\": subjects overlap with an existing stream (10065)", "Stream not created");
 	leads_to(OUTBOX_TROUBLE_STREAM, "could not look up stream \"OUTBOX\": Timeout", "Stream unavailable");
+	leads_to(OUTBOX_TROUBLE_STREAM, "could not look up stream \"PERMISSIONS\": Timeout", "Stream unavailable");
+	ok(strstr(outbox_remedy(OUTBOX_TROUBLE_CONNECTION, "could not connect to nats://h: maximum connections exceeded"), "limit") != NULL,
+	   "a limit on connections is named");
 	return unit_done();
 }
