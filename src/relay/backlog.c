@@ -1,28 +1,17 @@
 /*
  * backlog.c
- *	  How much is pending: relays say it in shared memory, and outbox.flush()
- *	  asks for it.
+ *	  How much is pending: relays say it in shared memory, where outbox.flush()
+ *	  reads it (flush.c).
  *
- * Only flush() has the log checked (audit.c). A relay knows the number of its pending events
+ * A relay knows the number of its pending events
  * and the lowest position among them; what it hasn't read yet is counted by
  * position, which is an upper bound.
  */
 #include "relay/backlog.h"
 
-#include "access/xlog.h"
-#include "common/int.h"
-#include "executor/spi.h"
-#include "fmgr.h"
 #include "miscadmin.h"
-#include "pgstat.h"
-#include "storage/ipc.h"
-#include "storage/latch.h"
-#include "utils/fmgrprotos.h"
-#include "utils/snapmgr.h"
 
 #include "log/database.h"
-#include "log/standing.h"
-#include "relay/audit.h"
 #include "relay/destination.h"
 #include "relay/store.h"
 #include "runtime/clock.h"
@@ -34,11 +23,6 @@
 
 /* What waits for longer is late to outbox.health() when outbox.lag_warning is off, as outbox.lag_limit() says. */
 #define LAG_LIMIT_US (5 * USECS_PER_MINUTE)
-
-/* flush() looks so often; what it waits for comes in milliseconds. */
-#define FLUSH_LOOK_MS 2
-
-PG_FUNCTION_INFO_V1(outbox_flush);
 
 /* --------------------------------------------------------------- relay side */
 
@@ -138,104 +122,4 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 	pg_write_barrier();
 	if (!relay->more_to_read && relay->late.count == 0)
 		pg_atomic_write_u64(&self->flush_seen, relay->flush_read);
-}
-
-/* -------------------------------------------------------------------- flush */
-
-/* Whether relays have seen the call, and nothing that they had to find then is still open. */
-static bool
-is_flushed(OutboxDatabase *database, uint64 call, int64 end)
-{
-	bool		owned = true;
-	bool		flushed = true;
-
-	LWLockAcquire(&database->relays->slots_lock, LW_SHARED);
-	for (int slot = 0; slot < OUTBOX_SLOTS && owned; slot++)
-		owned = database->relays->slots.owner[slot] >= 0;
-	for (int i = 0; i < OUTBOX_MAX_RELAYS && flushed; i++)
-	{
-		OutboxPlace *place = &database->relays->places[i];
-
-		if (outbox_slots_mask(&database->relays->slots, i, database->relays->slots.members[i].epoch) == 0)
-			continue;
-		flushed = pg_atomic_read_u64(&place->flush_seen) >= call;
-		pg_read_barrier();
-		flushed = flushed && (int64) pg_atomic_read_u64(&place->open_from) > end;
-	}
-	LWLockRelease(&database->relays->slots_lock);
-	return owned && flushed;
-}
-
-/* Redriven events may lie anywhere: the table knows them. */
-static bool
-nothing_is_retried(void)
-{
-	bool		nothing;
-
-	PushActiveSnapshot(GetLatestSnapshot());
-	outbox_spi_connect();
-	if (SPI_execute("SELECT FROM outbox.delivery WHERE state = 'r' LIMIT 1", true, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
-	nothing = SPI_processed == 0;
-	SPI_finish();
-	PopActiveSnapshot();
-	return nothing;
-}
-
-/* By outbox_clock_now(). */
-static int64
-deadline(Interval *timeout)
-{
-	Datum		now = TimestampTzGetDatum(GetCurrentTimestamp());
-	TimestampTz	result = DatumGetTimestampTz(DirectFunctionCall2(timestamptz_pl_interval, now, IntervalPGetDatum(timeout)));
-
-	if (result < DatumGetTimestampTz(now))
-		ereport(ERROR,
-				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
-				 errmsg("timeout must not be negative")));
-	if (pg_sub_s64_overflow(result, DatumGetTimestampTz(now) - outbox_clock_now(), &result))
-		return PG_INT64_MAX;
-	return result;
-}
-
-/*
- * outbox.flush(timeout interval): waits until everything that was committed
- * before the call is published or a dead letter. False: not within the timeout.
- */
-Datum
-outbox_flush(PG_FUNCTION_ARGS)
-{
-	int64		until = deadline(PG_GETARG_INTERVAL_P(0));
-	OutboxDatabase *database;
-	uint64		call;
-	int64		end;
-	int64		checked = 0;
-
-	outbox_shmem_require();
-	if (RecoveryInProgress())
-	{
-		ereport(WARNING,
-				(errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
-				 errmsg("outbox.flush() has nothing to wait for on a standby, which publishes nothing"),
-				 errhint("Call it on the primary. See docs/failures.md, \"Standby\".")));
-		PG_RETURN_BOOL(false);
-	}
-	database = outbox_database_attach(outbox_database_catalog(false));
-	outbox_standing_require();
-	end = pg_atomic_read_u64(&database->max_assigned);
-	call = pg_atomic_add_fetch_u64(&database->relays->flush_calls, 1);
-	outbox_shmem_wake_relays(database);
-	for (;;)
-	{
-		CHECK_FOR_INTERRUPTS();
-		/* In this order: the audit turns an event without a record into one that is retried. */
-		if (is_flushed(database, call, end) && outbox_audit_confirm(database, &checked, end, until) && nothing_is_retried())
-			PG_RETURN_BOOL(true);
-		if (outbox_clock_now() >= until)
-			PG_RETURN_BOOL(false);
-		/* Only a relay can answer, and the last one may have given its worker back. */
-		outbox_shmem_call_relay(database);
-		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, FLUSH_LOOK_MS, OUTBOX_WAIT_EVENT("OutboxFlush"));
-		ResetLatch(MyLatch);
-	}
 }

@@ -116,6 +116,13 @@
 #define outbox_relation_path(file) relpathperm(file, MAIN_FORKNUM)
 #endif
 
+/* 17 can also ask for a stronger mode. */
+#if PG_VERSION_NUM >= 170000
+#define outbox_holds_lock(tag, mode) LockHeldByMe(tag, mode, false)
+#else
+#define outbox_holds_lock(tag, mode) LockHeldByMe(tag, mode)
+#endif
+
 /* 18 renamed the attribute of functions that don't return. */
 #if PG_VERSION_NUM >= 180000
 #define OUTBOX_NORETURN pg_noreturn

@@ -12,6 +12,7 @@
  */
 #include "runtime/lock_waits.h"
 
+#include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "storage/ipc.h"
 #include "storage/proc.h"
@@ -20,6 +21,7 @@
 #include "utils/timeout.h"
 
 #include "runtime/clock.h"
+#include "runtime/compat.h"
 #include "runtime/replayers.h"
 
 #define WORKER_LOCK_TIMEOUT "1s"
@@ -98,6 +100,24 @@ outbox_lock_waits_get(OutboxDatabase *database, OutboxWorkerKind kind)
 	lock = database->awaited[kind];
 	LWLockRelease(&database->status_lock);
 	return lock;
+}
+
+/* Whether a worker of this kind has left this database because of a lock that the current transaction holds. */
+bool
+outbox_lock_waits_for_me(OutboxWorkerKind kind)
+{
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
+	OutboxAwaitedLock lock;
+
+	if (database == NULL)
+		return false;
+	lock = outbox_lock_waits_get(database, kind);
+	for (LOCKMODE mode = AccessShareLock; lock.since != 0 && mode <= AccessExclusiveLock; mode++)
+	{
+		if (DoLockModesConflict(mode, lock.mode) && outbox_holds_lock(&lock.tag, mode))
+			return true;
+	}
+	return false;
 }
 
 /* Forgets the awaited locks that are available again. Returns when to look again. */

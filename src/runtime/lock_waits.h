@@ -18,4 +18,7 @@ extern bool outbox_lock_waits_timed_out(void);
 extern OutboxAwaitedLock outbox_lock_waits_get(OutboxDatabase *database, OutboxWorkerKind kind);
 extern int64 outbox_lock_waits_check(OutboxDatabase *database, int64 now);
 
+/* In a session that waits for a worker. */
+extern bool outbox_lock_waits_for_me(OutboxWorkerKind kind);
+
 #endif /* OUTBOX_LOCK_WAITS_H */

@@ -12,11 +12,9 @@
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
-#include "storage/dsm.h"
 #include "storage/ipc.h"
 #include "storage/lock.h"
 #include "utils/builtins.h"
-#include "utils/guc.h"
 #include "utils/memutils.h"
 
 #include "replay/replay_send.h"
@@ -26,9 +24,6 @@
 /* In pg_locks: locktype advisory, objsubid 107. */
 #define LOCK_CLASS_REPAIR 107
 
-/* The deadlock detector can't see that the caller waits for this worker, while it may hold locks that the worker needs. */
-#define LOCK_TIMEOUT "30s"
-
 PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
 
 static OutboxVerify *current;
@@ -37,18 +32,11 @@ static OutboxVerify *
 attach(void)
 {
 	OutboxVerify *verify;
-	dsm_segment *segment;
 	dsm_handle handle;
 
 	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
-	segment = dsm_attach(handle);
-	/* The caller has gone already. */
-	if (segment == NULL)
-		proc_exit(0);
-	dsm_pin_mapping(segment);
-	SetConfigOption("lock_timeout", LOCK_TIMEOUT, PGC_SUSET, PGC_S_OVERRIDE);
 	verify = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
-	verify->order = dsm_segment_address(segment);
+	verify->order = outbox_call_attach(handle);
 	return verify;
 }
 
@@ -130,17 +118,6 @@ compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
 	return outbox_replay_tell(verify->job, &(OutboxReplayFigures) {.total = verify->repair_count}) != OUTBOX_REPLAY_CEASE;
 }
 
-static void
-answer(VerifyOrder *order, int sqlstate, const char *message, const char *detail, const char *hint)
-{
-	if (order->sqlstate != 0)
-		return;
-	text_to_cstring_buffer(cstring_to_text(message), order->message, sizeof(order->message));
-	text_to_cstring_buffer(cstring_to_text(detail != NULL ? detail : ""), order->detail, sizeof(order->detail));
-	text_to_cstring_buffer(cstring_to_text(hint != NULL ? hint : ""), order->hint, sizeof(order->hint));
-	order->sqlstate = sqlstate;
-}
-
 /* Leaves the caller its answer, and ends the job. The first error counts. */
 static void
 finish(OutboxVerify *verify, OutboxJobWorker *worker, const char *state, const char *error)
@@ -152,14 +129,14 @@ finish(OutboxVerify *verify, OutboxJobWorker *worker, const char *state, const c
 	if (verify->recorded)
 		figures.total = verify->repair_count;
 	if (strcmp(state, "cancelled") == 0)
-		answer(verify->order, ERRCODE_QUERY_CANCELED, "outbox.verify() was cancelled", "Events that it has repaired stay repaired.", "Call outbox.verify() again.");
+		outbox_call_fail(&verify->order->answer, ERRCODE_QUERY_CANCELED, "outbox.verify() was cancelled", "Events that it has repaired stay repaired.", "Call outbox.verify() again.");
 	else if (!done)
-		answer(verify->order, ERRCODE_EXTERNAL_ROUTINE_EXCEPTION, psprintf("the repair has stopped: %s", figures.error != NULL ? figures.error : state),
-			   psprintf("It has repaired %lld of %lld events.", (long long) figures.done, (long long) verify->repair_count),
-			   "Remove the cause, and call outbox.verify() again.");
+		outbox_call_fail(&verify->order->answer, ERRCODE_EXTERNAL_ROUTINE_EXCEPTION, psprintf("the repair has stopped: %s", figures.error != NULL ? figures.error : state),
+						 psprintf("It has repaired %lld of %lld events.", (long long) figures.done, (long long) verify->repair_count),
+						 "Remove the cause, and call outbox.verify() again.");
 	if (verify->recorded)
 		outbox_verify_record_end(verify, figures.reached, done);
-	verify->order->done = done;
+	verify->order->answer.done = done;
 	outbox_job_worker_finish(worker, &figures, state);
 }
 
@@ -187,9 +164,7 @@ work(OutboxJobWorker *worker)
 static void
 stop(OutboxJobWorker *worker, const ErrorData *error)
 {
-	const char *hint = error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE ? "Call outbox.verify() in a transaction of its own." : error->hint;
-
-	answer(current->order, error->sqlerrcode, error->message, error->detail, hint);
+	outbox_call_fail(&current->order->answer, error->sqlerrcode, error->message, error->detail, error->hint);
 	if (worker->claimed && !worker->finished)
 		finish(current, worker, "stopped", error->message);
 }

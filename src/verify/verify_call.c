@@ -16,7 +16,6 @@
 
 #include "verify/verify_private.h"
 #include "runtime/config_check.h"
-#include "runtime/pool.h"
 #include "runtime/replayers.h"
 #include "runtime/worker.h"
 
@@ -52,7 +51,7 @@ end_worker(int code, Datum handle)
 
 /* The worker ends with the call, however that ends. */
 static void
-run_worker(dsm_handle order)
+run_worker(dsm_handle order, const OutboxAnswer *answer)
 {
 	BackgroundWorker worker;
 	BackgroundWorkerHandle *handle;
@@ -60,15 +59,10 @@ run_worker(dsm_handle order)
 	outbox_worker_prepare(&worker, "OutboxVerifyMain", "outbox replay");
 	worker.bgw_main_arg = ObjectIdGetDatum(MyDatabaseId);
 	memcpy(worker.bgw_extra, &order, sizeof(order));
-	if (!outbox_pool_borrow(&worker, &handle))
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
-				 errmsg("no background worker slot is free"),
-				 errhint("Try again, or raise \"max_worker_processes\" and restart the server. See docs/failures.md, \"No background worker free\".")));
+	handle = outbox_call_start(&worker);
 	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	{
-		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
-			proc_exit(1);
+		outbox_call_wait("outbox.verify()", handle, OUTBOX_WORKER_REPLAY, answer);
 	}
 	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 }
@@ -76,24 +70,13 @@ run_worker(dsm_handle order)
 static void
 require_done(const VerifyOrder *order)
 {
-	if (order->sqlstate != 0)
-		ereport(ERROR,
-				(errcode(order->sqlstate),
-				 errmsg("%s", order->message),
-				 order->detail[0] != '\0' ? errdetail("%s", order->detail) : 0,
-				 order->hint[0] != '\0' ? errhint("%s", order->hint) : 0));
-	if (!order->begun)
+	if (!order->begun && order->answer.sqlstate == 0)
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
 				 errmsg("the worker of outbox.verify() could not begin"),
 				 errdetail("At most %d replays and verifies run at once in a database. The server log shows any other cause.", OUTBOX_MAX_REPLAYERS),
 				 errhint("Wait for a job of outbox.replays to end, or cancel one.")));
-	if (!order->done)
-		ereport(ERROR,
-				(errcode(ERRCODE_OPERATOR_INTERVENTION),
-				 errmsg("the worker of outbox.verify() ended before it was done"),
-				 errdetail("Events that it has repaired stay repaired."),
-				 errhint("Call outbox.verify() again.")));
+	outbox_call_require_done("outbox.verify()", &order->answer);
 }
 
 /* outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair) RETURNS uuid */
@@ -104,19 +87,14 @@ outbox_verify_in_worker(PG_FUNCTION_ARGS)
 	dsm_segment *segment;
 	VerifyOrder *order;
 
-	outbox_shmem_require();
-	PreventCommandDuringRecovery("outbox.verify()");
-	if (!IsUnderPostmaster)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("outbox.verify() needs a background worker, which single-user mode doesn't have")));
+	outbox_call_require("outbox.verify()");
 	outbox_config_require(OUTBOX_WORK_PUBLISH);
 	segment = dsm_create(sizeof(VerifyOrder), 0);
 	order = dsm_segment_address(segment);
 	write_order(order, fcinfo);
 	if (order->repair)
 		PreventCommandIfReadOnly("a repair by outbox.verify()");
-	run_worker(dsm_segment_handle(segment));
+	run_worker(dsm_segment_handle(segment), &order->answer);
 	require_done(order);
 	*batch_id = order->batch_id;
 	dsm_detach(segment);

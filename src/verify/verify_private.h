@@ -9,9 +9,10 @@
 
 #include "storage/buffile.h"
 
-#include "scan/broker_scan.h"
+#include "runtime/call.h"
 #include "runtime/extension.h"
 #include "runtime/live_traffic.h"
+#include "scan/broker_scan.h"
 
 typedef struct OutboxVerify OutboxVerify;
 
@@ -32,11 +33,7 @@ typedef struct VerifyOrder
 	bool repair;
 
 	bool begun;
-	bool done;
-	int sqlstate; /* 0: there was no error */
-	char message[1024];
-	char detail[1024];
-	char hint[256];
+	OutboxAnswer answer;
 } VerifyOrder;
 
 /* In the order of the columns of outbox.verify_runs. */

@@ -303,12 +303,6 @@ outbox_audit_plan(OutboxRelay *relay)
 {
 }
 
-bool
-outbox_audit_confirm(OutboxDatabase *database, int64 *checked, int64 up_to, int64 until)
-{
-	sim_fail("somebody calls outbox.flush()");
-}
-
 /* The simulated stream loses nothing. */
 void
 outbox_loss_load(OutboxRelay *relay, bool with_ledger)

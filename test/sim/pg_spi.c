@@ -194,17 +194,10 @@ outbox_text_datum(const char *text)
 	return CStringGetTextDatum(text);
 }
 
-/* Of outbox.flush(), which nobody calls here. */
 int
 WaitLatch(Latch *latch, int wakeEvents, long timeout, uint32 wait_event_info)
 {
 	sim_fail("somebody waits for a latch alone");
-}
-
-Datum
-timestamptz_pl_interval(PG_FUNCTION_ARGS)
-{
-	sim_fail("somebody adds an interval");
 }
 
 Datum

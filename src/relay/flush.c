@@ -1,0 +1,137 @@
+/*
+ * flush.c
+ *	  outbox.flush(): asks the relays what is pending (backlog.c), and has the log checked (audit.c).
+ */
+#include "postgres.h"
+
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "common/int.h"
+#include "executor/spi.h"
+#include "fmgr.h"
+#include "miscadmin.h"
+#include "pgstat.h"
+#include "storage/latch.h"
+#include "utils/fmgrprotos.h"
+#include "utils/snapmgr.h"
+
+#include "log/database.h"
+#include "log/standing.h"
+#include "relay/audit.h"
+#include "runtime/clock.h"
+#include "runtime/compat.h"
+#include "runtime/lock_waits.h"
+#include "runtime/relays.h"
+
+/* flush() looks so often; what it waits for comes in milliseconds. */
+#define FLUSH_LOOK_MS 2
+
+PG_FUNCTION_INFO_V1(outbox_flush);
+
+/* Whether relays have seen the call, and nothing that they had to find then is still open. */
+static bool
+is_flushed(OutboxDatabase *database, uint64 call, int64 end)
+{
+	bool		owned = true;
+	bool		flushed = true;
+
+	LWLockAcquire(&database->relays->slots_lock, LW_SHARED);
+	for (int slot = 0; slot < OUTBOX_SLOTS && owned; slot++)
+		owned = database->relays->slots.owner[slot] >= 0;
+	for (int i = 0; i < OUTBOX_MAX_RELAYS && flushed; i++)
+	{
+		OutboxPlace *place = &database->relays->places[i];
+
+		if (outbox_slots_mask(&database->relays->slots, i, database->relays->slots.members[i].epoch) == 0)
+			continue;
+		flushed = pg_atomic_read_u64(&place->flush_seen) >= call;
+		pg_read_barrier();
+		flushed = flushed && (int64) pg_atomic_read_u64(&place->open_from) > end;
+	}
+	LWLockRelease(&database->relays->slots_lock);
+	return owned && flushed;
+}
+
+/* Redriven events may lie anywhere: the table knows them. own is set if this transaction has redriven one, which no relay can see. */
+static bool
+nothing_is_retried(bool *own)
+{
+	bool		nothing;
+	bool		isnull;
+
+	PushActiveSnapshot(GetLatestSnapshot());
+	outbox_spi_connect();
+	if (SPI_execute("SELECT xmin FROM outbox.delivery WHERE state = 'r' LIMIT 1", true, 1) != SPI_OK_SELECT)
+		elog(ERROR, "could not read outbox.delivery");
+	nothing = SPI_processed == 0;
+	*own = !nothing && TransactionIdIsCurrentTransactionId(DatumGetTransactionId(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull)));
+	SPI_finish();
+	PopActiveSnapshot();
+	return nothing;
+}
+
+/* By outbox_clock_now(). */
+static int64
+deadline(Interval *timeout)
+{
+	Datum		now = TimestampTzGetDatum(GetCurrentTimestamp());
+	TimestampTz	result = DatumGetTimestampTz(DirectFunctionCall2(timestamptz_pl_interval, now, IntervalPGetDatum(timeout)));
+
+	if (result < DatumGetTimestampTz(now))
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("timeout must not be negative")));
+	if (pg_sub_s64_overflow(result, DatumGetTimestampTz(now) - outbox_clock_now(), &result))
+		return PG_INT64_MAX;
+	return result;
+}
+
+/*
+ * outbox.flush(timeout interval): waits until everything that was committed
+ * before the call is published or a dead letter. False: not within the timeout.
+ */
+Datum
+outbox_flush(PG_FUNCTION_ARGS)
+{
+	int64		until = deadline(PG_GETARG_INTERVAL_P(0));
+	OutboxDatabase *database;
+	uint64		call;
+	int64		end;
+	int64		checked = 0;
+	bool		hopeless = false;
+
+	outbox_shmem_require();
+	if (RecoveryInProgress())
+	{
+		ereport(WARNING,
+				(errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
+				 errmsg("outbox.flush() has nothing to wait for on a standby, which publishes nothing"),
+				 errhint("Call it on the primary. See docs/failures.md, \"Standby\".")));
+		PG_RETURN_BOOL(false);
+	}
+	database = outbox_database_attach(outbox_database_catalog(false));
+	outbox_standing_require();
+	end = pg_atomic_read_u64(&database->max_assigned);
+	call = pg_atomic_add_fetch_u64(&database->relays->flush_calls, 1);
+	outbox_shmem_wake_relays(database);
+	while (!hopeless)
+	{
+		CHECK_FOR_INTERRUPTS();
+		/* In this order: the audit turns an event without a record into one that is retried. */
+		if (is_flushed(database, call, end) && outbox_audit_confirm(database, &checked, end, until) && nothing_is_retried(&hopeless))
+			PG_RETURN_BOOL(true);
+		if (outbox_clock_now() >= until)
+			PG_RETURN_BOOL(false);
+		/* Only a relay can answer, and the last one may have given its worker back. */
+		outbox_shmem_call_relay(database);
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, FLUSH_LOOK_MS, OUTBOX_WAIT_EVENT("OutboxFlush"));
+		ResetLatch(MyLatch);
+		hopeless = hopeless || outbox_lock_waits_for_me(OUTBOX_WORKER_RELAY);
+	}
+	ereport(WARNING,
+			(errcode(ERRCODE_ACTIVE_SQL_TRANSACTION),
+			 errmsg("outbox.flush() cannot succeed before this transaction ends"),
+			 errdetail("The transaction has redriven events, or holds a lock that a relay needs."),
+			 errhint("Call outbox.flush() after the commit.")));
+	PG_RETURN_BOOL(false);
+}
