@@ -135,7 +135,8 @@ utility(PlannedStmt *statement, const char *query, bool read_only_tree, ProcessU
 void
 _PG_init(void)
 {
-	outbox_config_install();
+	if (process_shared_preload_libraries_in_progress)
+		outbox_config_collect_start();
 	outbox_settings_define();
 	if (!process_shared_preload_libraries_in_progress)
 	{
@@ -145,6 +146,7 @@ _PG_init(void)
 	}
 	outbox_settings_define_preloaded();
 	MarkGUCPrefixReserved("outbox");
+	outbox_config_check_start();
 
 	outbox_shmem_install();
 	/* The first one is called last: others may still enqueue when the transaction is about to commit. */

@@ -688,20 +688,21 @@ OutboxLauncherMain(Datum main_arg)
 		outbox_worker_check(1);	/* by code 0 the postmaster would think that none is wanted */
 		if (has_missed_reload() || ConfigReloadPending)
 		{
-			int			retention = outbox_retention;
-			int			dead_letter_retention = outbox_dead_letter_retention;
-
 			ConfigReloadPending = false;
 			ProcessConfigFile(PGC_SIGHUP);
 			pg_atomic_fetch_add_u32(&outbox_shared->reloads, 1);
 			outbox_config_note_load(true);
-			if (outbox_retention != retention || outbox_dead_letter_retention != dead_letter_retention)
-				clean_anew();
+			/* A cleaner also checks the new settings, which matters where no relay runs. */
+			clean_anew();
 		}
 		scan_databases();
 		now = outbox_clock_now();
 		if (outbox_clock_was_set())
+		{
 			wake_all_relays();
+			/* A cleaner stores the jump. */
+			clean_anew();
+		}
 		reap_all(now);
 		follow_hints();
 		if (pg_atomic_read_u32(&outbox_shared->settings_changes) != seen_settings)

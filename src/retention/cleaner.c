@@ -285,6 +285,9 @@ OutboxCleanerMain(Datum main_arg)
 	SetConfigOption("synchronous_commit", "local", PGC_SUSET, PGC_S_OVERRIDE);
 	outbox_standing_own_writes();
 	sequence = attach();
+	/* It may have started with the default of an invalid setting that was corrected just now. */
+	if (outbox_worker_reload_is_due())
+		ProcessConfigFile(PGC_SIGHUP);
 	if (OidIsValid(sequence) && become_the_one(order.on_demand) && !outbox_give_way_is_due(MyDatabaseId))
 		run(&order, sequence);
 	proc_exit(0);

@@ -1,6 +1,6 @@
 /*
  * config_check.h
- *	  Whether an invalid outbox.* line of the configuration forbids some work.
+ *	  Whether an invalid outbox.* setting forbids some work.
  */
 #ifndef OUTBOX_CONFIG_CHECK_H
 #define OUTBOX_CONFIG_CHECK_H
@@ -18,23 +18,28 @@ typedef enum OutboxWork
 	OUTBOX_WORK_CONSUME = 8
 } OutboxWork;
 
-/* _PG_init calls this before it defines any setting. */
-extern void outbox_config_install(void);
+/* A preloaded library calls the first before it defines any setting, and the second after it has defined all. */
+extern void outbox_config_collect_start(void);
+extern void outbox_config_check_start(void);
 
-/*
- * Returns true, and names the line in reason (OUTBOX_TEXT_SIZE bytes, or NULL), if
- * the work must wait. It reads the configuration files, so it is not for hot paths.
- * Values of ALTER DATABASE and ALTER ROLE are checked only inside a transaction.
- */
-extern bool outbox_config_forbids(OutboxWork work, char *reason);
-
-/* Raises an error if the work must wait. */
-extern void outbox_config_require(OutboxWork work);
-
-/* This is cheap, and knows only the files as they were at the last start or reload. */
-extern bool outbox_config_forbade(OutboxWork work);
+/* This part of shared memory, for shmem_setup.c. */
+extern Size outbox_config_shmem_size(void);
+extern void outbox_config_shmem_init(void *memory);
 
 /* The launcher calls this when it starts, and after each reload. */
 extern void outbox_config_note_load(bool reloaded);
+
+/*
+ * Returns true, and names the setting in reason (OUTBOX_TEXT_SIZE bytes, or NULL),
+ * if the work must wait. The caller must be connected to a database. It reads a
+ * catalog, so it is not for hot paths.
+ */
+extern bool outbox_config_forbids(OutboxWork work, char *reason);
+
+/* The same for the launcher, which has no database. It knows only the lines of the files, and only once they were checked. */
+extern bool outbox_config_forbade(OutboxWork work);
+
+/* Raises an error if the work must wait. */
+extern void outbox_config_require(OutboxWork work);
 
 #endif /* OUTBOX_CONFIG_CHECK_H */

@@ -31,7 +31,7 @@ typedef enum OutboxRelayState
 	OUTBOX_RELAY_STARTING,
 	OUTBOX_RELAY_NOT_ARMED,		/* nothing is read: this database is a copy */
 	OUTBOX_RELAY_OTHER_VERSION,	/* nothing is read: library and SQL objects have different versions */
-	OUTBOX_RELAY_INVALID_SETTING, /* nothing is read: see config_check.c */
+	OUTBOX_RELAY_INVALID_SETTING, /* nothing is read: see invalid_settings.c */
 	OUTBOX_RELAY_CONNECTING,	/* no connection to NATS; the text says why */
 	OUTBOX_RELAY_STREAM_TROUBLE,	/* connected, but the stream isn't usable */
 	OUTBOX_RELAY_BROKER_TROUBLE, /* connected, but nothing is acknowledged: one probe at a time */

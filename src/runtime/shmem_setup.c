@@ -22,6 +22,7 @@
 #include "runtime/children.h"
 #include "runtime/cleaning.h"
 #include "runtime/compat.h"
+#include "runtime/config_check.h"
 #include "runtime/consumers.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
@@ -80,6 +81,7 @@ shared_size(void)
 	size = add_size(size, mul_size(outbox_max_databases, MAXALIGN(sizeof(OutboxDatabase))));
 	size = add_size(size, mul_size(outbox_max_databases, parts_size()));
 	size = add_size(size, wanted_size());
+	size = add_size(size, outbox_config_shmem_size());
 	size = add_size(size, outbox_stream_status_shmem_size());
 	size = add_size(size, outbox_feed_shmem_size());
 	return MAXALIGN(size);
@@ -148,6 +150,8 @@ init_shared(OutboxShared *shared)
 	}
 	shared->wanted = (Oid *) place;
 	place += wanted_size();
+	outbox_config_shmem_init(place);
+	place += outbox_config_shmem_size();
 	outbox_stream_status_shmem_init(shared, place);
 	outbox_feed_shmem_init(shared, place + outbox_stream_status_shmem_size());
 }

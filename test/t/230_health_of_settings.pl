@@ -67,18 +67,21 @@ foreach my $case (
 	my ($complaint, $which, $line) = @$case;
 
 	load_lines(map { $line->($_) } @$which);
+	reason('critical', 'invalid_setting', $complaint);
 	my $said = invalid();
 	is_deeply([ grep { $said !~ /^\Q$which->[$_] $complaint (more.conf, line @{[$_ + 1]})\E/m } 0 .. $#$which ], [], "health() names each line that $complaint");
 	unlike(sql('SELECT h::text FROM outbox.health() h UNION ALL SELECT s::text FROM outbox.status() s'), qr/S3cret/, 'no value is shown');
 	purge_is_refused($complaint);
 }
 
-# Some settings take any text, so their failing line is one that cannot be parsed. The parser stops at the first such line.
-foreach my $name ('outbox.retention', @names[ grep { $refusals[$_][0] eq '00000' } 0 .. $#names ])
-{
-	load_lines('', "$name = S3cret words");
-	like(invalid(), qr/^\Q$name\E has a syntax error \(more\.conf, line 2\); stopped: [a-z, ()]+$/m, "$name: a syntax error");
-}
+load_lines();
+healthy('the lines are removed');
+
+# PostgreSQL loads nothing from files with a syntax error.
+load_lines('', 'outbox.login_file = S3cret words');
+reason('critical', 'invalid_setting', '^outbox.. lines cannot be loaded .*more.conf, line 2.; stopped: removal\Z');
+unlike(invalid(), qr/S3cret/, 'the line with a syntax error is not shown');
+purge_is_refused('a syntax error');
 load_lines();
 healthy('all lines corrected');
 
@@ -92,7 +95,7 @@ enqueue();
 ok(wait_published($node, $db, 2), 'publishing does not depend on it');
 purge_is_refused('at the start');
 write_lines("outbox.retention = '30d'");
-like(invalid(), qr/outbox\.retention .* not reloaded/, 'a correction counts only after a reload');
+like(invalid(), qr/^outbox\.retention has an invalid value/, 'a correction counts only after a reload');
 purge_is_refused('before the reload');
 
 load_lines('outbox.retention = 0', "outbox.archive_url = 'clickhouse://u:S3cret\@h/t'");
