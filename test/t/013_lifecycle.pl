@@ -297,7 +297,7 @@ ok(wait_for_query($node, 'postgres', "SELECT publish_state FROM outbox.events WH
 ok(wait_published($node, 'postgres', undef, timeout => 10), 'all published');
 my @log = grep { !/statement:/ } split(/\n/, slurp_file($node->logfile));
 is_deeply([ grep { /FATAL:.*database .* does not exist/ } @log ], [], 'nobody looks for dropped databases');
-is_deeply([ grep { /ERROR:/ && !/013_lifecycle/ } @log ], [], 'no errors of relays');
+is_deeply([ grep { /ERROR:/ && !/013_lifecycle|due to lock timeout/ } @log ], [], 'no errors of relays, except behind an open DROP EXTENSION');
 my @own = grep { /LOG:  .*outbox/ } @log;
 cmp_ok(scalar(@own), '<', 120, 'the log is not flooded') or diag(join("\n", @own));
 
