@@ -71,7 +71,7 @@ static void
 restore_from_child(OutboxDatabase *database, int child, int64 watermark, const TransactionId *xids, int xid_count)
 {
 	Relation	log = table_open(outbox_database_catalog(false)->log[child], AccessShareLock);
-	Relation	index = index_open(outbox_database_catalog(false)->log_position[child], AccessShareLock);
+	Relation	index = outbox_index_open(outbox_database_catalog(false)->log_position[child]);
 	SnapshotData dirty;
 	ScanKeyData key;
 	SysScanDesc scan;

@@ -41,6 +41,13 @@ outbox_backlog_forget(OutboxRelay *relay)
 	pg_atomic_write_u64(&relay->self->flush_seen, 0);
 }
 
+/* A stored time may be -infinity, which has no age. The status of all databases would fail on it. */
+static TimestampTz
+with_age(TimestampTz time)
+{
+	return Max(time, 1);
+}
+
 /*
  * Whether something waits for too long: shown in shared memory, logged once, and
  * once when it is over. A session, or without outbox.lag_warning, shows it only.
@@ -61,7 +68,7 @@ watch_lag(OutboxRelay *relay, int64 now, TimestampTz oldest, int64 pending)
 		{
 			int64		due = outbox_schedule_oldest_due(relay->destinations[i].schedule, now, time - now);
 
-			oldest = Min(oldest, due);
+			oldest = Min(oldest, with_age(due));
 		}
 		late = oldest != PG_INT64_MAX && time - oldest > limit;
 	}
@@ -104,7 +111,7 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 	{
 		for (int i = 0; i < relay->destination_count; i++)
 		{
-			int64		created = outbox_schedule_oldest(relay->destinations[i].schedule);
+			int64		created = with_age(outbox_schedule_oldest(relay->destinations[i].schedule));
 
 			oldest = Min(oldest, created);
 			if (relay->destinations[i].status != NULL)
