@@ -181,6 +181,13 @@ SPI_getvalue(HeapTuple row, TupleDesc rowdesc, int colnumber)
 
 /* ---------- the rest ---------- */
 
+/* Only an INSERT into outbox.events names a role, and nobody makes one here. */
+char *
+GetUserNameFromId(Oid roleid, bool noerr)
+{
+	return NULL;
+}
+
 /* All texts here are ASCII. */
 const char *
 outbox_text_to_utf8(const char *text)
