@@ -21,14 +21,15 @@
 #include "storage/ipc.h"
 #include "storage/lock.h"
 #include "tcop/tcopprot.h"
-#include "tcop/utility.h"
 #include "utils/guc.h"
+#include "utils/memutils.h"
 #include "utils/snapmgr.h"
 
 #include "log/database.h"
 #include "log/standing.h"
 #include "retention/inbox.h"
 #include "retention/retire.h"
+#include "runtime/call.h"
 #include "runtime/children.h"
 #include "runtime/cleaning.h"
 #include "runtime/clock.h"
@@ -58,6 +59,9 @@ PG_FUNCTION_INFO_V1(outbox_run_cleaner);
 #define SEAL_PAUSE_MS 50
 
 static OutboxDatabase *my_database;
+
+/* For outbox.purge(); NULL if the launcher has started this process. */
+static OutboxAnswer *answer;
 
 /* ---------------------------------------------------------------- the run */
 
@@ -264,17 +268,34 @@ attach(void)
 	Oid			sequence;
 
 	my_database = outbox_database_begin_attach(&sequence);
+	/* The caller has checked this, but may see changes that it has not committed. */
+	if (my_database != NULL && answer != NULL)
+		outbox_standing_require();
 	if (my_database != NULL && (is_forbidden() || outbox_config_forbids(OUTBOX_WORK_REMOVE, NULL)))
 		sequence = InvalidOid;
 	outbox_database_end_attach();
 	return sequence;
 }
 
+static void
+work(const OutboxCleanerOrder *order)
+{
+	Oid			sequence = attach();
+
+	/* It may have started with the default of an invalid setting that was corrected just now. */
+	if (outbox_worker_reload_is_due())
+		ProcessConfigFile(PGC_SIGHUP);
+	if (!OidIsValid(sequence) || !become_the_one(order->on_demand) || outbox_give_way_is_due(MyDatabaseId))
+		return;
+	run(order, sequence);
+	if (answer != NULL)
+		answer->done = true;
+}
+
 void
 OutboxCleanerMain(Datum main_arg)
 {
 	OutboxCleanerOrder order;
-	Oid			sequence;
 
 	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
@@ -284,12 +305,22 @@ OutboxCleanerMain(Datum main_arg)
 	/* Its locks must not outlast a standby that doesn't answer; readers of what it takes away may be there. */
 	SetConfigOption("synchronous_commit", "local", PGC_SUSET, PGC_S_OVERRIDE);
 	outbox_standing_own_writes();
-	sequence = attach();
-	/* It may have started with the default of an invalid setting that was corrected just now. */
-	if (outbox_worker_reload_is_due())
-		ProcessConfigFile(PGC_SIGHUP);
-	if (OidIsValid(sequence) && become_the_one(order.on_demand) && !outbox_give_way_is_due(MyDatabaseId))
-		run(&order, sequence);
+	answer = order.on_demand ? outbox_call_attach(order.answer) : NULL;
+	PG_TRY();
+	{
+		work(&order);
+	}
+	PG_CATCH();
+	{
+		ErrorData  *error;
+
+		MemoryContextSwitchTo(TopMemoryContext);
+		error = CopyErrorData();
+		if (answer != NULL)
+			outbox_call_fail(answer, error->sqlerrcode, error->message, error->detail, error->hint);
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
 	proc_exit(0);
 }
 
@@ -303,7 +334,7 @@ outbox_cleaner_start(Oid dboid, const OutboxCleanerOrder *order)
 	worker.bgw_main_arg = ObjectIdGetDatum(dboid);
 	memcpy(worker.bgw_extra, order, sizeof(*order));
 	if (order->on_demand)
-		return outbox_pool_borrow(&worker, &handle) ? handle : NULL;
+		return outbox_call_start(&worker);
 	return outbox_pool_start(OUTBOX_WORKER_CLEANER, dboid, &worker, &handle) ? handle : NULL;
 }
 
@@ -314,37 +345,20 @@ Datum
 outbox_run_cleaner(PG_FUNCTION_ARGS)
 {
 	OutboxCleanerOrder order = {.log = true, .on_demand = true, .before = PG_GETARG_TIMESTAMPTZ(0)};
-	BackgroundWorkerHandle *handle;
+	dsm_segment *segment;
 
-	outbox_shmem_require();
-	/* The worker would start at the promotion. */
-	PreventCommandDuringRecovery("outbox.purge()");
-	if (!IsUnderPostmaster)
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("outbox.purge() needs a background worker, which single-user mode doesn't have")));
+	outbox_call_require("outbox.purge()");
 	outbox_standing_require();
 	outbox_config_require(OUTBOX_WORK_REMOVE);
 	if (!pg_strong_random(&order.run, sizeof(order.run)))
 		ereport(ERROR,
 				(errcode(ERRCODE_INTERNAL_ERROR),
 				 errmsg("could not generate a random number")));
-	handle = outbox_cleaner_start(MyDatabaseId, &order);
-	if (handle == NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
-				 errmsg("no background worker slot is free"),
-				 errhint("Try again, or raise \"max_worker_processes\" and restart the server. See docs/failures.md, \"No background worker free\".")));
-	PG_TRY();
-	{
-		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
-			proc_exit(1);
-	}
-	PG_CATCH();
-	{
-		TerminateBackgroundWorker(handle);
-		PG_RE_THROW();
-	}
-	PG_END_TRY();
+	segment = dsm_create(sizeof(OutboxAnswer), 0);
+	memset(dsm_segment_address(segment), 0, sizeof(OutboxAnswer));
+	order.answer = dsm_segment_handle(segment);
+	outbox_call_wait("outbox.purge()", outbox_cleaner_start(MyDatabaseId, &order), OUTBOX_WORKER_CLEANER, dsm_segment_address(segment));
+	outbox_call_require_done("outbox.purge()", dsm_segment_address(segment));
+	dsm_detach(segment);
 	PG_RETURN_INT64(order.run);
 }
