@@ -33,9 +33,12 @@ PG_MODULE_MAGIC;
 static object_access_hook_type previous_object_access_hook = NULL;
 static ProcessUtility_hook_type previous_utility_hook = NULL;
 
+/* The innermost utility command that is running is ALTER EXTENSION outbox UPDATE. */
+static bool updating = false;
+
 void		_PG_init(void);
 
-/* An extension was created here (perhaps ours), or is being dropped. */
+/* An extension was created here (perhaps ours), or is being updated or dropped. */
 static void
 object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, void *arg)
 {
@@ -47,6 +50,12 @@ object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, 
 	{
 		outbox_database_note_creation();
 		outbox_feed_extension_changes(false);
+	}
+	else if (access == OAT_POST_ALTER && updating)
+	{
+		/* PostgreSQL has made its checks, and runs an update script next. */
+		outbox_give_way_until_commit();
+		outbox_standing_note_update();
 	}
 	else if (access == OAT_DROP)
 	{
@@ -82,7 +91,7 @@ refuse_rename(Node *statement)
 }
 
 /*
- * The statement must not be read once the command has run: a procedure that rolls
+ * Once the command has run, only a statement of a known kind may be read: a procedure that rolls
  * back releases the plan that its CALL belongs to.
  */
 static void
@@ -90,17 +99,17 @@ utility(PlannedStmt *statement, const char *query, bool read_only_tree, ProcessU
 		ParamListInfo params, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
 {
 	volatile bool ends_prepared = ends_prepared_transaction(statement->utilityStmt);
-	volatile bool drops_database = IsA(statement->utilityStmt, DropdbStmt);
-	volatile bool updates_extension = outbox_standing_is_update(statement->utilityStmt);
-	OutboxAlteredDatabase altered = outbox_give_way_read_settings(statement->utilityStmt);
-	Oid			dboid;
+	NodeTag		tag = nodeTag(statement->utilityStmt);
+	bool		outer_updating = updating;
+	volatile bool gave_way = false;
 
 	refuse_rename(statement->utilityStmt);
-	dboid = outbox_give_way_before(statement->utilityStmt);
+	updating = tag == T_AlterExtensionStmt && strcmp(((AlterExtensionStmt *) statement->utilityStmt)->extname, OUTBOX_EXTENSION) == 0;
 	PG_TRY();
 	{
 		PlannedStmt *expanded = outbox_overloads_expand(statement);
 
+		gave_way = outbox_give_way_before(statement->utilityStmt, context == PROCESS_UTILITY_TOPLEVEL);
 		outbox_events_view_note_utility(expanded->utilityStmt);
 		if (previous_utility_hook)
 			previous_utility_hook(expanded, query, read_only_tree, context, params, environment, receiver, completion);
@@ -111,17 +120,18 @@ utility(PlannedStmt *statement, const char *query, bool read_only_tree, ProcessU
 	PG_CATCH();
 	{
 		outbox_events_view_note_utility(NULL);
-		outbox_give_way_after(dboid);
+		updating = outer_updating;
+		outbox_give_way_end();
 		PG_RE_THROW();
 	}
 	PG_END_TRY();
 
+	updating = outer_updating;
 	/* A dropped database is still in pg_database until the commit: no relay shall look for it. */
-	if (!drops_database)
-		outbox_give_way_after(dboid);
-	outbox_give_way_note_settings(altered);
-	if (updates_extension)
-		outbox_standing_note_update();
+	if (gave_way && tag != T_DropdbStmt)
+		outbox_give_way_end();
+	if (tag == T_AlterDatabaseStmt || tag == T_AlterDatabaseSetStmt)
+		outbox_give_way_note_settings(statement->utilityStmt);
 	/* The session that ends a prepared transaction pushes nothing: it can only wake the relay. */
 	if (ends_prepared)
 	{

@@ -16,15 +16,19 @@
 
 #include <signal.h>
 
+#include "access/htup_details.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_database.h"
 #include "catalog/pg_extension.h"
 #include "commands/dbcommands.h"
 #include "commands/defrem.h"
 #include "commands/extension.h"
+#include "commands/tablespace.h"
 #include "miscadmin.h"
 #include "nodes/parsenodes.h"
 #include "storage/lmgr.h"
 #include "utils/acl.h"
+#include "utils/syscache.h"
 
 #include "log/catalog.h"
 #include "runtime/cleaning.h"
@@ -129,101 +133,97 @@ string_option(List *options, const char *name)
 	return NULL;
 }
 
+/* Whether ALTER DATABASE ... SET TABLESPACE has anything to move. */
+static bool
+moves_database(const AlterDatabaseStmt *alter)
+{
+	const char *name = string_option(alter->options, "tablespace");
+	Oid target = name == NULL ? InvalidOid : get_tablespace_oid(name, true);
+	HeapTuple tuple = OidIsValid(target) ? SearchSysCache1(DATABASEOID, ObjectIdGetDatum(get_database_oid(alter->dbname, true))) : NULL;
+	bool moves = tuple != NULL && ((Form_pg_database) GETSTRUCT(tuple))->dattablespace != target;
+
+	if (tuple != NULL)
+		ReleaseSysCache(tuple);
+	return moves;
+}
+
 /*
- * The database that a command wants for itself alone: DROP, RENAME, SET
- * TABLESPACE, CREATE ... TEMPLATE. InvalidOid: none, or the user may not, or it is
- * this one, which is refused anyway.
+ * The database that a command wants for itself alone: DROP, RENAME, SET TABLESPACE, CREATE ... TEMPLATE.
+ * It is InvalidOid if there is none, or if PostgreSQL is about to refuse the command.
  */
 static Oid
-database_wanted(Node *statement)
+database_wanted(Node *statement, bool top_level)
 {
+	bool outside_block = top_level && !IsTransactionBlock();
 	const char *name = NULL;
+	const char *new_name = NULL;
 	Oid			dboid;
 
-	if (IsA(statement, DropdbStmt))
+	if (IsA(statement, DropdbStmt) && outside_block)
 		name = ((DropdbStmt *) statement)->dbname;
-	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_DATABASE)
-		name = ((RenameStmt *) statement)->subname;
-	else if (IsA(statement, AlterDatabaseStmt) &&
-			 string_option(((AlterDatabaseStmt *) statement)->options, "tablespace") != NULL)
+	else if (IsA(statement, AlterDatabaseStmt) && outside_block && moves_database((AlterDatabaseStmt *) statement))
 		name = ((AlterDatabaseStmt *) statement)->dbname;
-	else if (IsA(statement, CreatedbStmt))
+	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_DATABASE)
+	{
+		name = ((RenameStmt *) statement)->subname;
+		new_name = ((RenameStmt *) statement)->newname;
+	}
+	else if (IsA(statement, CreatedbStmt) && outside_block)
+	{
 		name = string_option(((CreatedbStmt *) statement)->options, "template");
-	if (name == NULL)
+		new_name = ((CreatedbStmt *) statement)->dbname;
+	}
+	if (name == NULL || (new_name != NULL && OidIsValid(get_database_oid(new_name, true))))
 		return InvalidOid;
 	dboid = get_database_oid(name, true);
-	if (!OidIsValid(dboid) || dboid == MyDatabaseId || !outbox_owns_database(dboid, GetUserId()))
+	/* A session can copy its own database, but not change it. */
+	if (!OidIsValid(dboid) || (dboid == MyDatabaseId && !IsA(statement, CreatedbStmt)))
 		return InvalidOid;
-	return dboid;
+	return outbox_owns_database(dboid, GetUserId()) ? dboid : InvalidOid;
 }
 
+/* Whether a command drops the extension, or its schema of the same name, and PostgreSQL will begin to lock its tables. */
 static bool
-names_us(List *names)
+drops_extension(Node *statement)
 {
-	ListCell   *cell;
-
-	foreach(cell, names)
-	{
-		if (strcmp(strVal(lfirst(cell)), OUTBOX_EXTENSION) == 0)
-			return true;
-	}
-	return false;
-}
-
-/*
- * Whether a command drops or updates the extension, and the user may. It locks all
- * of its tables, and a handler may take its time.
- */
-static bool
-changes_extension(Node *statement)
-{
-	bool		changes = false;
+	DropStmt *drop = (DropStmt *) statement;
+	bool names_us = false;
 	Oid			extension;
+	ListCell *cell;
 
-	/* The schema has the same name. */
-	if (IsA(statement, DropStmt))
-	{
-		DropStmt   *drop = (DropStmt *) statement;
-
-		changes = (drop->removeType == OBJECT_EXTENSION || (drop->removeType == OBJECT_SCHEMA && drop->behavior == DROP_CASCADE)) &&
-			names_us(drop->objects);
-	}
-	else if (IsA(statement, AlterExtensionStmt))
-		changes = strcmp(((AlterExtensionStmt *) statement)->extname, OUTBOX_EXTENSION) == 0;
-	if (!changes || !IsTransactionState())
+	if (!IsA(statement, DropStmt) || (drop->removeType != OBJECT_EXTENSION && (drop->removeType != OBJECT_SCHEMA || drop->behavior != DROP_CASCADE)))
 		return false;
-	extension = get_extension_oid(OUTBOX_EXTENSION, true);
+	foreach(cell, drop->objects)
+	{
+		const char *name = strVal(lfirst(cell));
+
+		if (!drop->missing_ok && !OidIsValid(drop->removeType == OBJECT_SCHEMA ? get_namespace_oid(name, true) : get_extension_oid(name, true)))
+			return false;
+		names_us = names_us || strcmp(name, OUTBOX_EXTENSION) == 0;
+	}
+	extension = names_us ? get_extension_oid(OUTBOX_EXTENSION, true) : InvalidOid;
 	return OidIsValid(extension) && outbox_owns_extension(extension, GetUserId());
 }
 
-/* Before the command locks one of our objects after the other, in an order that isn't that of those who write. */
-static void
-lock_out_writers(void)
+/* Before a utility command. If this has sent a database's processes away, they stay away until outbox_give_way_end(). */
+bool
+outbox_give_way_before(Node *statement, bool top_level)
 {
-	const OutboxCatalog *catalog = outbox_database_catalog(true);
+	Oid			dboid;
 
-	if (catalog != NULL)
-		LockRelationOid(catalog->sequence, AccessExclusiveLock);
-}
-
-/*
- * Before a utility command. Returns the database whose processes were sent
- * away, for outbox_give_way_after().
- */
-Oid
-outbox_give_way_before(Node *statement)
-{
-	Oid			dboid = changes_extension(statement) ? MyDatabaseId : database_wanted(statement);
-
+	if (XactReadOnly)
+		return false;
+	if (drops_extension(statement))
+		outbox_give_way_until_commit();
+	dboid = database_wanted(statement, top_level);
 	if (OidIsValid(dboid))
 		send_away(dboid);
-	if (dboid == MyDatabaseId)
-		lock_out_writers();
-	return dboid;
+	return OidIsValid(dboid);
 }
 
-static void
-let_in(void)
+/* The processes may come back. They wait for what the transaction has locked. */
+void
+outbox_give_way_end(void)
 {
 	if (!keeps_out)
 		return;
@@ -232,26 +232,25 @@ let_in(void)
 	outbox_shmem_wake_launcher();
 }
 
-/* The command has ended: they may come back. What it has locked they wait for. */
-void
-outbox_give_way_after(Oid dboid)
-{
-	if (OidIsValid(dboid))
-		let_in();
-}
-
-/* Sends this database's processes away. Their successors and all writers wait for the end of the transaction. */
+/*
+ * Sends this database's processes away. Their successors and all writers wait for the end of the transaction.
+ * The sequence is locked first, because a command locks our objects in another order than those who write.
+ */
 void
 outbox_give_way_until_commit(void)
 {
-	send_away(MyDatabaseId);
 	PG_TRY();
 	{
-		lock_out_writers();
+		const OutboxCatalog *catalog;
+
+		send_away(MyDatabaseId);
+		catalog = outbox_database_catalog(true);
+		if (catalog != NULL)
+			LockRelationOid(catalog->sequence, AccessExclusiveLock);
 	}
 	PG_FINALLY();
 	{
-		outbox_give_way_after(MyDatabaseId);
+		outbox_give_way_end();
 	}
 	PG_END_TRY();
 }
@@ -262,7 +261,7 @@ outbox_give_way_until_commit(void)
 static bool any_altered = false;
 static Oid	one_altered;
 
-/* It has changed which databases are served. */
+/* It may have changed which databases are served. */
 static bool others_served = false;
 
 static bool
@@ -272,35 +271,18 @@ alters_our_settings(const VariableSetStmt *set)
 		(set->name != NULL && pg_strncasecmp(set->name, "outbox.", strlen("outbox.")) == 0);
 }
 
-/* Before a utility command, for outbox_give_way_note_settings(). */
-OutboxAlteredDatabase
-outbox_give_way_read_settings(Node *statement)
+/* After ALTER DATABASE. Its effect is seen by others only at commit, and so is ours. */
+void
+outbox_give_way_note_settings(Node *statement)
 {
 	AlterDatabaseSetStmt *alter = (AlterDatabaseSetStmt *) statement;
-	OutboxAlteredDatabase altered = {InvalidOid, false};
+	Oid			dboid;
 
-	if (IsA(statement, AlterDatabaseStmt))
-	{
-		List	   *options = ((AlterDatabaseStmt *) statement)->options;
-
-		altered.served = string_option(options, "allow_connections") != NULL || string_option(options, "is_template") != NULL;
-	}
-	else if (IsA(statement, AlterDatabaseSetStmt) && alters_our_settings(alter->setstmt))
-		altered.settings_of = get_database_oid(alter->dbname, true);
-	return altered;
-}
-
-/*
- * After a utility command. Its effect is seen by others only at commit, and so
- * is ours.
- */
-void
-outbox_give_way_note_settings(OutboxAlteredDatabase altered)
-{
-	others_served = others_served || altered.served;
-	if (!OidIsValid(altered.settings_of))
+	others_served = others_served || IsA(statement, AlterDatabaseStmt);
+	if (!IsA(statement, AlterDatabaseSetStmt) || !alters_our_settings(alter->setstmt))
 		return;
-	one_altered = !any_altered || one_altered == altered.settings_of ? altered.settings_of : InvalidOid;
+	dboid = get_database_oid(alter->dbname, true);
+	one_altered = !any_altered || one_altered == dboid ? dboid : InvalidOid;
 	any_altered = true;
 }
 
@@ -344,7 +326,7 @@ outbox_give_way_xact_callback(XactEvent event, void *arg)
 		case XACT_EVENT_ABORT:
 		case XACT_EVENT_PREPARE:
 			any_altered = others_served = false;
-			let_in();
+			outbox_give_way_end();
 			break;
 		default:
 			break;

@@ -32,7 +32,6 @@
 #include "executor/spi.h"
 #include "fmgr.h"
 #include "miscadmin.h"
-#include "nodes/parsenodes.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/rel.h"
@@ -74,6 +73,7 @@ static uint64 armed_before = 0;
 static bool has_loaded = false; /* has put rows into the log or the ring, other than by enqueue: shared memory is to follow */
 static bool has_changed = false;	/* has changed identity or version: all processes are to look */
 static bool has_asked = false;	/* and somebody is to be told that, who has asked for it */
+static bool has_updated = false;	/* has updated the extension */
 
 /* ---------------------------------------------------------------- identity */
 
@@ -403,34 +403,29 @@ outbox_standing_xact_callback(XactEvent event, void *arg)
 			if (has_asked)
 				ereport(ERROR,
 						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-						 errmsg("cannot PREPARE a transaction that has armed, disarmed or updated outbox"),
+						 errmsg("cannot PREPARE a transaction that has armed or disarmed outbox"),
 						 errhint("Use COMMIT.")));
 			break;
 		case XACT_EVENT_PRE_COMMIT:
 			outbox_feed_note_asynchronous();
 			break;
 		case XACT_EVENT_COMMIT:
-			at_commit();
+		case XACT_EVENT_PREPARE:
+			/* Whoever looks after a prepared update waits for its lock, and so sees how it has ended. */
+			if (event == XACT_EVENT_COMMIT || has_updated)
+				at_commit();
 			/* FALLTHROUGH */
 		case XACT_EVENT_ABORT:
-		case XACT_EVENT_PREPARE:
-			has_loaded = has_changed = has_asked = false;
+			has_loaded = has_changed = has_asked = has_updated = false;
 			break;
 		default:
 			break;
 	}
 }
 
-/* Whether a utility command is ALTER EXTENSION outbox UPDATE. */
-bool
-outbox_standing_is_update(Node *statement)
-{
-	return IsA(statement, AlterExtensionStmt) && strcmp(((AlterExtensionStmt *) statement)->extname, OUTBOX_EXTENSION) == 0;
-}
-
-/* Such a command has succeeded. */
+/* ALTER EXTENSION outbox UPDATE runs a script, and has locked the sequence until its transaction ends. */
 void
 outbox_standing_note_update(void)
 {
-	has_changed = has_asked = true;
+	has_changed = has_updated = true;
 }

@@ -8,7 +8,6 @@
 #include "postgres.h"
 
 #include "access/xact.h"
-#include "nodes/nodes.h"
 
 typedef enum OutboxStanding
 {
@@ -41,8 +40,7 @@ extern void outbox_standing_renew(void);
 /* This process's own statements on the log are no load: the cleaner. */
 extern void outbox_standing_own_writes(void);
 
-/* Around utility commands, and at the end of transactions. */
-extern bool outbox_standing_is_update(Node *statement);
+/* At an update of the extension, and at the end of transactions. */
 extern void outbox_standing_note_update(void);
 extern void outbox_standing_xact_callback(XactEvent event, void *arg);
 

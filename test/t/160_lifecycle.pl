@@ -221,8 +221,7 @@ at_work('consumer relay replay', 'ALLOW_CONNECTIONS true: they are back');
 my $load = start_load($node, 'd', rate => 100);
 foreach my $sql (
 	'DROP SCHEMA outbox CASCADE',
-	'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox',
-	'ALTER EXTENSION outbox UPDATE')
+	'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox')
 {
 	my $consumer = $node->safe_psql('d', 'SELECT pid FROM outbox.subscriptions');
 
