@@ -383,7 +383,7 @@ outbox_standing_renew(void)
 {
 }
 
-/* ---------- src/runtime/config_check.c ---------- */
+/* ---------- src/runtime/invalid_settings.c ---------- */
 
 /* The simulation has no configuration files. */
 bool
