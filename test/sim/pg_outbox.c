@@ -392,6 +392,17 @@ outbox_config_forbids(OutboxWork work, char *reason)
 	return false;
 }
 
+Size
+outbox_config_shmem_size(void)
+{
+	return 0;
+}
+
+void
+outbox_config_shmem_init(void *memory)
+{
+}
+
 /* ---------- src/runtime/worker.c ---------- */
 
 void
