@@ -297,7 +297,6 @@ OutboxCleanerMain(Datum main_arg)
 {
 	OutboxCleanerOrder order;
 
-	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
 	memcpy(&order, MyBgworkerEntry->bgw_extra, sizeof(order));
 	outbox_worker_connect(DatumGetObjectId(main_arg), InvalidOid);
