@@ -6,6 +6,7 @@
 
 #include "access/xact.h"
 #include "catalog/objectaccess.h"
+#include "catalog/pg_class.h"
 #include "catalog/pg_extension.h"
 #include "commands/extension.h"
 #include "fmgr.h"
@@ -38,31 +39,30 @@ static bool updating = false;
 
 void		_PG_init(void);
 
-/* An extension was created here (perhaps ours), or is being updated or dropped. */
+/* Notices that our extension is created, updated or dropped. A new extension has no visible name before its script runs. */
 static void
 object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, void *arg)
 {
+	char	   *name = NULL;
+
 	if (previous_object_access_hook)
 		previous_object_access_hook(access, class_id, object_id, sub_id, arg);
-	if (class_id != ExtensionRelationId || IsBinaryUpgrade)
+	if (IsBinaryUpgrade)
 		return;
-	if (access == OAT_POST_CREATE)
-	{
-		outbox_database_note_creation();
-		outbox_feed_extension_changes(false);
-	}
-	else if (access == OAT_POST_ALTER && updating)
+	if (access == OAT_POST_CREATE && class_id == RelationRelationId && creating_extension)
+		name = get_extension_name(CurrentExtensionObject);
+	else if (access == OAT_DROP && class_id == ExtensionRelationId)
+		name = get_extension_name(object_id);
+	else if (access == OAT_POST_ALTER && class_id == ExtensionRelationId && updating)
 	{
 		/* PostgreSQL has made its checks, and runs an update script next. */
 		outbox_give_way_until_commit();
 		outbox_standing_note_update();
 	}
-	else if (access == OAT_DROP)
+	if (name != NULL && strcmp(name, OUTBOX_EXTENSION) == 0)
 	{
-		char	   *name = get_extension_name(object_id);
-
-		if (name != NULL && strcmp(name, OUTBOX_EXTENSION) == 0)
-			outbox_feed_extension_changes(true);
+		outbox_database_note_creation();
+		outbox_feed_extension_changes(access == OAT_DROP);
 	}
 }
 
@@ -104,6 +104,9 @@ utility(PlannedStmt *statement, const char *query, bool read_only_tree, ProcessU
 	volatile bool gave_way = false;
 
 	refuse_rename(statement->utilityStmt);
+	/* The prepared transaction may be the one that creates or drops the extension. */
+	if (ends_prepared && !outbox_database_exclude_changes())
+		outbox_feed_extension_changes(true);
 	updating = tag == T_AlterExtensionStmt && strcmp(((AlterExtensionStmt *) statement->utilityStmt)->extname, OUTBOX_EXTENSION) == 0;
 	PG_TRY();
 	{
