@@ -72,21 +72,33 @@ may_select(Oid view, const Bitmapset *columns)
 	return true;
 }
 
+/*
+ * The other view makes up only for SELECT. So outbox.events stays in the range table, unused, and the executor checks
+ * the other privileges on it or on its columns, each time that a prepared statement runs.
+ */
+static void
+keep_for_write_check(Query *query, RangeTblEntry *entry)
+{
+	RangeTblEntry *kept = copyObject(entry);
+
+	outbox_copy_permissions(query, kept);
+	outbox_permissions_of(query, kept)->requiredPerms &= ~ACL_SELECT;
+	query->rtable = lappend(query->rtable, kept);
+}
+
 static void
 redirect_if_refused(Query *query, RangeTblEntry *entry)
 {
 	OutboxPermissions *wanted = outbox_permissions_of(query, entry);
-	AclMode writes = wanted->requiredPerms & ~ACL_SELECT;
 	Oid			inserted;
 
 	if ((wanted->requiredPerms & ACL_SELECT) == 0 || may_select(entry->relid, wanted->selectedCols))
 		return;
-	/* The other view makes up only for SELECT. */
-	if (writes != 0 && pg_class_aclmask(entry->relid, GetUserId(), writes, ACLMASK_ALL) != writes)
-		return;
 	inserted = get_relname_relid(OUTBOX_INSERTED_EVENTS, get_rel_namespace(entry->relid));
 	if (!OidIsValid(inserted) || pg_class_aclmask(inserted, GetUserId(), wanted->requiredPerms, ACLMASK_ALL) != wanted->requiredPerms)
 		return;
+	if (wanted->requiredPerms != ACL_SELECT)
+		keep_for_write_check(query, entry);
 	LockRelationOid(inserted, entry->rellockmode);
 	entry->relid = inserted;
 	wanted->relid = inserted;

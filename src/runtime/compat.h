@@ -57,9 +57,13 @@
 #if PG_VERSION_NUM >= 160000
 #define OutboxPermissions RTEPermissionInfo
 #define outbox_permissions_of(query, entry) getRTEPermissionInfo((query)->rteperminfos, entry)
+#define outbox_copy_permissions(query, entry) \
+	((query)->rteperminfos = lappend((query)->rteperminfos, copyObject(outbox_permissions_of(query, entry))), \
+	 (entry)->perminfoindex = list_length((query)->rteperminfos))
 #else
 #define OutboxPermissions RangeTblEntry
 #define outbox_permissions_of(query, entry) (entry)
+#define outbox_copy_permissions(query, entry) ((void) 0)
 #endif
 
 /* What DROP DATABASE leaves behind when it is interrupted; minor versions before 15.4 don't know it. */
