@@ -112,10 +112,11 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 
 
 CREATE FUNCTION outbox.may_read_all(view name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
-    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') OR NOT pg_catalog.has_any_column_privilege(c.oid, 'SELECT')
+    FROM pg_catalog.pg_class c
     WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = $1;
 END;
-COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether the current role has SELECT on the whole of a view';
+COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether a view shows the current role the rows of all roles';
 CREATE FUNCTION outbox.has_privileges_of(role name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
     SELECT EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolname = $1 AND pg_catalog.pg_has_role(r.oid, 'USAGE'));
@@ -887,7 +888,9 @@ END $$;
 CREATE FUNCTION outbox.shown_failure(error text, error_code text, run_as name, handler text, stream_sequence bigint)
 RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
-    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.may_read_all('parked_messages') OR outbox.has_privileges_of($3)) THEN $1
+    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.has_privileges_of($3) OR (
+                    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+                    WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = 'parked_messages')) THEN $1
                 ELSE pg_catalog.format('%s in %s, at sequence %s', coalesce('SQLSTATE ' || $2, 'an error'), $4, $5) END;
 END;
 COMMENT ON FUNCTION outbox.shown_failure IS

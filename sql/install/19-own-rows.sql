@@ -1,14 +1,16 @@
 -- ------------------------------------------------ views that differ by role
 
 -- A role with SELECT on a whole view reads all that it has. A role with SELECT on its columns reads a part: its own
--- rows, or no payloads. A view that hides rows ends in OFFSET 0 or LIMIT, because security_barrier alone lets a
--- condition such as ^@ run on hidden rows, and EXPLAIN ANALYZE then shows how many of them it has matched.
+-- rows, or no payloads. A role with neither has come through somebody's view, and that view decides what it reads.
+-- A view that hides rows ends in OFFSET 0 or LIMIT, because security_barrier alone lets a condition such as ^@ run on
+-- hidden rows, and EXPLAIN ANALYZE then shows how many of them it has matched.
 CREATE FUNCTION outbox.may_read_all(view name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
-    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') OR NOT pg_catalog.has_any_column_privilege(c.oid, 'SELECT')
+    FROM pg_catalog.pg_class c
     WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = $1;
 END;
-COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether the current role has SELECT on the whole of a view';
+COMMENT ON FUNCTION outbox.may_read_all(name) IS 'whether a view shows the current role the rows of all roles';
 
 CREATE FUNCTION outbox.has_privileges_of(role name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC

@@ -326,7 +326,9 @@ COMMENT ON FUNCTION outbox.resume_subscription(text, text) IS 'continues a pause
 CREATE FUNCTION outbox.shown_failure(error text, error_code text, run_as name, handler text, stream_sequence bigint)
 RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
-    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.may_read_all('parked_messages') OR outbox.has_privileges_of($3)) THEN $1
+    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.has_privileges_of($3) OR (
+                    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+                    WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = 'parked_messages')) THEN $1
                 ELSE pg_catalog.format('%s in %s, at sequence %s', coalesce('SQLSTATE ' || $2, 'an error'), $4, $5) END;
 END;
 COMMENT ON FUNCTION outbox.shown_failure IS

@@ -118,7 +118,8 @@ outbox_subscription_states(PG_FUNCTION_ARGS)
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
 	Oid view = get_relname_relid("subscriptions", get_namespace_oid(OUTBOX_SCHEMA, false));
-	bool sees_all = pg_class_aclcheck(view, GetUserId(), ACL_SELECT) == ACLCHECK_OK;
+	bool sees_all = pg_class_aclcheck(view, GetUserId(), ACL_SELECT) == ACLCHECK_OK ||
+		pg_attribute_aclcheck_all(view, GetUserId(), ACL_SELECT, ACLMASK_ANY) != ACLCHECK_OK;
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int i = 0; database != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)

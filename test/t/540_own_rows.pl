@@ -7,7 +7,8 @@ use warnings;
 use OutboxTest;
 use Test::More;
 
-my $node = new_cluster('main');
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats);
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
