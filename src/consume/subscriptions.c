@@ -316,7 +316,8 @@ read_row(Row *row, HeapTuple tuple, TupleDesc desc, const char *forbidden)
 		row->role = InvalidOid;
 	paused = DatumGetBool(SPI_getbinval(tuple, desc, 4, &isnull));
 	row->wanted = !paused && forbidden == NULL && OidIsValid(row->role);
-	row->trouble = NULL;
+	/* A paused subscription has no worker that would clear an earlier reason. */
+	row->trouble = paused ? "" : NULL;
 	if (!OidIsValid(row->role))
 		row->trouble = "its role doesn't exist or can't log in";
 	else if (forbidden != NULL)
