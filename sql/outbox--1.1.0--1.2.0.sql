@@ -762,6 +762,14 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
 
 -- ---- sql/install/61-streams.sql
 
+CREATE FUNCTION outbox.lacking_stream_fields(OUT stream text, OUT looked_at timestamptz, OUT fields text)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_lacking_stream_fields'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'lacking_stream_fields' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.lacking_stream_fields() IS
+'part of outbox.lint(): the configured fields that each stream lacked at the last look of each relay';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('owner', 'ALL', 'lacking_stream_fields', '1.2.0');
 CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -801,6 +809,13 @@ BEGIN
          'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
     ) f (found, problem, reason, remedy, severity)
     WHERE f.found
+    UNION ALL
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.fields,
+           'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
+           format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
+                  s.stream), 'warning'
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.lacking_stream_fields() ORDER BY stream, looked_at DESC) s
+    WHERE s.fields <> ''
     UNION ALL
     SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
            'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',

@@ -8,6 +8,13 @@ CREATE FUNCTION outbox.stream_facts(
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stream_facts';
 COMMENT ON FUNCTION outbox.stream_facts() IS 'what each connected relay found at its last look at each of its streams; a limit of 0 is no limit';
 
+CREATE FUNCTION outbox.lacking_stream_fields(OUT stream text, OUT looked_at timestamptz, OUT fields text)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_lacking_stream_fields';
+COMMENT ON FUNCTION outbox.lacking_stream_fields() IS
+'part of outbox.lint(): the configured fields that each stream lacked at the last look of each relay';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('owner', 'ALL', 'lacking_stream_fields', '1.2.0');
+
 CREATE FUNCTION outbox.nats_library(OUT version text, OUT known_up_to text, OUT known boolean)
 RETURNS SETOF record LANGUAGE c STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_nats_library';
 COMMENT ON FUNCTION outbox.nats_library() IS 'part of outbox.lint(): the version of libnats, and whether the relay''s fast paths are known to work with it';
@@ -51,6 +58,13 @@ BEGIN
          'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
     ) f (found, problem, reason, remedy, severity)
     WHERE f.found
+    UNION ALL
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.fields,
+           'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
+           format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
+                  s.stream), 'warning'
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.lacking_stream_fields() ORDER BY stream, looked_at DESC) s
+    WHERE s.fields <> ''
     UNION ALL
     SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
            'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "broker/broker_internal.h"
+#include "wire/stream_config.h"
 
 #define PROBE_TOKEN "_probe"
 #define IMPOSSIBLE_NAME "*"
@@ -48,6 +49,9 @@ look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *te
 
 	if (seen && !outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->extent))
 		stream->extent = (OutboxStreamExtent) {.leaderless = true};
+	if (seen)
+		outbox_stream_config_find_lacking(wish->config, broker_payload(answer), (size_t) natsMsg_GetDataLength(answer),
+										  stream->facts.lacking, sizeof(stream->facts.lacking));
 	natsMsg_Destroy(answer);
 	if (seen)
 	{

@@ -12,6 +12,7 @@
 #include "runtime/stream_status.h"
 
 PG_FUNCTION_INFO_V1(outbox_stream_facts);
+PG_FUNCTION_INFO_V1(outbox_lacking_stream_fields);
 
 #define FIRST_NUMBER 8
 #define NUMBERS 9
@@ -47,6 +48,15 @@ put_facts(ReturnSetInfo *result, const OutboxStreamStatus *status)
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
+static void
+put_lacking(ReturnSetInfo *result, const OutboxStreamStatus *status)
+{
+	Datum values[] = {CStringGetTextDatum(status->stream), TimestampTzGetDatum(status->looked_at), CStringGetTextDatum(status->facts.lacking)};
+	bool nulls[lengthof(values)] = {false};
+
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+}
+
 static bool
 is_connected(OutboxRelayState state)
 {
@@ -54,9 +64,9 @@ is_connected(OutboxRelayState state)
 		state == OUTBOX_RELAY_BROKER_TROUBLE || state == OUTBOX_RELAY_REFUSED;
 }
 
-/* outbox.stream_facts(): a row for each stream that a relay of this database is connected to and knows. */
-Datum
-outbox_stream_facts(PG_FUNCTION_ARGS)
+/* Returns a row for each stream that a relay of this database is connected to and knows. */
+static Datum
+list_streams(FunctionCallInfo fcinfo, void (*put)(ReturnSetInfo *result, const OutboxStreamStatus *status))
 {
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
@@ -68,8 +78,20 @@ outbox_stream_facts(PG_FUNCTION_ARGS)
 		for (int n = 0; n < list->count; n++)
 		{
 			if (is_connected(list->streams[n].state) && list->streams[n].looked_at != 0)
-				put_facts((ReturnSetInfo *) fcinfo->resultinfo, &list->streams[n]);
+				put((ReturnSetInfo *) fcinfo->resultinfo, &list->streams[n]);
 		}
 	}
 	return (Datum) 0;
+}
+
+Datum
+outbox_stream_facts(PG_FUNCTION_ARGS)
+{
+	return list_streams(fcinfo, put_facts);
+}
+
+Datum
+outbox_lacking_stream_fields(PG_FUNCTION_ARGS)
+{
+	return list_streams(fcinfo, put_lacking);
 }

@@ -2,33 +2,31 @@
  * stream_config.c
  *	  Checks a stream's configuration, and merges it over our defaults.
  *
- * The fields are those of nats-server 2.15. Older servers silently ignore a field
- * that they don't know, so a misspelled limit must be refused here. The insides of
- * nested objects, and rules that span fields, are left to the server.
+ * Only the fields that outbox itself depends on are checked here. All others are
+ * the server's to judge. An older server silently ignores a field that it doesn't
+ * know, so its answer is compared with what was asked for. Like the server, we
+ * ignore the letter case of a field's name.
  */
 #include "wire/stream_config.h"
 
 #include <stdio.h>
 #include <string.h>
+#include <strings.h>
 
 #include "wire/json.h"
 
 #define KEY_SIZE 64
+#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
 
 /* nats-server refuses shorter durations. A smaller number was probably meant as seconds. */
 #define SHORTEST_NS 100000000
 
 typedef enum FieldKind
 {
-	FIELD_LIMIT,
+	FIELD_ANY,
 	FIELD_DURATION,
 	FIELD_REPLICAS,
-	FIELD_BOOLEAN,
 	FIELD_FALSE,
-	FIELD_TEXT,
-	FIELD_CHOICE,
-	FIELD_OBJECT,
-	FIELD_ARRAY,
 	FIELD_SUBJECTS,
 	FIELD_REFUSED
 } FieldKind;
@@ -36,49 +34,23 @@ typedef enum FieldKind
 typedef struct Field
 {
 	const char *name;
-	const char *words; /* the choices, or the reason for a refusal */
+	const char *words; /* the reason for a refusal */
 	FieldKind kind;
 	bool routes;
 } Field;
 
 static const Field fields[] = {
-	{"allow_atomic", NULL, FIELD_BOOLEAN, false},
-	{"allow_batched", NULL, FIELD_BOOLEAN, false},
-	{"allow_direct", NULL, FIELD_BOOLEAN, false},
 	{"allow_msg_counter", "a stream of counters takes no events", FIELD_FALSE, false},
-	{"allow_msg_schedules", NULL, FIELD_BOOLEAN, false},
-	{"allow_msg_ttl", NULL, FIELD_BOOLEAN, false},
-	{"allow_rollup_hdrs", NULL, FIELD_BOOLEAN, false},
-	{"compression", "\"none\" or \"s2\"", FIELD_CHOICE, false},
-	{"consumer_limits", NULL, FIELD_OBJECT, false},
-	{"deny_delete", NULL, FIELD_BOOLEAN, false},
-	{"deny_purge", NULL, FIELD_BOOLEAN, false},
-	{"description", NULL, FIELD_TEXT, false},
-	{"discard", "\"old\" or \"new\"", FIELD_CHOICE, false},
-	{"discard_new_per_subject", NULL, FIELD_BOOLEAN, false},
 	{"duplicate_window", NULL, FIELD_DURATION, false},
-	{"first_seq", NULL, FIELD_LIMIT, false},
 	{"max_age", NULL, FIELD_DURATION, false},
-	{"max_bytes", NULL, FIELD_LIMIT, false},
-	{"max_consumers", NULL, FIELD_LIMIT, false},
-	{"max_msg_size", NULL, FIELD_LIMIT, false},
-	{"max_msgs", NULL, FIELD_LIMIT, false},
-	{"max_msgs_per_subject", NULL, FIELD_LIMIT, false},
-	{"metadata", NULL, FIELD_OBJECT, false},
 	{"mirror", "a mirror takes no events", FIELD_REFUSED, true},
-	{"mirror_direct", NULL, FIELD_BOOLEAN, false},
 	{"name", "the stream's name is a setting of its own", FIELD_REFUSED, true},
 	{"no_ack", "an event needs an acknowledgement", FIELD_FALSE, false},
 	{"num_replicas", NULL, FIELD_REPLICAS, false},
-	{"persist_mode", "\"default\" or \"async\"", FIELD_CHOICE, false},
-	{"placement", NULL, FIELD_OBJECT, false},
-	{"republish", NULL, FIELD_OBJECT, true},
-	{"retention", "\"limits\", \"interest\" or \"workqueue\"", FIELD_CHOICE, false},
+	{"republish", NULL, FIELD_ANY, true},
 	{"sealed", "a sealed stream takes no events", FIELD_FALSE, false},
-	{"sources", NULL, FIELD_ARRAY, true},
-	{"storage", "\"file\" or \"memory\"", FIELD_CHOICE, false},
-	{"subject_delete_marker_ttl", NULL, FIELD_DURATION, false},
-	{"subject_transform", NULL, FIELD_OBJECT, true},
+	{"sources", NULL, FIELD_ANY, true},
+	{"subject_transform", NULL, FIELD_ANY, true},
 	{"subjects", NULL, FIELD_SUBJECTS, true},
 };
 
@@ -89,7 +61,7 @@ find_field(const char *name)
 {
 	for (size_t i = 0; i < FIELD_COUNT; i++)
 	{
-		if (strcmp(fields[i].name, name) == 0)
+		if (strcasecmp(fields[i].name, name) == 0)
 			return &fields[i];
 	}
 	return NULL;
@@ -126,18 +98,6 @@ is_between(OutboxJson value, int64_t least, int64_t most)
 }
 
 static bool
-is_choice(OutboxJson value, const char *choices)
-{
-	char word[KEY_SIZE];
-	char quoted[KEY_SIZE + 2];
-
-	if (!outbox_json_copy_string(&value, word, sizeof(word)) || strpbrk(word, "\" ") != NULL)
-		return false;
-	snprintf(quoted, sizeof(quoted), "\"%s\"", word);
-	return strstr(choices, quoted) != NULL;
-}
-
-static bool
 is_list_of_texts(OutboxJson value)
 {
 	char unused[1];
@@ -157,63 +117,67 @@ check_value(const Field *field, OutboxJson value)
 
 	switch (field->kind)
 	{
-		case FIELD_LIMIT: return is_between(value, -1, INT64_MAX) ? NULL : "must be a whole number, -1 or more";
+		case FIELD_ANY: return NULL;
 		case FIELD_DURATION:
 			return is_between(value, 0, 0) || is_between(value, SHORTEST_NS, INT64_MAX) ? NULL : "must be a whole number of nanoseconds: 0, or at least 100000000";
 		case FIELD_REPLICAS: return is_between(value, 1, 5) ? NULL : "must be a number from 1 to 5";
-		case FIELD_BOOLEAN: return first == 't' || first == 'f' ? NULL : "must be true or false";
 		case FIELD_FALSE: return first == 'f' ? NULL : "must be false: ";
-		case FIELD_TEXT: return first == '"' ? NULL : "must be a string";
-		case FIELD_CHOICE: return is_choice(value, field->words) ? NULL : "must be ";
-		case FIELD_OBJECT: return first == '{' || first == 'n' ? NULL : "must be an object";
-		case FIELD_ARRAY: return first == '[' || first == 'n' ? NULL : "must be an array";
 		case FIELD_SUBJECTS: return is_list_of_texts(value) ? NULL : "must be an array of one or more subjects";
 		case FIELD_REFUSED: break;
 	}
 	return "is not allowed: ";
 }
 
-bool
-outbox_stream_config_check(const char *config, char complaint[OUTBOX_STREAM_COMPLAINT_SIZE])
+/* Searches an entered object. The reader is a copy, so the caller can search again. */
+static bool
+find_member(OutboxJson json, const char *field, OutboxJson *value)
 {
-	bool given[FIELD_COUNT] = {false};
 	char key[KEY_SIZE];
-	OutboxJson json;
-	OutboxJson value;
 
-	enter(&json, config);
-	while (next_member(&json, key, &value))
+	while (next_member(&json, key, value))
 	{
-		const Field *field = find_field(key);
-		const char *fault = field == NULL ? "is not part of a stream's configuration" : check_value(field, value);
-		const char *words = field != NULL && field->words != NULL ? field->words : "";
-
-		if (fault == NULL && !given[field - fields])
-		{
-			given[field - fields] = true;
-			continue;
-		}
-		snprintf(complaint, OUTBOX_STREAM_COMPLAINT_SIZE, "Field \"%s\" %s%s.", key, fault != NULL ? fault : "is given twice", fault != NULL ? words : "");
-		return false;
+		if (strcasecmp(key, field) == 0)
+			return true;
 	}
-	if (outbox_json_ended(&json))
-		return true;
-	snprintf(complaint, OUTBOX_STREAM_COMPLAINT_SIZE, "The value is not a JSON object.");
 	return false;
 }
 
 static bool
 find_value(const char *config, const char *field, OutboxJson *value)
 {
-	char key[KEY_SIZE];
 	OutboxJson json;
 
 	enter(&json, config);
-	while (next_member(&json, key, value))
+	return find_member(json, field, value);
+}
+
+bool
+outbox_stream_config_check(const char *config, char complaint[OUTBOX_STREAM_COMPLAINT_SIZE])
+{
+	char key[KEY_SIZE];
+	OutboxJson json;
+	OutboxJson value;
+	OutboxJson again;
+
+	enter(&json, config);
+	while (next_member(&json, key, &value))
 	{
-		if (strcmp(key, field) == 0)
-			return true;
+		const Field *field = find_field(key);
+		const char *fault = field == NULL ? NULL : check_value(field, value);
+		const char *words = fault != NULL && field->words != NULL ? field->words : "";
+
+		if (key[0] == '\0' || key[strspn(key, NAME_CHARACTERS)] != '\0')
+			fault = "has no valid name";
+		else if (fault == NULL && find_member(json, key, &again))
+			fault = "is given twice";
+		if (fault == NULL)
+			continue;
+		snprintf(complaint, OUTBOX_STREAM_COMPLAINT_SIZE, "Field \"%s\" %s%s.", key, fault, words);
+		return false;
 	}
+	if (outbox_json_ended(&json))
+		return true;
+	snprintf(complaint, OUTBOX_STREAM_COMPLAINT_SIZE, "The value is not a JSON object.");
 	return false;
 }
 
@@ -223,6 +187,45 @@ outbox_stream_config_has(const char *config, const char *field)
 	OutboxJson value;
 
 	return find_value(config, field, &value);
+}
+
+/* The server leaves a field with such a value out of its answers, and none of them asks for anything. */
+static bool
+is_unset(OutboxJson value)
+{
+	static const char *const unset[] = {"null", "false", "0", "\"\"", "\"none\"", "\"default\""};
+	char key[KEY_SIZE];
+	size_t len = (size_t) (value.end - value.at);
+
+	for (size_t i = 0; i < sizeof(unset) / sizeof(unset[0]); i++)
+	{
+		if (len == strlen(unset[i]) && memcmp(value.at, unset[i], len) == 0)
+			return true;
+	}
+	if (*value.at == '[')
+		return outbox_json_enter_array(&value) && !outbox_json_element(&value);
+	return outbox_json_enter(&value) && !outbox_json_copy_key(&value, key, sizeof(key));
+}
+
+void
+outbox_stream_config_find_lacking(const char *config, const char *answer, size_t len, char *lacking, size_t size)
+{
+	char key[KEY_SIZE];
+	OutboxJson json;
+	OutboxJson actual;
+	OutboxJson value;
+	size_t used = 0;
+
+	lacking[0] = '\0';
+	outbox_json_begin(&json, answer, len);
+	if (!outbox_json_enter(&json) || !find_member(json, "config", &actual) || !outbox_json_enter(&actual))
+		return;
+	enter(&json, config);
+	while (next_member(&json, key, &value))
+	{
+		if (used + 2 + strlen(key) < size && !is_unset(value) && !find_member(actual, key, &value))
+			used += (size_t) snprintf(lacking + used, size - used, "%s%s", used > 0 ? ", " : "", key);
+	}
 }
 
 static void
@@ -247,7 +250,7 @@ put_members_except(OutboxBuffer *out, const char *config, bool with_routes, cons
 	{
 		const Field *field = find_field(key);
 
-		if (field == NULL || (field->routes && !with_routes) || outbox_stream_config_has(other, key))
+		if ((field != NULL && field->routes && !with_routes) || outbox_stream_config_has(other, key))
 			continue;
 		put_key(out, key);
 		outbox_buffer_put(out, value.at, (size_t) (value.end - value.at));

@@ -31,6 +31,9 @@ extern bool outbox_stream_config_check(const char *config, char complaint[OUTBOX
 extern bool outbox_stream_config_has(const char *config, const char *field);
 extern void outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defaults, OutboxBuffer *request);
 
+/* Lists the configuration's fields that an answer to STREAM.INFO doesn't have, as many as fit. */
+extern void outbox_stream_config_find_lacking(const char *config, const char *answer, size_t len, char *lacking, size_t size);
+
 /* Leaves out the fields that say where messages come from and go to, which no second stream can share. */
 extern void outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result);
 

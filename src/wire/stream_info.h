@@ -34,6 +34,7 @@ typedef struct OutboxStreamFacts
 	int64_t subjects;
 	int64_t account_bytes; /* in the stream's kind of storage, all replicas counted */
 	int64_t account_max_bytes;
+	char lacking[96]; /* fields of our configuration that the stream doesn't have, with commas between them */
 } OutboxStreamFacts;
 
 /* What a reader of the whole stream needs beside the facts. Times are RFC 3339 texts, or empty. */

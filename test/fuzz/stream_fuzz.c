@@ -28,6 +28,8 @@ check_valid(const char *config)
 	outbox_buffer_put(&answer, request.data, request.length);
 	outbox_buffer_put_text(&answer, "}");
 	property(outbox_stream_info_read(answer.data, answer.length, &facts, &subjects));
+	outbox_stream_config_find_lacking(config, answer.data, answer.length, facts.lacking, sizeof(facts.lacking));
+	property(facts.lacking[0] == '\0');
 	property(!facts.no_ack && facts.replicas >= 1 && facts.replicas <= 5);
 	property(outbox_stream_config_has(config, "subjects") || outbox_subject_list_covers(&subjects, "s.a"));
 
@@ -48,6 +50,7 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
 	(void) outbox_stream_info_read((const char *) data, size, &facts, &subjects);
 	(void) outbox_account_info_read((const char *) data, size, &facts);
+	outbox_stream_config_find_lacking("{\"a\": 1, \"b\": [2]}", (const char *) data, size, facts.lacking, sizeof(facts.lacking));
 	if (outbox_stream_config_check(config, complaint))
 		check_valid(config);
 	free(config);

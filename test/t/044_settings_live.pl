@@ -61,7 +61,7 @@ my %setting = (
 		},
 	},
 	allow_reset => { context => 'superuser', live => 0, invalid => [ 'maybe', '2', '' ] },
-	stream_config => { context => 'superuser', invalid => [ 'max_age', '{"max_ages": 0}' ], valid => [ '{"max_bytes": 1000000000}', '{}' ] },
+	stream_config => { context => 'superuser', invalid => [ 'max_age', '{"max_age": 1}' ], valid => [ '{"max_bytes": 1000000000}', '{}' ] },
 	stream_create => { context => 'superuser', invalid => [ 'maybe', '2', '' ], valid => [ 'off', 'false' ] },
 	subject_template => {
 		context => 'superuser',

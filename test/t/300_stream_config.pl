@@ -42,16 +42,13 @@ my %invalid = (
 	'[]' => 'The value is not a JSON object.',
 	'{"max_bytes": 1' => 'The value is not a JSON object.',
 	'{} x' => 'The value is not a JSON object.',
-	'{"max_ages": 0}' => 'Field "max_ages" is not part of',
+	'{"max age": 0}' => 'Field "max age" has no valid name',
+	'{"No_Ack": true}' => 'Field "No_Ack" must be false',
 	'{"max_age": "7d"}' => 'Field "max_age" must be a whole number of nanoseconds',
 	'{"max_age": 3600}' => 'Field "max_age" must be a whole number of nanoseconds',
-	'{"max_bytes": 1e9}' => 'Field "max_bytes" must be a whole number',
 	'{"max_bytes": 1, "max_bytes": 2}' => 'Field "max_bytes" is given twice',
 	'{"num_replicas": 7}' => 'Field "num_replicas" must be a number from 1 to 5',
-	'{"storage": "disk"}' => 'Field "storage" must be "file" or "memory"',
-	'{"placement": "east"}' => 'Field "placement" must be an object',
 	'{"subjects": ["a", 1]}' => 'Field "subjects" must be an array of one or more subjects',
-	'{"deny_purge": 1}' => 'Field "deny_purge" must be true or false',
 	'{"no_ack": true}' => 'Field "no_ack" must be false',
 	'{"name": "X"}' => 'Field "name" is not allowed',
 	'{"mirror": {"name": "X"}}' => 'Field "mirror" is not allowed');
@@ -71,28 +68,41 @@ ok(wait_for_query($node, $db, 'SELECT state FROM outbox.replays', expected => 'd
 config_has($nats, 'AGAIN', max_bytes => 1e6, subjects => ['again.merged.>']);
 
 my @command = ('outbox-replay', '--from-database', $node->connstr($db), '--to-nats', $nats->url, qw(--stream COMMAND --subject-prefix command --create-stream --quiet));
-command_fails_like([ @command, '--stream-config', '{"max_byte": 1}' ], qr/--stream-config is invalid: Field "max_byte"/, 'the command refuses an invalid one');
+command_fails_like([ @command, '--stream-config', '{"sealed": true}' ], qr/--stream-config is invalid: Field "sealed"/, 'the command refuses an invalid one');
 command_ok([ @command, '--stream-config', '{"max_bytes": 500000}' ], '... and takes a valid one');
 config_has($nats, 'COMMAND', max_bytes => 500_000);
+$node->command_checks_all([ @command, '--stream-config', '{"max_byte": 1}' ], 0, [qr/^$/], [qr/warning: .*"COMMAND".*: max_byte$/m], 'it names a field that the stream lacks');
 
 make_stream($nats, 'EXISTING', subjects => ['existing.>'], storage => 'memory');
 use_stream($node, 'EXISTING');
-ok(findings($node, 'EXISTING', 'warning: acknowledges events that are not on disk', $no_limit, $subjects), 'an existing stream is used as it is');
+ok(findings($node, 'EXISTING', 'warning: acknowledges events that are not on disk', $no_limit, 'warning: lacks configured fields: description', $subjects), 'an existing stream is used as it is');
 config_has($nats, 'EXISTING', max_age => 0, max_bytes => -1, subjects => ['existing.>']);
 
+# --- a field that the server doesn't know: an older one ignores it, a newer one refuses it
+use_stream($node, 'FUTURE', q{outbox.stream_config = '{"max_age": 60000000000, "future": {"a": 1}, "max_byte": 5, "unused": false, "sources": [ ]}'});
+ok( wait_for_query($node, $db, q{SELECT EXISTS (SELECT FROM outbox.lint() WHERE object = 'stream FUTURE' AND problem ~ ': future, max_byte$')
+		OR EXISTS (SELECT FROM outbox.health() WHERE reason = 'stream_trouble' AND detail ~ 'could not create stream "FUTURE".*"future"')}),
+	'a field that we do not know goes to the server, and is named if the stream lacks it');
+
 # --- what only the server can refuse
+use_stream($node, 'DISK', q{outbox.stream_config = '{"storage": "disk"}'});
+ok(wait_for_query($node, $db, q{SELECT detail ~ 'could not create stream "DISK": .*; see outbox.stream_config' FROM outbox.health() WHERE reason = 'stream_trouble'}),
+	'health() shows that the server refuses a value');
 use_stream($node, 'THREE', q{outbox.stream_config = '{"num_replicas": 3}'});
 ok(wait_for_query($node, $db, q{SELECT detail ~ 'could not create stream "THREE": .*\(10074\); see "num_replicas"' FROM outbox.health() WHERE reason = 'stream_trouble'}),
 	'replicas that the user wants are not given up');
 
 SKIP:
 {
-	skip('NEWER_NATS_SERVER names no nats-server of 2.12 or newer', 4) unless $ENV{NEWER_NATS_SERVER};
+	skip('NEWER_NATS_SERVER names no nats-server of 2.12 or newer', 5) unless $ENV{NEWER_NATS_SERVER};
 	my $newer = OutboxNats->start(program => $ENV{NEWER_NATS_SERVER});
 
 	use_stream($node, 'ABLE', "outbox.nats_url = '" . $newer->url . "'", q{outbox.stream_config = '{"compression": "s2", "allow_msg_ttl": false}'});
 	ok(wait_stream($node, 'ABLE', 'active'), 'a newer server');
 	config_has($newer, 'ABLE', compression => 's2', allow_atomic => JSON::PP::true, allow_msg_ttl => JSON::PP::false, num_replicas => 1);
+	use_stream($node, 'STRICT', q{outbox.stream_config = '{"future": 1}'});
+	ok(wait_for_query($node, $db, q{SELECT detail ~ 'could not create stream "STRICT".*"future"' FROM outbox.health() WHERE reason = 'stream_trouble'}),
+		'... refuses a field that it does not know, and health() names that');
 	use_stream($node, 'ASYNC', q{outbox.stream_config = '{"persist_mode": "async"}'});
 	ok(wait_stream($node, 'ASYNC', 'active'), 'a default of ours gives way to a field that excludes it');
 	config_has($newer, 'ASYNC', persist_mode => 'async');

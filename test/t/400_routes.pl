@@ -103,7 +103,7 @@ my @bad = (
 	[ q{'x', 'X', partitions => 0}, '22023', qr/1 to 64 partitions/ ],
 	[ q{'x', 'X', 'x.{event_type}.{partition}', 2}, '22023', qr/before any other placeholder/ ],
 	[ q{'x', 'X', 'x.{type}'}, '22023', qr/unknown placeholder/ ],
-	[ q{'x', 'X', stream_config => '{"max_aeg": 1}'}, '22023', qr/max_aeg/ ],
+	[ q{'x', 'X', stream_config => '{"no_ack": true}'}, '22023', qr/no_ack/ ],
 	[ q{'x', 'X', partitions => 60}, '54000', qr/limit is 64/ ],
 	[ q{'x', 'X', 'billing.x.{event_type}'}, '42P17', qr/collide with those of stream "BILLING"/ ],
 	[ q{'x', 'X', 'outbox.x'}, '42P17', qr/collide with those of stream "OUTBOX"/ ],

@@ -60,6 +60,8 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 		outbox_player_poll(&run->player, cli_now_us(), OUTBOX_LIVE_ACTIVE);
 		(void) broker_poll(*broker, &none, 1);
 		broker_get_status(*broker, &status);
+		if (status.state == BROKER_ONLINE && status.facts.lacking[0] != '\0')
+			fprintf(stderr, "outbox-replay: warning: stream \"%s\" lacks these configured fields: %s\n", target->stream, status.facts.lacking);
 		if (status.state == BROKER_ONLINE)
 			return;
 		if (cli_interrupted)
