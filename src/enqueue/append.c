@@ -82,9 +82,9 @@ describe_key(void *arg, int index)
 /*
  * Locks the aggregates of all events, and the event_ids that the caller gave,
  * so that of two transactions with the same event_id the second sees what the
- * first did. Sorted and distinct. Whether any event_id was given.
+ * first did. Sorted and distinct.
  */
-static bool
+static void
 lock_keys(int count, OutboxNameEvent name_event, void *arg)
 {
 	Key		   *keys = palloc_extended(sizeof(Key) * count * 2, MCXT_ALLOC_HUGE);
@@ -92,7 +92,6 @@ lock_keys(int count, OutboxNameEvent name_event, void *arg)
 	KeyContext	context = {keys, name_event, arg};
 	int			key_count = 0;
 	int			distinct = 0;
-	bool		ids = false;
 
 	for (int i = 0; i < count; i++)
 	{
@@ -102,7 +101,6 @@ lock_keys(int count, OutboxNameEvent name_event, void *arg)
 		keys[key_count++] = (Key) {outbox_log_aggregate_hash(name.aggregate_type, name.aggregate_type_len,
 															 name.aggregate_id, name.aggregate_id_len),
 								   i, false};
-		ids |= name.event_id != NULL;
 		if (name.event_id != NULL)
 			keys[key_count++] = (Key) {outbox_log_event_id_key(name.event_id), i, true};
 	}
@@ -118,7 +116,6 @@ lock_keys(int count, OutboxNameEvent name_event, void *arg)
 	outbox_aggregate_lock_acquire(values, distinct, describe_key, &context);
 	pfree(values);
 	pfree(keys);
-	return ids;
 }
 
 /* Whether a row that the index finds by the key has the event_id. */
@@ -296,7 +293,6 @@ OutboxAppend *
 outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnConflict on_conflict)
 {
 	OutboxAppend *append = palloc(sizeof(OutboxAppend));
-	bool		ids;
 
 	refuse_read_only();
 	PreventCommandIfParallelMode("outbox.enqueue()");
@@ -308,11 +304,11 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 	outbox_backlog_check(append->database);
 
 	(void) GetTopTransactionId();
-	ids = lock_keys(count, name_event, arg);
+	lock_keys(count, name_event, arg);
 	if (append->database != NULL)
 		outbox_feed_announce(append->database);
 	append->child = outbox_ring_choose(append->database, append->catalog);
-	outbox_writer_open(&append->writer, append->catalog->log[append->child], ids ? InvalidOid : append->catalog->log_event[append->child]);
+	outbox_writer_open(&append->writer, append->catalog->log[append->child]);
 	append->writer.written = append->database != NULL ? keep_row : NULL;
 	append->writer.written_arg = append;
 	return append;

@@ -7,22 +7,16 @@
  * got triggers or row security is refused, because they would be bypassed.
  * The exception is the trigger of pg_repack, see repack.c.
  *
- * To set up the executor costs a single row as much as an index does. So it is
- * there only for what needs it: a CHECK, an error, an index that isn't simple.
- *
  * Rows are collected and written together, as COPY does: one WAL record for all
  * that go onto a page.
  */
 #include "postgres.h"
 
-#include "access/genam.h"
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/toast_compression.h"
 #include "access/toast_internals.h"
 #include "access/xact.h"
-#include "catalog/index.h"
-#include "catalog/pg_am.h"
 #include "commands/trigger.h"
 #include "executor/executor.h"
 #include "executor/tuptable.h"
@@ -72,93 +66,19 @@ check_plain(OutboxWriter *writer)
 				 errhint("Remove them from the tables of schema \"outbox\".")));
 }
 
-/* Sets the executor up, if it isn't yet. */
-static void
-need_executor(OutboxWriter *writer)
-{
-	MemoryContext caller;
-
-	if (writer->estate != NULL)
-		return;
-	caller = MemoryContextSwitchTo(writer->context);
-	writer->estate = CreateExecutorState();
-	/* All that InitResultRelInfo() would add is a copy of the triggers. */
-	writer->result = makeNode(ResultRelInfo);
-	writer->result->ri_RelationDesc = writer->relation;
-	MemoryContextSwitchTo(caller);
-}
-
-/* Of plain columns and all rows, checked at once, and of a kind that wants to know no more than that. */
-static bool
-is_simple(Relation index)
-{
-	Form_pg_index form = index->rd_index;
-
-	return (index->rd_rel->relam == BTREE_AM_OID || index->rd_rel->relam == BRIN_AM_OID) && form->indisready &&
-		form->indimmediate && !form->indisexclusion && heap_attisnull(index->rd_indextuple, Anum_pg_index_indexprs, NULL) &&
-		heap_attisnull(index->rd_indextuple, Anum_pg_index_indpred, NULL);
-}
-
-static void
-add_simple_index(OutboxWriter *writer, Relation index)
-{
-	IndexInfo  *info = makeNode(IndexInfo);
-
-	info->ii_Context = writer->context;
-	writer->simple[writer->simple_count] = index;
-	writer->simple_info[writer->simple_count++] = info;
-}
-
-/* As ExecOpenIndices() does for each. room: for so many at most. */
-static void
-add_executor_index(OutboxWriter *writer, Relation index, int room)
-{
-	ResultRelInfo *result;
-
-	need_executor(writer);
-	result = writer->result;
-	if (result->ri_NumIndices == 0)
-	{
-		result->ri_IndexRelationDescs = palloc(sizeof(Relation) * room);
-		result->ri_IndexRelationInfo = palloc(sizeof(IndexInfo *) * room);
-	}
-	result->ri_IndexRelationDescs[result->ri_NumIndices] = index;
-	result->ri_IndexRelationInfo[result->ri_NumIndices++] = BuildIndexInfo(index);
-}
-
-static void
-open_indexes(OutboxWriter *writer, Oid except)
-{
-	List	   *indexes = RelationGetIndexList(writer->relation);
-	ListCell   *cell;
-
-	foreach(cell, indexes)
-	{
-		Relation	index;
-
-		if (lfirst_oid(cell) == except)
-			continue;
-		index = index_open(lfirst_oid(cell), RowExclusiveLock);
-		if (writer->simple_count < OUTBOX_WRITER_SIMPLE && is_simple(index))
-			add_simple_index(writer, index);
-		else
-			add_executor_index(writer, index, list_length(indexes));
-	}
-	list_free(indexes);
-}
-
-/*
- * Opens a table for inserts in the current transaction; everything is palloc'd in the current context. No row will
- * belong into except_index, a partial one (or InvalidOid): that one is left alone.
- */
+/* Opens a table for inserts in the current transaction; everything is palloc'd in the current context. */
 void
-outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index)
+outbox_writer_open(OutboxWriter *writer, Oid relid)
 {
 	memset(writer, 0, offsetof(OutboxWriter, slots));
 	writer->context = CurrentMemoryContext;
 	writer->relation = table_open(relid, RowExclusiveLock);
 	check_plain(writer);
-	open_indexes(writer, except_index);
+	writer->estate = CreateExecutorState();
+	/* All that InitResultRelInfo() would add is a copy of the triggers. */
+	writer->result = makeNode(ResultRelInfo);
+	writer->result->ri_RelationDesc = writer->relation;
+	ExecOpenIndices(writer->result, false);
 }
 
 /*
@@ -214,20 +134,6 @@ fit_columns(OutboxWriter *writer, TupleTableSlot *slot, const bool *nulls, int c
 	return Min(columns, count);
 }
 
-/* False: the row keeps all constraints of its table. */
-static bool
-may_be_refused(TupleTableSlot *slot)
-{
-	TupleDesc	desc = slot->tts_tupleDescriptor;
-
-	for (int i = 0; i < desc->natts; i++)
-	{
-		if (slot->tts_isnull[i] && TupleDescAttr(desc, i)->attnotnull)
-			return true;
-	}
-	return desc->constr != NULL && desc->constr->num_check > 0;
-}
-
 /*
  * Takes one row, which is copied; values and nulls have count entries, one for
  * every column. Nobody sees it, this transaction neither, before the flush.
@@ -243,39 +149,14 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 	memcpy(slot->tts_values, values, count * sizeof(Datum));
 	memcpy(slot->tts_isnull, nulls, count * sizeof(bool));
 	ExecStoreVirtualTuple(slot);
-	if (!writer->skips_checks && may_be_refused(slot))
-	{
-		need_executor(writer);
+	if (RelationGetDescr(writer->relation)->constr != NULL)
 		ExecConstraints(writer->result, slot, writer->estate);
-	}
 	ExecMaterializeSlot(slot);
 	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
 	writer->row_count++;
 	writer->row_bytes += tuple->t_len;
 	if (writer->row_count == OUTBOX_WRITER_ROWS || writer->row_bytes >= MAX_BYTES)
 		outbox_writer_flush(writer);
-}
-
-/* Of a written row, into all indexes. */
-static void
-insert_entries(OutboxWriter *writer, TupleTableSlot *slot)
-{
-	for (int i = 0; i < writer->simple_count; i++)
-	{
-		Relation	index = writer->simple[i];
-		Datum		values[INDEX_MAX_KEYS];
-		bool		nulls[INDEX_MAX_KEYS];
-
-		for (int column = 0; column < index->rd_index->indnatts; column++)
-			values[column] = slot_getattr(slot, index->rd_index->indkey.values[column], &nulls[column]);
-		(void) index_insert(index, values, nulls, &slot->tts_tid, writer->relation,
-							index->rd_index->indisunique ? UNIQUE_CHECK_YES : UNIQUE_CHECK_NO, false, writer->simple_info[i]);
-	}
-	if (writer->estate != NULL)
-	{
-		outbox_insert_index_tuples(writer->result, slot, writer->estate);
-		ResetPerTupleExprContext(writer->estate);
-	}
 }
 
 /* Writes the rows taken so far, in their order. */
@@ -288,7 +169,8 @@ outbox_writer_flush(OutboxWriter *writer)
 		table_multi_insert(writer->relation, writer->slots, writer->row_count, GetCurrentCommandId(true), 0, NULL);
 	for (int i = 0; i < writer->row_count; i++)
 	{
-		insert_entries(writer, writer->slots[i]);
+		outbox_insert_index_tuples(writer->result, writer->slots[i], writer->estate);
+		ResetPerTupleExprContext(writer->estate);
 		if (unlikely(writer->repack != NULL))
 			outbox_repack_note_row(writer->relation, writer->repack, writer->slots[i]);
 		if (writer->written != NULL)
@@ -299,16 +181,6 @@ outbox_writer_flush(OutboxWriter *writer)
 	writer->row_bytes = 0;
 }
 
-static void
-close_indexes(Relation *indexes, IndexInfo **infos, int count)
-{
-	for (int i = 0; i < count; i++)
-	{
-		outbox_index_insert_cleanup(indexes[i], infos[i]);
-		index_close(indexes[i], NoLock);
-	}
-}
-
 /* Flushes, and closes what open opened; the locks are kept to the end of the transaction. */
 void
 outbox_writer_close(OutboxWriter *writer)
@@ -316,11 +188,7 @@ outbox_writer_close(OutboxWriter *writer)
 	outbox_writer_flush(writer);
 	for (int i = 0; i < writer->slot_count; i++)
 		ExecDropSingleTupleTableSlot(writer->slots[i]);
-	close_indexes(writer->simple, writer->simple_info, writer->simple_count);
-	if (writer->estate != NULL)
-	{
-		close_indexes(writer->result->ri_IndexRelationDescs, writer->result->ri_IndexRelationInfo, writer->result->ri_NumIndices);
-		FreeExecutorState(writer->estate);
-	}
+	ExecCloseIndices(writer->result);
+	FreeExecutorState(writer->estate);
 	table_close(writer->relation, NoLock);
 }

@@ -158,9 +158,7 @@ write_ledger(OutboxRelay *relay, TimestampTz now)
 			if (home != -1)
 				outbox_writer_close(&writer);
 			home = entry->home;
-			outbox_writer_open(&writer, catalog->ledger[outbox_home_child(home)], InvalidOid);
-			/* Otherwise each transaction would parse and plan the constraint ledger_positions. */
-			writer.skips_checks = true;
+			outbox_writer_open(&writer, catalog->ledger[outbox_home_child(home)]);
 		}
 		insert_ledger_row(relay, &writer, entry, next - first, now);
 	}

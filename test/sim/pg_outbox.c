@@ -1,6 +1,6 @@
 /*
  * pg_outbox.c
- *	  Stands in for src/log/log_scan.c, src/log/held.c, src/wire/encode.c, src/enqueue/event_id.c and src/log/writer.c,
+ *	  Stands in for src/log/log_scan.c, src/log/held.c, src/wire/encode.h, src/enqueue/event_id.c and src/log/writer.c,
  *	  which know the layout of real rows and messages, for src/enqueue/enqueued.c and src/log/standing.c.
  */
 #include "table.h"
@@ -223,7 +223,7 @@ outbox_event_id_position(const OutboxCatalog *catalog, const pg_uuid_t *id, int 
 /* ---------- src/log/writer.c ---------- */
 
 void
-outbox_writer_open(OutboxWriter *writer, Oid relid, Oid except_index)
+outbox_writer_open(OutboxWriter *writer, Oid relid)
 {
 	sim_maybe_pass();
 	writer->relation = sim_relation(relid);
