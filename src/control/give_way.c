@@ -43,6 +43,9 @@
 /* This backend keeps our processes out of a database, until the end of its transaction at the latest. */
 static bool keeps_out = false;
 
+/* The command is ALTER DATABASE ... SET TABLESPACE, which keeps its lock through a commit of its own. */
+static bool is_moving = false;
+
 /* Adds a process to the list, unless it is this one, which may be a handler's. signal: 0, or what it is to get. */
 static void
 add_process(StringInfo list, const char *name, pg_atomic_uint32 *pid, int signal)
@@ -216,9 +219,11 @@ outbox_give_way_before(Node *statement, bool top_level)
 	if (drops_extension(statement))
 		outbox_give_way_until_commit();
 	dboid = database_wanted(statement, top_level);
-	if (OidIsValid(dboid))
-		send_away(dboid);
-	return OidIsValid(dboid);
+	if (!OidIsValid(dboid))
+		return false;
+	is_moving = IsA(statement, AlterDatabaseStmt);
+	send_away(dboid);
+	return true;
 }
 
 /* The processes may come back. They wait for what the transaction has locked. */
@@ -227,7 +232,7 @@ outbox_give_way_end(void)
 {
 	if (!keeps_out)
 		return;
-	keeps_out = false;
+	keeps_out = is_moving = false;
 	outbox_give_way_set(InvalidOid);
 	outbox_shmem_wake_launcher();
 }
@@ -326,7 +331,8 @@ outbox_give_way_xact_callback(XactEvent event, void *arg)
 		case XACT_EVENT_ABORT:
 		case XACT_EVENT_PREPARE:
 			any_altered = others_served = false;
-			outbox_give_way_end();
+			if (!is_moving || event == XACT_EVENT_ABORT)
+				outbox_give_way_end();
 			break;
 		default:
 			break;
