@@ -21,7 +21,7 @@
 #include "log/database.h"
 #include "log/standing.h"
 #include "relay/session.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
 #include "runtime/relays.h"

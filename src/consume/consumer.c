@@ -40,7 +40,7 @@
 #include "log/standing.h"
 #include "runtime/clock.h"
 #include "runtime/compat.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 #include "runtime/lock_waits.h"
 #include "runtime/nats_client.h"

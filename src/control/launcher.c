@@ -52,7 +52,7 @@
 #include "runtime/cleaning.h"
 #include "runtime/clock.h"
 #include "runtime/compat.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/lock_waits.h"
 #include "runtime/ownership.h"
 #include "runtime/pool.h"

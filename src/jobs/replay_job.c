@@ -27,7 +27,7 @@
 #include "log/standing.h"
 #include "log/text.h"
 #include "jobs/replay_job.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 
 /* In pg_locks: locktype advisory, objsubid 105; classid and objid are the beginning of the batch's id. */

@@ -41,7 +41,7 @@
 #include "relay/turn.h"
 #include "runtime/aggregate_lock.h"
 #include "runtime/clock.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
 #include "runtime/relays.h"

@@ -27,7 +27,7 @@
 #include "log/standing.h"
 #include "relay/membership.h"
 #include "relay/store.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/feed.h"
 #include "runtime/relays.h"
 

@@ -34,7 +34,7 @@
 #include "runtime/cleaning.h"
 #include "runtime/clock.h"
 #include "runtime/compat.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 #include "runtime/pool.h"
 #include "runtime/settings.h"

@@ -12,7 +12,7 @@
  *
  * No text made here contains a value, since values can hold secrets.
  */
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 
 #include <sys/stat.h>
 

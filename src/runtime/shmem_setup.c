@@ -22,7 +22,7 @@
 #include "runtime/children.h"
 #include "runtime/cleaning.h"
 #include "runtime/compat.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/consumers.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"

@@ -15,7 +15,7 @@
 #include "utils/builtins.h"
 
 #include "verify/verify_private.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/replayers.h"
 #include "runtime/worker.h"
 

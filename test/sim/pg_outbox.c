@@ -22,7 +22,7 @@
 #include "log/routes.h"
 #include "log/standing.h"
 #include "log/writer.h"
-#include "runtime/config_check.h"
+#include "runtime/invalid_settings.h"
 #include "runtime/worker.h"
 
 /* ---------- src/log/log_scan.c ---------- */

@@ -1,9 +1,9 @@
 /*
- * config_check.h
+ * invalid_settings.h
  *	  Whether an invalid outbox.* setting forbids some work.
  */
-#ifndef OUTBOX_CONFIG_CHECK_H
-#define OUTBOX_CONFIG_CHECK_H
+#ifndef OUTBOX_INVALID_SETTINGS_H
+#define OUTBOX_INVALID_SETTINGS_H
 
 #include "postgres.h"
 
@@ -42,4 +42,4 @@ extern bool outbox_config_forbade(OutboxWork work);
 /* Raises an error if the work must wait. */
 extern void outbox_config_require(OutboxWork work);
 
-#endif /* OUTBOX_CONFIG_CHECK_H */
+#endif /* OUTBOX_INVALID_SETTINGS_H */
