@@ -545,7 +545,9 @@ sub new_cluster
 
 	$node->init(allows_streaming => $opt{allows_streaming}, extra => $opt{initdb} // []);
 	$conf .= "wal_level = replica\nmax_wal_senders = 10\n" unless $opt{allows_streaming};
-	$conf .= "outbox.nats_url = '" . $opt{nats}->url . "'\n" if $opt{nats};
+	# The default URL could lead to a server of the machine. A free port is reserved for this file.
+	my $url = $opt{nats} ? $opt{nats}->url : 'nats://127.0.0.1:' . PostgreSQL::Test::Cluster::get_free_port();
+	$conf .= "outbox.nats_url = '$url'\n";
 	$conf .= "$opt{extra}\n" if defined $opt{extra};
 	$conf .= "$ENV{OUTBOX_TEST_CONF}\n" if defined $ENV{OUTBOX_TEST_CONF};
 	$node->append_conf('postgresql.conf', $conf);
