@@ -110,9 +110,15 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 
 
 -- ---- sql/install/19-own-rows.sql
 
+CREATE FUNCTION outbox.own_rows_only() RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE RETURN true;
+COMMENT ON FUNCTION outbox.own_rows_only() IS
+'a role that may execute this sees only its own rows of a view on which it has column privileges';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT unnest('{producer, consumer}'::text[]), 'EXECUTE', 'own_rows_only', '1.2.0';
 CREATE FUNCTION outbox.may_read_all(view name) RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE
 BEGIN ATOMIC
     SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') OR NOT pg_catalog.has_any_column_privilege(c.oid, 'SELECT')
+        OR NOT pg_catalog.has_function_privilege('outbox.own_rows_only()'::pg_catalog.regprocedure, 'EXECUTE')
     FROM pg_catalog.pg_class c
     WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = $1;
 END;

@@ -13,6 +13,7 @@
 
 #include "access/xact.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_proc.h"
 #include "commands/trigger.h"
 #include "executor/spi.h"
 #include "fmgr.h"
@@ -24,7 +25,7 @@
 #include "tcop/tcopprot.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
-#include "utils/lsyscache.h"
+#include "utils/syscache.h"
 #include "utils/snapmgr.h"
 
 #include "log/database.h"
@@ -111,15 +112,26 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
+/* The SQL objects of earlier versions lack the function, and let only monitors ask. */
+static bool
+may_read_all(void)
+{
+	Oid argument = NAMEOID;
+	Oid function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("may_read_all"), PointerGetDatum(buildoidvector(&argument, 1)),
+								   ObjectIdGetDatum(get_namespace_oid(OUTBOX_SCHEMA, false)));
+	NameData view;
+
+	namestrcpy(&view, "subscriptions");
+	return !OidIsValid(function) || DatumGetBool(OidFunctionCall1(function, NameGetDatum(&view)));
+}
+
 /* outbox.subscription_states(), which shows a role the same subscriptions as the view does. */
 Datum
 outbox_subscription_states(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
-	Oid view = get_relname_relid("subscriptions", get_namespace_oid(OUTBOX_SCHEMA, false));
-	bool sees_all = pg_class_aclcheck(view, GetUserId(), ACL_SELECT) == ACLCHECK_OK ||
-		pg_attribute_aclcheck_all(view, GetUserId(), ACL_SELECT, ACLMASK_ANY) != ACLCHECK_OK;
+	bool sees_all = may_read_all();
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int i = 0; database != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)

@@ -62,4 +62,17 @@ like(as_role('dashboard', 'TABLE errors'), qr/^SQLSTATE P0001/, "... but not a h
 is(as_role('other', 'CREATE TEMP VIEW mine AS TABLE outbox.subscriptions; SELECT count(*) FROM mine'), 0,
 	'a consumer gains nothing by a view of its own');
 
+sql(q{
+	CREATE ROLE watcher;
+	GRANT USAGE ON SCHEMA outbox TO watcher;
+	GRANT SELECT (durable, applied) ON outbox.subscriptions TO watcher;
+	GRANT SELECT (name) ON outbox.captures TO watcher;
+	GRANT EXECUTE ON FUNCTION outbox.subscription_states() TO watcher;
+	REVOKE SELECT (handler) ON outbox.subscriptions FROM other;
+	REVOKE EXECUTE ON FUNCTION outbox.subscribe FROM other});
+is(as_role('watcher', 'SELECT count(applied), (SELECT count(name) FROM outbox.captures) FROM outbox.subscriptions'), '1|1',
+	'a role that was granted some columns by hand reads all rows');
+is(as_role('other', 'SELECT count(durable), (SELECT count(*) FROM outbox.subscription_states()) FROM outbox.subscriptions'), '0|0',
+	'a consumer gains nothing by losing a privilege');
+
 done_testing();
