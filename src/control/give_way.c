@@ -253,11 +253,13 @@ outbox_give_way_until_commit(void)
 		if (catalog != NULL)
 			LockRelationOid(catalog->sequence, AccessExclusiveLock);
 	}
-	PG_FINALLY();
+	PG_CATCH();
 	{
 		outbox_give_way_end();
+		PG_RE_THROW();
 	}
 	PG_END_TRY();
+	outbox_give_way_end();
 }
 
 /* ---------------------------------------------------------------- settings */
