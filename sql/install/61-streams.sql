@@ -62,7 +62,7 @@ BEGIN
     SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.fields,
            'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
            format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
-                  s.stream), 'warning'
+                  outbox.shell_word(s.stream)), 'warning'
     FROM (SELECT DISTINCT ON (stream) * FROM outbox.lacking_stream_fields() ORDER BY stream, looked_at DESC) s
     WHERE s.fields <> ''
     UNION ALL

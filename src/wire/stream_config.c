@@ -18,6 +18,9 @@
 #define KEY_SIZE 64
 #define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
 
+/* Fields are compared with each other, and nothing can cancel that. nats-server 2.15 has about 40. */
+#define MAX_FIELDS 100
+
 /* nats-server refuses shorter durations. A smaller number was probably meant as seconds. */
 #define SHORTEST_NS 100000000
 
@@ -160,12 +163,17 @@ outbox_stream_config_check(const char *config, char complaint[OUTBOX_STREAM_COMP
 	OutboxJson again;
 
 	enter(&json, config);
-	while (next_member(&json, key, &value))
+	for (int count = 1; next_member(&json, key, &value); count++)
 	{
 		const Field *field = find_field(key);
 		const char *fault = field == NULL ? NULL : check_value(field, value);
 		const char *words = fault != NULL && field->words != NULL ? field->words : "";
 
+		if (count > MAX_FIELDS)
+		{
+			snprintf(complaint, OUTBOX_STREAM_COMPLAINT_SIZE, "The object has more than %d fields.", MAX_FIELDS);
+			return false;
+		}
 		if (key[0] == '\0' || key[strspn(key, NAME_CHARACTERS)] != '\0')
 			fault = "has no valid name";
 		else if (fault == NULL && find_member(json, key, &again))

@@ -55,6 +55,8 @@ my %invalid = (
 my @values = sort keys %invalid;
 my @errors = sqlstates($node, $db, map { "SET outbox.stream_config = '$_'" } @values);
 like("@{ $errors[$_] }", qr/^22023 .*\n\Q$invalid{ $values[$_] }\E.*\nExample: /, "refused: $values[$_]") foreach 0 .. $#values;
+my ($many) = sqlstates($node, $db, q{SELECT outbox.route('a', 'A', stream_config => jsonb_object_agg('f' || i, 1)) FROM generate_series(1, 101) i});
+like("@$many", qr/^22023 .*more than 100 fields/s, 'refused: more fields than a stream could have');
 
 # --- merged over the defaults
 use_stream($node, 'MERGED', q{outbox.stream_config = '{"max_age": 60000000000, "max_bytes": 1000000, "description": "a \"b\"", "subjects": ["merged.>", "more.*"]}'});
@@ -77,6 +79,10 @@ make_stream($nats, 'EXISTING', subjects => ['existing.>'], storage => 'memory');
 use_stream($node, 'EXISTING');
 ok(findings($node, 'EXISTING', 'warning: acknowledges events that are not on disk', $no_limit, 'warning: lacks configured fields: description', $subjects), 'an existing stream is used as it is');
 config_has($nats, 'EXISTING', max_age => 0, max_bytes => -1, subjects => ['existing.>']);
+make_stream($nats, 'A$B', subjects => ['a$b.>']);
+use_stream($node, 'A$B');
+ok(wait_for_query($node, $db, q{SELECT remedy LIKE '%edit ''A$B''' FROM outbox.lint() WHERE object = 'stream A$B' AND problem ~ 'lacks'}),
+	'the remedy quotes the name for the shell');
 
 # --- a field that the server doesn't know: an older one ignores it, a newer one refuses it
 use_stream($node, 'FUTURE', q{outbox.stream_config = '{"max_age": 60000000000, "future": {"a": 1}, "max_byte": 5, "unused": false, "sources": [ ]}'});
