@@ -61,6 +61,12 @@ outbox_call_wait(const char *function, BackgroundWorkerHandle *handle, OutboxWor
 				 errmsg("%s needs a lock that this transaction holds", function),
 				 errdetail("It works in a background worker, which would wait until the transaction ends."),
 				 errhint("Call %s in a transaction of its own.", function)));
+	if (answer->sqlstate == ERRCODE_LOCK_NOT_AVAILABLE)
+		ereport(ERROR,
+				(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
+				 errmsg("%s needs a lock that another transaction holds", function),
+				 errdetail("Its background worker waits only for a second, whatever \"lock_timeout\" is."),
+				 errhint("Call %s again when that transaction has ended. outbox.health() names the lock.", function)));
 }
 
 void

@@ -37,6 +37,11 @@ my $holder = $node->background_psql($db);
 $holder->query_safe("SET statement_timeout = '@{[ slack(30) ]}s'; BEGIN; LOCK outbox.ledger IN SHARE MODE");
 $node->safe_psql($db, q{SELECT outbox.enqueue('good', '1', 'e', '{}')});
 is(scalar($holder->query(q{SELECT outbox.flush('1 day')})), 'f', 'one that the relay needs makes it false');
+$holder->query('COMMIT');
+$holder->query('BEGIN; LOCK outbox.clock_spans, outbox.verify_finding IN SHARE MODE');
+like(attempt("SELECT $_"), qr/ERROR:  55P03: .*another transaction/, "$_ does not blame the caller's lock_timeout for another's lock")
+  foreach q{outbox.purge('0 s')}, 'outbox.verify()';
+like($node->safe_psql($db, 'SELECT detail FROM outbox.health()'), qr/clock_spans.*verify_finding|verify_finding.*clock_spans/s, 'health() names both locks');
 $holder->quit;
 
 $node->safe_psql($db, 'SELECT outbox.disarm()');
