@@ -47,7 +47,7 @@ END $$;
 -- ---- sql/update/02-begin.sql
 
 -- The parts that follow name all privileges again.
-ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept;
+ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept, REPLICA IDENTITY FULL;
 DELETE FROM outbox.privileges;
 ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 -- Functions that aren't in this list at the end are new.
@@ -76,6 +76,7 @@ ALTER TABLE outbox.log ADD inserted_by_oid oid;
 
 -- ---- sql/install/10-tables.sql
 
+ALTER TABLE outbox.privileges REPLICA IDENTITY FULL;
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -853,7 +854,6 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_
 
 -- ---- sql/update/65-failure-code.sql
 
-DROP FUNCTION outbox.consumer_failed(integer, bigint, boolean, text);
 ALTER TABLE outbox.subscription_failure ADD error_code text;
 
 -- ---- sql/install/65-inbox.sql
@@ -988,6 +988,11 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: counts an attempt that has failed or is about to begin';
+CREATE OR REPLACE FUNCTION outbox.consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN outbox.consumer_failure($1, $2, $3, NULL, $4);
+COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
+'unused; the grants in a dump of an earlier version may name it';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
@@ -1012,7 +1017,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
-             consumer_failure, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+             consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
 
 -- ---- sql/install/67-adopt.sql
 

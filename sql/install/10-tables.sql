@@ -9,6 +9,8 @@ CREATE TABLE outbox.privileges (
     columns   name[],                        -- NULL: all
     since     text   NOT NULL DEFAULT '1.0.0'  -- the version that first gave it to this kind
 );
+-- An update deletes the rows, which a publication of all tables would otherwise forbid.
+ALTER TABLE outbox.privileges REPLICA IDENTITY FULL;
 COMMENT ON TABLE outbox.privileges IS 'what outbox.grant_producer() and its like grant: the privileges of each kind of role; owner: for nobody else';
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);

@@ -470,6 +470,12 @@ END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: counts an attempt that has failed or is about to begin';
 
+CREATE FUNCTION outbox.consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN outbox.consumer_failure($1, $2, $3, NULL, $4);
+COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
+'unused; the grants in a dump of an earlier version may name it';
+
 CREATE FUNCTION outbox.consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
@@ -525,4 +531,4 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
-             consumer_failure, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+             consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);

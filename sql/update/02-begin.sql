@@ -1,5 +1,5 @@
 -- The parts that follow name all privileges again.
-ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept;
+ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept, REPLICA IDENTITY FULL;
 DELETE FROM outbox.privileges;
 ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 -- Functions that aren't in this list at the end are new.

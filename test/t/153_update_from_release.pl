@@ -212,10 +212,14 @@ SQL
 ##########################################################################
 # The release.
 
-sql('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', map { "a_$_" } @kinds));
+sql('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', 'has_all', map { "a_$_" } @kinds));
 $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(library_first sql_first dumped upgraded);
+sql('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
+# The dump then names every function. The manual says that two of the first release are gone.
+sql('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
+sql('dumped', 'REVOKE ALL ON FUNCTION outbox.consumer_position, outbox.deferred_handler FROM has_all') if $release eq '1.0.0';
 is(sql('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
 my $stored_query = stored_query('dumped');
 my %stored = map { $_ => sql($_, $stored_query) } qw(library_first sql_first dumped upgraded);
@@ -259,15 +263,18 @@ check_no_crash($upgraded);
 $upgraded->stop;
 
 ##########################################################################
-# Library first, with the indexes built beforehand as the manual says.
+# Library first, under a publication of all tables, and with the preparations that the manual names.
 
 check_works($node, 'sql_first', 'SQL first');
 is(sql('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
 check_in_between($node, 'library_first', 'library first');
 if ($release eq '1.0.0')
 {
-	my ($recipe) = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/upgrading.md") =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
-	sql('library_first', $recipe);
+	my $manual = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/upgrading.md");
+	my ($recipe) = $manual =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
+	my ($for_publication) = $manual =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
+
+	sql('library_first', "$recipe$for_publication");
 }
 my $btrees = q{SELECT count(*), array_agg(indexrelid ORDER BY 1) FROM (SELECT indexrelid FROM pg_index WHERE pg_get_indexdef(indexrelid) ~ 'btree \((agg_key|event_id\)$)' ORDER BY 1) i};
 my $built = sql('library_first', $btrees);
