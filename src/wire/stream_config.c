@@ -4,19 +4,19 @@
  *
  * Only the fields that outbox itself depends on are checked here. All others are
  * the server's to judge. An older server silently ignores a field that it doesn't
- * know, so its answer is compared with what was asked for. Like the server, we
- * ignore the letter case of a field's name.
+ * know, so its answer is compared with what was asked for.
  */
 #include "wire/stream_config.h"
 
 #include <stdio.h>
 #include <string.h>
-#include <strings.h>
 
 #include "wire/json.h"
 
 #define KEY_SIZE 64
-#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
+
+/* The server ignores letter case, so "No_Ack" would get past the checks of "no_ack". */
+#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyz0123456789_"
 
 /* Fields are compared with each other, and nothing can cancel that. nats-server 2.15 has about 40. */
 #define MAX_FIELDS 100
@@ -64,7 +64,7 @@ find_field(const char *name)
 {
 	for (size_t i = 0; i < FIELD_COUNT; i++)
 	{
-		if (strcasecmp(fields[i].name, name) == 0)
+		if (strcmp(fields[i].name, name) == 0)
 			return &fields[i];
 	}
 	return NULL;
@@ -139,7 +139,7 @@ find_member(OutboxJson json, const char *field, OutboxJson *value)
 
 	while (next_member(&json, key, value))
 	{
-		if (strcasecmp(key, field) == 0)
+		if (strcmp(key, field) == 0)
 			return true;
 	}
 	return false;
@@ -175,7 +175,7 @@ outbox_stream_config_check(const char *config, char complaint[OUTBOX_STREAM_COMP
 			return false;
 		}
 		if (key[0] == '\0' || key[strspn(key, NAME_CHARACTERS)] != '\0')
-			fault = "has no valid name";
+			fault = "has no valid name: use lower-case letters, digits and underscores";
 		else if (fault == NULL && find_member(json, key, &again))
 			fault = "is given twice";
 		if (fault == NULL)
