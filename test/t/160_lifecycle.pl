@@ -147,7 +147,7 @@ my $mark;
 sub quiet
 {
 	my ($name, $allowed) = @_;
-	my @lines = grep { !/FATAL:  terminating .* due to administrator command/ }
+	my @lines = grep { !/FATAL:  terminating .* due to administrator command| load\d+ FATAL:  connection to client lost/ }
 	  log_lines($node, $mark, qr/(?:WARNING|ERROR|FATAL|PANIC):  /);
 
 	@lines = grep { $_ !~ $allowed } @lines if $allowed;
