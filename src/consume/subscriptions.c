@@ -175,7 +175,9 @@ scout(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now)
 	bool		due;
 	BackgroundWorker worker;
 
-	(void) outbox_worker_has_ended(&consumers->scout);
+	/* One that has met a lock is followed by another after a pause. */
+	if (outbox_worker_has_ended(&consumers->scout) && !ready && !consumers->scouted)
+		consumers->scout_not_before = now + RETRY_US;
 	/* What no relay has looked at yet may be without the extension. Where there are none, somebody must look. */
 	if (ready)
 		due = !is_read(shared);

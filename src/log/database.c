@@ -220,6 +220,9 @@ outbox_database_begin_attach(Oid *sequence)
 	const OutboxCatalog *catalog;
 
 	StartTransactionCommand();
+	/* A worker that cannot get the lock needs the slot to say so. */
+	if (outbox_database_catalog(true) != NULL)
+		(void) outbox_shmem_claim(MyDatabaseId);
 	catalog = outbox_database_lock();
 	PushActiveSnapshot(GetTransactionSnapshot());
 	*sequence = catalog == NULL ? InvalidOid : catalog->sequence;

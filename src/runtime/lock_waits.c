@@ -56,12 +56,16 @@ static void
 leave(int code, Datum dboid)
 {
 	OutboxDatabase *database = has_timed_out ? outbox_shmem_find(DatumGetObjectId(dboid)) : NULL;
+	OutboxWorkerKind kind = outbox_worker_kind(MyBgworkerEntry->bgw_type);
 
+	/* The launcher sends only one scout to look for the extension, unless it gets a hint. */
+	if (has_timed_out && kind == OUTBOX_WORKER_SCOUT)
+		pg_atomic_fetch_add_u32(outbox_shmem_hint(DatumGetObjectId(dboid)), 1);
 	if (database == NULL)
 		return;
 	awaited.since = outbox_clock_now();
 	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
-	database->awaited[outbox_worker_kind(MyBgworkerEntry->bgw_type)] = awaited;
+	database->awaited[kind] = awaited;
 	LWLockRelease(&database->status_lock);
 	outbox_shmem_wake_launcher();
 }
