@@ -39,6 +39,7 @@
 #include "log/log.h"
 #include "log/text.h"
 #include "runtime/extension.h"
+#include "runtime/lock_waits.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
@@ -408,6 +409,8 @@ try_job(Job *job)
 	}
 	PG_CATCH();
 	{
+		if (outbox_lock_waits_timed_out())
+			PG_RE_THROW();
 		keep_error(context);
 	}
 	PG_END_TRY();

@@ -69,6 +69,11 @@ ok(wait_until(5, sub { $holder->query_safe(q{SELECT bool_or(reason = 'worker_wai
 	'health() says that retention waits');
 ok(none_left('cleaner'), '... without a worker');
 $holder->query_safe('COMMIT');
+
+sql(q{ALTER DATABASE postgres SET outbox.archive_directory = '} . PostgreSQL::Test::Utils::tempdir('archive') . q{'});
+$holder->query_safe('BEGIN; LOCK outbox.archives IN EXCLUSIVE MODE');
+is((sqlstates($node, $db, q{SELECT outbox.purge('0 s')}))[0][0], '55P03', 'purge() fails for a lock, and does not blame the archive');
+$holder->query_safe('COMMIT');
 $holder->quit;
 healthy('all kinds');
 
