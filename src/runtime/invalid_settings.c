@@ -401,6 +401,13 @@ share(const BadLines *bad)
 		log_first(bad);
 }
 
+/* A client's session follows a reload only with its next command, and reads the files as they are by then. */
+static bool
+may_have_reloaded_late(void)
+{
+	return !IsBackgroundWorker && PgReloadTime > MyStartTimestamp;
+}
+
 /* Returns all invalid settings that are in force. Needs a transaction. */
 static BadLines *
 find_all(void)
@@ -419,7 +426,8 @@ find_all(void)
 		share(bad);
 	}
 	/* This process has seen a reload that the launcher has not seen yet, or never will on a standby. */
-	if (PgReloadTime > bad->loaded_at && PgReloadTime != found_valid)
+	if (PgReloadTime > bad->loaded_at && PgReloadTime != found_valid &&
+		(!may_have_reloaded_late() || pg_atomic_read_u32(&outbox_shared->launcher_pid) == 0))
 	{
 		BadLines *own = check_files(bad, PgReloadTime, false);
 

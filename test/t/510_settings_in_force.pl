@@ -79,11 +79,15 @@ write_lines('outbox.nats_url = two words');
 everything_works('a syntax error in an included file');
 
 # The second relay shows that the launcher has loaded the file.
+my $idle = $node->background_psql($db);
 write_lines('outbox.workers = 2', 'outbox.max_databases = 7');
 $node->reload;
 relays_are(2);
 is(findings(), '', 'a value that needs a restart is not invalid');
 write_lines('outbox.workers = 2', $invalid);
+is($idle->query_safe(q{SELECT count(*) FROM outbox.health() WHERE reason = 'invalid_setting'}),
+	0, 'a session that was idle during the reload reports no later edit');
+$idle->quit;
 crash();
 everything_works('an invalid line and a crash');
 
