@@ -306,6 +306,7 @@ restart_relays(void)
 
 		if (!OidIsValid(database->dboid) || (OidIsValid(one_altered) && database->dboid != one_altered))
 			continue;
+		pg_atomic_write_u64(&database->cleaning->clean_at, 1);
 		pg_atomic_fetch_add_u32(&database->leave_calls, 1);
 		outbox_shmem_wake_relays(database);
 		outbox_shmem_wake_consumers(database);
@@ -327,7 +328,7 @@ outbox_give_way_xact_callback(XactEvent event, void *arg)
 		case XACT_EVENT_COMMIT:
 			if (any_altered)
 				restart_relays();
-			if (others_served)
+			if (any_altered || others_served)
 				outbox_shmem_wake_launcher();
 			/* FALLTHROUGH */
 		case XACT_EVENT_ABORT:

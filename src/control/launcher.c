@@ -666,8 +666,6 @@ follow_hints(void)
 void
 OutboxLauncherMain(Datum main_arg)
 {
-	uint32		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);
-
 	pqsignal(SIGINT, SIG_IGN);
 	pqsignal(SIGTERM, die);
 	pqsignal(SIGHUP, SignalHandlerForConfigReload);
@@ -705,9 +703,6 @@ OutboxLauncherMain(Datum main_arg)
 		}
 		reap_all(now);
 		follow_hints();
-		if (pg_atomic_read_u32(&outbox_shared->settings_changes) != seen_settings)
-			clean_anew();
-		seen_settings = pg_atomic_read_u32(&outbox_shared->settings_changes);
 		next = watch(now);
 		next = earlier(next, start_all(now));
 		pg_atomic_write_u64(&outbox_shared->launcher_round_at, now);

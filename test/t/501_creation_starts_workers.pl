@@ -37,6 +37,12 @@ $node->safe_psql('other2', 'CREATE EXTENSION outbox');
 ok(wait_relay($node, 'other2'), 'the extension gets its relay');
 is(relays_started($mark), 1, 'no other relay starts for it, for another extension or for COMMIT PREPARED');
 
+# No cleaner is due by itself in the first minutes.
+$mark = log_mark($node);
+$node->safe_psql('other2', q{ALTER DATABASE other2 SET outbox.retention = '1d'});
+wait_until(30, sub { log_lines($node, $mark, qr/worker "outbox cleaner" .* exited/) }) or die 'no cleaner runs';
+is(scalar(log_lines($node, $mark, qr/starting background worker process "outbox cleaner"/)), 1, 'a setting of one database starts a cleaner only there');
+
 $node->safe_psql('other3', q{BEGIN; CREATE EXTENSION outbox; PREPARE TRANSACTION 'p'});
 $node->safe_psql('other3', q{COMMIT PREPARED 'p'});
 ok(wait_relay($node, 'other3', timeout => 5), 'a relay starts after COMMIT PREPARED');
