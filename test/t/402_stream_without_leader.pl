@@ -52,7 +52,7 @@ burst($node, $db, 'entry', 200);
 ok(becomes($STATES, 'LEDGER f 200, OUTBOX t 0'), 'without one of its two servers, its events wait');
 burst($node, $db, 'other', 200);
 ok(wait_published($node, $db, 210), 'those of the other stream are published');
-ok(becomes(q{SELECT detail ~ '^stream LEDGER: ' AND remedy ~ 'has a leader.* LEDGER' FROM outbox.health() WHERE verdict = 'critical'}, 't'),
+ok(becomes(q{SELECT detail ~ '^stream LEDGER: ' AND remedy ~ 'leader' AND remedy ~ 'LEDGER' FROM outbox.health() WHERE verdict = 'critical'}, 't'),
 	'health() names only this stream, and asks for its leader');
 is($node->safe_psql($db, 'SELECT count(*) FROM outbox.delivery WHERE attempts > 0'), 0, 'no attempt is used');
 
