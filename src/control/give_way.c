@@ -174,6 +174,7 @@ database_wanted(Node *statement, bool top_level)
 	else if (IsA(statement, CreatedbStmt) && outside_block)
 	{
 		name = string_option(((CreatedbStmt *) statement)->options, "template");
+		name = name != NULL ? name : "template1";
 		new_name = ((CreatedbStmt *) statement)->dbname;
 	}
 	if (name == NULL || (new_name != NULL && OidIsValid(get_database_oid(new_name, true))))

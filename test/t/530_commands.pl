@@ -63,6 +63,10 @@ wait_relay($node, 'app') or die 'no relay has started';
 is(messages('app', 'RESET lock_timeout; CREATE DATABASE copy TEMPLATE app'), '', 'a session copies its own database');
 ok(publishes(), 'which publishes afterwards');
 
+$node->safe_psql('template1', 'ALTER DATABASE template1 IS_TEMPLATE false; CREATE EXTENSION outbox');
+wait_relay($node, 'template1') or die 'no relay has started';
+is(messages('postgres', 'RESET lock_timeout; CREATE DATABASE plain'), '', 'the workers leave a template that the command does not name');
+
 # The update leads to a version that this library doesn't know, so a relay that has seen it says so.
 make_version($install, $install->{version} =~ s/^./9/r, parts => [qw(script control)], script => '');
 is(messages('app', q{RESET lock_timeout; BEGIN; ALTER EXTENSION outbox UPDATE; PREPARE TRANSACTION 'p'}), '', 'an update is prepared');
