@@ -31,6 +31,7 @@
 #include "runtime/aggregate_lock.h"
 #include "runtime/children.h"
 #include "runtime/cleaning.h"
+#include "runtime/compat.h"
 #include "runtime/consumers.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
@@ -247,6 +248,28 @@ outbox_database_note_creation(void)
 
 	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_CREATION);
 	(void) LockAcquire(&tag, ShareLock, false, false);
+}
+
+/* Whether the current transaction has created the extension, so that no worker can see it. */
+bool
+outbox_database_is_uncommitted(void)
+{
+	LOCKTAG		tag;
+
+	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_CREATION);
+	return outbox_holds_lock(&tag, ShareLock);
+}
+
+/* For a function that waits for a worker. */
+void
+outbox_database_require_committed(const char *function)
+{
+	if (outbox_database_is_uncommitted())
+		ereport(ERROR,
+				(errcode(ERRCODE_ACTIVE_SQL_TRANSACTION),
+				 errmsg("%s cannot run in the transaction that creates or updates the extension", function),
+				 errdetail("It works in a background worker, which does not see the changes of this transaction."),
+				 errhint("Call %s after the commit.", function)));
 }
 
 /* If no transaction is creating or dropping the extension, keeps it so until the end of this one. */

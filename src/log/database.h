@@ -14,6 +14,8 @@ extern OutboxDatabase *outbox_database_attach(const OutboxCatalog *catalog);
 extern OutboxDatabase *outbox_database_begin_attach(Oid *sequence);
 extern void outbox_database_end_attach(void);
 extern void outbox_database_note_creation(void);
+extern bool outbox_database_is_uncommitted(void);
+extern void outbox_database_require_committed(const char *function);
 extern bool outbox_database_exclude_changes(void);
 extern bool outbox_database_free_if_absent(void);
 

@@ -98,7 +98,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 	uint64		call;
 	int64		end;
 	int64		checked = 0;
-	bool		hopeless = false;
+	bool		hopeless = outbox_database_is_uncommitted();
 
 	outbox_shmem_require();
 	if (RecoveryInProgress())
@@ -131,7 +131,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 	ereport(WARNING,
 			(errcode(ERRCODE_ACTIVE_SQL_TRANSACTION),
 			 errmsg("outbox.flush() cannot succeed before this transaction ends"),
-			 errdetail("The transaction has redriven events, or holds a lock that a relay needs."),
+			 errdetail("The transaction has created the extension, has redriven events, or holds a lock that a relay needs."),
 			 errhint("Call outbox.flush() after the commit.")));
 	PG_RETURN_BOOL(false);
 }

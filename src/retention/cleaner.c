@@ -347,6 +347,7 @@ outbox_run_cleaner(PG_FUNCTION_ARGS)
 	dsm_segment *segment;
 
 	outbox_call_require("outbox.purge()");
+	outbox_database_require_committed("outbox.purge()");
 	outbox_standing_require();
 	outbox_config_require(OUTBOX_WORK_REMOVE);
 	if (!pg_strong_random(&order.run, sizeof(order.run)))

@@ -15,6 +15,7 @@
 #include "utils/builtins.h"
 
 #include "verify/verify_private.h"
+#include "log/database.h"
 #include "runtime/invalid_settings.h"
 #include "runtime/replayers.h"
 #include "runtime/worker.h"
@@ -88,6 +89,7 @@ outbox_verify_in_worker(PG_FUNCTION_ARGS)
 	VerifyOrder *order;
 
 	outbox_call_require("outbox.verify()");
+	outbox_database_require_committed("outbox.verify()");
 	outbox_config_require(OUTBOX_WORK_PUBLISH);
 	segment = dsm_create(sizeof(VerifyOrder), 0);
 	order = dsm_segment_address(segment);

@@ -212,6 +212,16 @@ LockRelease(const LOCKTAG *locktag, LOCKMODE lockmode, bool sessionLock)
 	return false;
 }
 
+bool
+#if PG_VERSION_NUM >= 170000
+LockHeldByMe(const LOCKTAG *locktag, LOCKMODE lockmode, bool orstronger)
+#else
+LockHeldByMe(const LOCKTAG *locktag, LOCKMODE lockmode)
+#endif
+{
+	sim_fail("only functions that wait for a worker ask for their own locks");
+}
+
 VirtualTransactionId *
 GetLockConflicts(const LOCKTAG *locktag, LOCKMODE lockmode, int *countp)
 {

@@ -33,6 +33,15 @@ like(attempt("$_; SELECT outbox.flush('1 day')"), qr/^f$ .* WARNING: .*this[ ]tr
   foreach 'SELECT outbox.reset()', 'SELECT outbox.redrive()';
 like(attempt(q{LOCK outbox.inbox; SELECT outbox.flush('1 day')}), qr/^t$/m, 'a lock that no relay needs does not matter to flush()');
 
+$node->safe_psql($db, 'CREATE DATABASE fresh');
+foreach my $call (q{purge('0 s')}, 'verify()', q{flush('1 day')})
+{
+	my (undef, undef, $err) = $node->psql('fresh',
+		"SET statement_timeout = '@{[ slack(10) ]}s'; BEGIN; CREATE EXTENSION outbox; SELECT outbox.$call; ROLLBACK");
+
+	like($err, qr/after the commit/, "$call does not wait for a worker that cannot see the extension yet");
+}
+
 my $holder = $node->background_psql($db);
 $holder->query_safe("SET statement_timeout = '@{[ slack(30) ]}s'; BEGIN; LOCK outbox.ledger IN SHARE MODE");
 $node->safe_psql($db, q{SELECT outbox.enqueue('good', '1', 'e', '{}')});
