@@ -392,7 +392,10 @@ CREATE FUNCTION outbox.range_trouble(child integer) RETURNS text
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN coalesce('this database is not armed: ' || outbox.not_armed_because(),
-                    CASE WHEN NOT outbox.library_fits() THEN 'library and extension have different versions' END,
+                    CASE WHEN pg_is_in_recovery() THEN 'this server is a standby: ask the primary'
+                         WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded')
+                             THEN 'the library is not preloaded'
+                         WHEN NOT outbox.library_fits() THEN 'library and extension have different versions' END,
                     (SELECT min(f.detail) FROM outbox.setting_findings() f),
                     outbox.dump_trouble(), outbox.archive_trouble(child), outbox.lock_trouble(child));
 END $$;
@@ -456,6 +459,7 @@ BEGIN
             pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
         SELECT s.newest, coalesce(s.reason, outbox.range_trouble(child), 'it is due for removal') INTO newest, kept_because
         FROM outbox.range_survey(child, r.before, r.dead_before, 10000) s;
+        PERFORM outbox.require_complete(child);
         RETURN NEXT;
     END LOOP;
 END $$;
@@ -519,6 +523,8 @@ BEGIN
             ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
         RETURN NEXT;
     END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
 END $$;
 COMMENT ON FUNCTION outbox.purge IS
 'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.

@@ -76,7 +76,8 @@ my $snapshot = $holder->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELEC
 $node->safe_psql($db, q{SELECT outbox.enqueue('good', '1', 'e', '{}')});
 wait_published($node, $db, 1) or die 'the event stays pending';
 like($node->safe_psql($db, q{SELECT action FROM outbox.purge('0')}), qr/^removed/, 'another range is removed');
-foreach my $call ('pending_positions()', 'report_blocked()', 'report_backlog()', 'report_html()', q{replay(dry_run => true)})
+foreach my $call ('pending_positions()', 'report_blocked()', 'report_backlog()', 'report_html()', q{replay(dry_run => true)},
+	'ranges()', q{purge('0', dry_run => true)})
 {
 	my (undef, undef, $err) = $node->psql($db,
 		"\\set VERBOSITY sqlstate\nBEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '$snapshot'; SELECT outbox.$call");

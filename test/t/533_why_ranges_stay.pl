@@ -9,7 +9,7 @@ use Test::More;
 
 needs_test_points();
 my $db = 'postgres';
-my $node = new_cluster('main', nats => OutboxNats->start, extra => 'autovacuum = off');
+my $node = new_cluster('main', nats => OutboxNats->start, allows_streaming => 1, extra => 'autovacuum = off');
 my $purge = q{SELECT action, reason FROM outbox.purge('0')};
 my $enqueue = q{SELECT outbox.enqueue('order', '1', 'e', '{}', event_id => md5('once')::uuid)};
 
@@ -84,6 +84,20 @@ like($result->(), qr/no commit/, 'the removal fails');
 like($reader->query_until(qr/over/, ''), qr/23505/, 'an id of that range is refused');
 is(sql('SELECT count(*) FROM outbox.events'), 1, 'and is in the log once');
 $_->quit foreach $reader, $dump;
+
+# --- This server has no cleaner. On a standby, its own readers and dumps keep nothing.
+my $why = 'SET outbox.retention = 0; SELECT kept_because FROM outbox.ranges()';
+$node->backup('copy');
+my $standby = PostgreSQL::Test::Cluster->new('standby');
+$standby->init_from_backup($node, 'copy', has_streaming => 1);
+$standby->start;
+like($standby->safe_psql($db, $why), qr/standby/, 'a standby does not guess why the primary keeps a range');
+$standby->stop;
+$standby->append_conf('postgresql.conf', q{shared_preload_libraries = ''});
+unlink($standby->data_dir . '/standby.signal') or die "could not end the recovery: $!";
+$standby->start;
+like($standby->safe_psql($db, $why), qr/not preloaded/, 'without the library, that is the reason');
+$standby->stop;
 
 # --- Nobody uses the range, and nobody will remove it.
 sql(q{SELECT outbox.disarm(); UPDATE outbox.ring SET closed_at = closed_at - interval '1 day'});
