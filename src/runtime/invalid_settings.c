@@ -405,7 +405,7 @@ share(const BadLines *bad)
 static bool
 may_have_reloaded_late(void)
 {
-	return !IsBackgroundWorker && PgReloadTime > MyStartTimestamp;
+	return MyBackendType != B_BG_WORKER && PgReloadTime > MyStartTimestamp;
 }
 
 /* Returns all invalid settings that are in force. Needs a transaction. */
