@@ -308,7 +308,7 @@ outbox_tracker_seen_up_to(const Tracker *tracker)
 {
 	if (tracker->count == 0)
 		return tracker->watermark;
-	return bucket_start(bucket_at(tracker, tracker->count - 1)->number) + OUTBOX_BUCKET_SIZE - 1;
+	return bucket_start(bucket_at(tracker, tracker->count - 1)->number) + (OUTBOX_BUCKET_SIZE - 1);
 }
 
 bool
