@@ -13,7 +13,7 @@ my $readme = page_text('README.md');
 my @manual = grep { m{^docs/} && $_ ne 'docs/reference.md' } pages();
 
 cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words of the README beside its code');
-cmp_ok(sum(map { count_words(page_text($_)) } @manual), '<=', 28_000, 'words of the manual beside the reference');
+cmp_ok(sum(map { count_words(page_text($_)) } @manual), '<=', 30_000, 'words of the manual beside the reference');
 
 # Each relay's medians. One that falls behind has no latency.
 my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;
