@@ -25,7 +25,6 @@ with_version() {
 	new_database postgres
 	[ "$1" = tree ] || [ "$(sql -c "SELECT extversion FROM pg_extension WHERE extname = 'outbox'")" = "$release" ] ||
 		die "the server does not run release $release"
-	record "$1_total_us" "$(value_of total_p50_us "$("$bench/latency" --count "$probes")")"
 	hold_relay
 	pid=$(relay_pid)
 	cpu=$(cpu_us "$pid")
@@ -37,14 +36,40 @@ with_version() {
 	[ "$(stream_messages)" = "$events" ] || die "the stream does not have $events messages"
 }
 
+# probe release|tree: a fifth of a second of single events.
+probe() {
+	local line
+	line=$("$bench/latency" -d "${servers[$1]}" --count 200 --warm-up 30)
+	record "$1_total_us" "$(value_of total_p50_us "$line")"
+	record "$1_acked_us" "$(value_of acked_p50_us "$line")"
+}
+
+# Latency drifts by a third within seconds. So both servers run at once, and take many short turns.
+compare_latency() {
+	local -A servers
+	local release_bin=$WORK/before$PG_BIN
+	fresh_stream
+	fresh_postgres
+	new_database postgres
+	servers[tree]="host=$PGHOST port=$PGPORT"
+	# bench/run knows only of the first server.
+	trap 'PG_DATA=$WORK/before/pg stop_postgres' EXIT
+	WORK=$WORK/before PG_BIN=$release_bin start_postgres "outbox.nats_url = '$NATS_URL'" 'shared_buffers = 512MB' 'jit = off'
+	new_database postgres
+	servers[release]="host=$PGHOST port=$PGPORT"
+	rounds=$turns each_round in_turns 'probe release' 'probe tree' >/dev/null
+	stop_postgres
+}
+
 run_before() {
 	local figure
 	events=$(pick 20000 200000 200000)
-	probes=$(pick 300 2000 5000)
+	turns=$(pick 10 150 400)
 	install_release
 	each_round in_turns 'with_version release' 'with_version tree'
-	for figure in drain cpu_us enqueue total_us; do
-		record_ratios "ratio_$figure" "tree_$figure" "release_$figure"
+	compare_latency
+	for figure in drain cpu_us enqueue total_us acked_us; do
+		record_ratios "ratio_$figure" "tree_$figure" "release_$figure" >/dev/null
 	done
 }
 
@@ -57,6 +82,7 @@ report_before() {
 
 		$events events of 256 bytes over 10,000 aggregates are enqueued by two sessions and then drained. Each turn has a new cluster.
 		Enqueueing has its targets in the sections enqueue and bulk.
+		For latency, both servers run at once and take $turns turns of 200 events each.
 
 	TEXT
 	table_head '' "release $release" 'this commit' ratio
@@ -64,6 +90,8 @@ report_before() {
 	compare_row 'relay CPU, us/event' cpu_us 1
 	compare_row 'enqueue, events/s' enqueue
 	compare_row 'one event at a time: call to ack, median, us' total_us
+	compare_row 'one event at a time: commit to ack, median, us' acked_us
 	target "drain / release $release" ratio_drain at_least 0.95
 	target "call to ack / release $release" ratio_total_us at_most 1.05
+	target "commit to ack / release $release" ratio_acked_us at_most 1.05
 }
