@@ -149,7 +149,7 @@ outbox_writer_insert(OutboxWriter *writer, const Datum *values, const bool *null
 	memcpy(slot->tts_values, values, count * sizeof(Datum));
 	memcpy(slot->tts_isnull, nulls, count * sizeof(bool));
 	ExecStoreVirtualTuple(slot);
-	if (RelationGetDescr(writer->relation)->constr != NULL)
+	if (!writer->skips_constraints && RelationGetDescr(writer->relation)->constr != NULL)
 		ExecConstraints(writer->result, slot, writer->estate);
 	ExecMaterializeSlot(slot);
 	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);

@@ -20,6 +20,7 @@ typedef struct OutboxWriter
 	ResultRelInfo *result;
 	void		(*written) (void *arg, HeapTuple row);	/* the caller's to set: gets each row once it is in the table */
 	void	   *written_arg;
+	bool skips_constraints; /* the caller sets this if its rows always satisfy CHECK and NOT NULL */
 	int			row_count;		/* that aren't written yet */
 	Size		row_bytes;
 	int			slot_count;

@@ -159,6 +159,8 @@ write_ledger(OutboxRelay *relay, TimestampTz now)
 				outbox_writer_close(&writer);
 			home = entry->home;
 			outbox_writer_open(&writer, catalog->ledger[outbox_home_child(home)]);
+			/* Otherwise each transaction would parse and plan the constraint ledger_positions. */
+			writer.skips_constraints = true;
 		}
 		insert_ledger_row(relay, &writer, entry, next - first, now);
 	}
