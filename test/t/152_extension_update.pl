@@ -57,7 +57,8 @@ my $enqueued = sql($db, 'SELECT max(position) FROM outbox.log');
 ok(wait_for_query($node, $db, "SELECT max(position) > $enqueued + 50 FROM outbox.log"), 'the applications go on');
 is(own_status($node, $db)->{since}, $since, 'no relay comes and goes');
 is(scalar(log_lines($node, $mark, qr/LOG: .*publishes nothing from database .*library is of version/)), 1, 'it complains once');
-is(scalar(grep { !/terminating background worker/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 0, 'nobody meets an error');
+# A worker exits if the update holds its lock for a second. The applications have no lock_timeout.
+is(scalar(grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 0, 'nobody meets an error');
 my ($refused) = sqlstates($node, $db, 'SELECT outbox.claim()');
 like("@$refused", qr/^55000 library and SQL objects of outbox have different versions/, 'claim() is refused');
 is(sql($db, q{SELECT count(*) FROM outbox.log WHERE remark IS NOT NULL}), 0, 'new columns are empty');

@@ -251,7 +251,8 @@ start_cleaner();
 quickly(5, 'TEMPLATE', sub { $node->safe_psql('observer', 'CREATE DATABASE copy TEMPLATE d') });
 at_work('consumer relay replay', 'TEMPLATE: they are back');
 quickly(5, 'another database, WITH (FORCE)', sub { $node->safe_psql('observer', 'DROP DATABASE copy WITH (FORCE)') });
-quiet('commands', qr/processes of the extension "outbox" don't leave|database "stuck" is being accessed|must be owner of extension/);
+# A worker exits if a command holds its lock for a second. The sessions here have no lock_timeout.
+quiet('commands', qr/processes of the extension "outbox" don't leave|database "stuck" is being accessed|must be owner of extension|due to lock timeout/);
 
 # --------------------------------------------------------- cancelled, terminated
 
