@@ -3,8 +3,9 @@
  *	  The thread that reads a whole stream, and decides that it has seen all of it.
  *
  * A message that isn't seen counts as lost, so silence proves nothing: a consumer
- * may be on a replica that lags. A scan succeeds only if it has read at least as
- * many messages as the stream's leader counts up to there.
+ * may be on a replica that lags. A scan succeeds if it has reached the last sequence
+ * of the stream's leader, or has read as many messages as the leader counts. The
+ * count alone won't do, because a server skips a damaged message but still counts it.
  */
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE
@@ -117,7 +118,7 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 	int64_t later = scan->result.extent.last_sequence - (scan->sequence > up_to ? scan->sequence : up_to);
 	int64_t read = atomic_load(&scan->messages);
 
-	if (read >= scan->result.facts.messages - later)
+	if (scan->sequence >= up_to || read >= scan->result.facts.messages - later)
 		return true;
 	broker_text(scan->result.text, "stream \"%s\" counts %lld messages, but has delivered only %lld", scan->settings->config.stream,
 				(long long) (scan->result.facts.messages - later), (long long) read);
@@ -158,6 +159,9 @@ read_to_end(BrokerScan *scan)
 			return false;
 		if (pull == BROKER_PULL_NONE && has_read_enough(scan, up_to) && (scan->caught_up || empty >= EMPTY_ANSWERS))
 			return true;
+		/* A single replica can't lag, so the last messages that it counts but never delivers are damaged. */
+		if (empty >= EMPTY_ANSWERS && scan->result.facts.replicas <= 1)
+			return true;
 		if (tries == MAX_TRIES)
 			return false;
 		if (pull != BROKER_PULL_SOME)
@@ -176,7 +180,7 @@ read_stream(BrokerScan *scan)
 
 	if (!look(scan))
 		return;
-	if (result->facts.interest_retention || result->facts.workqueue_retention)
+	if (scan->name[0] == '\0' || result->facts.interest_retention || result->facts.workqueue_retention)
 	{
 		result->end = BROKER_SCAN_UNREAD;
 		return;

@@ -19,7 +19,7 @@ typedef enum BrokerScanEnd
 	BROKER_SCAN_FAILED,			/* text says why */
 	BROKER_SCAN_DENIED,			/* it has failed for a missing permission */
 	BROKER_SCAN_NO_STREAM,
-	BROKER_SCAN_UNREAD,			/* reading would consume messages, by the stream's retention */
+	BROKER_SCAN_UNREAD,			/* only a look was wanted, or reading would consume messages */
 	BROKER_SCAN_READ
 } BrokerScanEnd;
 
@@ -36,7 +36,7 @@ typedef struct BrokerScanResult
 	char text[BROKER_TEXT_SIZE];
 } BrokerScanResult;
 
-/* The name is for a temporary consumer. Returns NULL when out of memory, descriptors or threads. */
+/* The name is for a temporary consumer; with an empty one, no message is read. Returns NULL when out of memory, descriptors or threads. */
 extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *name);
 
 /* The socket doesn't block. At its end of file, the result is complete. */
