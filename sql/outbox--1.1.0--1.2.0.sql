@@ -271,11 +271,32 @@ LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN word ~ '^[A-Za-z0-9_-]+$' THEN word ELSE '''' || replace(word, '''', $$'"'"'$$) || '''' END;
 COMMENT ON FUNCTION outbox.shell_word(text) IS 'a name as one word of a shell command';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
+CREATE FUNCTION outbox.stream_is_paused(stream text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_variable
+BEGIN
+    IF NOT EXISTS (TABLE outbox.pauses) OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        RETURN EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL);
+    END IF;
+    RETURN NOT EXISTS (
+        SELECT FROM (SELECT r.aggregate_type, r.subjects FROM outbox.route_partitions r WHERE r.stream = stream
+                     UNION ALL SELECT NULL, outbox.template_subjects(current_setting('outbox.subject_template'))
+                     WHERE stream = current_setting('outbox.stream')) s
+        WHERE NOT EXISTS (SELECT FROM outbox.pauses p
+                          WHERE (p.aggregate_type IS NULL OR p.aggregate_type = s.aggregate_type)
+                            AND (p.subject IS NULL
+                                 OR p.subject LIKE '%>' AND starts_with(s.subjects, left(p.subject, -1)))));
+END $$;
+COMMENT ON FUNCTION outbox.stream_is_paused(text) IS
+'whether pauses hold all events of a stream, so that relays do not create it';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
 CREATE OR REPLACE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
             WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
             WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
             WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
+            WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)
+                THEN format('Restore or create stream %s. The relay does not create it during the pause.', stream)
             WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
             WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
             ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
@@ -284,8 +305,32 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
     ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
 
+-- ---- sql/update/38-marks.sql
+
+ALTER TABLE outbox.stream_mark ADD absent_since timestamptz, ADD to_position bigint;
+UPDATE outbox.stream_mark SET to_position = pg_catalog.pg_sequence_last_value('outbox.position'),
+    absent_since = CASE WHEN absent THEN pg_catalog.now() END;
+
 -- ---- sql/install/38-stream-losses.sql
 
+CREATE VIEW outbox.former_marks AS
+SELECT m.stream, m.life, m.sequence, m.refilled, m.absent, m.absent_since, m.to_position FROM outbox.stream_mark m
+WHERE m.stream <> pg_catalog.current_setting('outbox.stream', true)
+  AND m.stream <> ALL (ARRAY(SELECT pg_catalog.unnest(r.streams) FROM outbox.routes r));
+COMMENT ON VIEW outbox.former_marks IS 'the marks of the streams that neither outbox.stream nor a route names any more';
+CREATE VIEW outbox.absence_losses AS
+SELECT m.stream, m.life, coalesce(m.absent_since, pg_catalog.now()) AS noticed_at,
+       'it does not exist, and is no longer in use'::text AS evidence,
+       coalesce(m.to_position, pg_catalog.pg_sequence_last_value('outbox.position'), 0) AS to_position
+FROM outbox.former_marks m WHERE m.absent;
+COMMENT ON VIEW outbox.absence_losses IS 'part of outbox.stream_losses: the former streams that do not exist';
+CREATE OR REPLACE VIEW outbox.stream_losses AS
+SELECT DISTINCT ON (l.stream) l.stream, pg_catalog.min(l.noticed_at) OVER same AS noticed_at, pg_catalog.count(*) OVER same AS losses, l.evidence, l.to_position, l.unverifiable,
+       pg_catalog.format('SELECT * FROM outbox.verify(stream => %L, to_position => %s, repair => true);', l.stream, l.to_position) AS remedy
+FROM (SELECT s.stream, s.life, s.noticed_at, s.evidence, s.to_position, s.unverifiable FROM outbox.stream_loss s
+      UNION ALL SELECT a.*, NULL FROM outbox.absence_losses a) l
+WINDOW same AS (PARTITION BY l.stream) ORDER BY l.stream, l.life DESC;
+COMMENT ON VIEW outbox.stream_losses IS 'streams that were created again, went back, or are gone and out of use, and are not verified yet; retention keeps their events. See docs/recovery.md';
 COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
 COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
 COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
@@ -293,9 +338,198 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE FUNCTION outbox.former_streams() RETURNS SETOF text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+DECLARE
+    unsaved_from bigint := (SELECT coalesce(max(w.position), 0) / 1024 FROM outbox.watermark w);
+BEGIN
+    RETURN QUERY
+        SELECT m.stream FROM outbox.former_marks m
+        WHERE CASE WHEN m.absent THEN true
+                   WHEN m.sequence > 0 OR m.refilled OR m.stream IN (SELECT l.stream FROM outbox.stream_loss l) THEN (
+                       SELECT true FROM outbox.ledger g
+                       WHERE g.bucket <= coalesce(m.to_position, 9223372036854775807) / 1024 AND g.stream = m.stream
+                       ORDER BY g.bucket DESC LIMIT 1) END
+        UNION
+        SELECT g.stream
+        FROM (SELECT DISTINCT t.stream, t.stream_life FROM outbox.ledger t WHERE t.bucket >= unsaved_from) g
+        LEFT JOIN outbox.stream_mark m ON m.stream = g.stream
+        WHERE g.stream_life = coalesce(m.life, 0) AND g.stream <> current_setting('outbox.stream')
+          AND g.stream <> ALL (ARRAY(SELECT unnest(r.streams) FROM outbox.routes r))
+        ORDER BY 1;
+END $$;
+COMMENT ON FUNCTION outbox.former_streams() IS 'the streams that are no longer in use, and that relays still check';
+CREATE OR REPLACE FUNCTION outbox.save_mark(
+    stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
+    followed_refill boolean, loss text, was_absent boolean, absent boolean)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    INSERT INTO outbox.stream_mark VALUES (stream, life) ON CONFLICT DO NOTHING;
+    IF loss <> '' THEN
+        UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        -- The log itself could be locked, and a relay must not wait for that.
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0));
+        life := life + 1;
+    END IF;
+    -- Another relay may know more.
+    UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
+        absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN pg_sequence_last_value('outbox.position') ELSE m.to_position END,
+        named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
+        witness_sequence = greatest(m.witness_sequence, witness_sequence),
+        witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
+        created_ns = CASE WHEN witness_sequence > m.witness_sequence THEN created_ns ELSE m.created_ns END
+    WHERE m.stream = stream AND m.life = life;
+    RETURN FOUND;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.loss_trouble(child integer) RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lost text;
+BEGIN
+    -- Version 1.0.0 recorded no stream.
+    IF EXISTS (SELECT FROM outbox.stream_loss) THEN
+        EXECUTE format('SELECT l.stream FROM outbox.stream_loss l WHERE EXISTS (SELECT FROM outbox.ledger_%s g
+                        WHERE coalesce(g.stream, l.stream) = l.stream AND g.bucket <= l.to_position / 1024 AND g.bucket * 1024 + g.lo <= l.to_position)
+                        ORDER BY l.stream LIMIT 1', child) INTO lost;
+    END IF;
+    IF lost IS NOT NULL OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) THEN
+        RETURN 'stream ' || lost || ' may have lost some of its events: see outbox.stream_losses';
+    END IF;
+    EXECUTE format('SELECT min(m.stream) FROM outbox.stream_mark m
+                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g WHERE coalesce(g.stream, m.stream) = m.stream)', child) INTO lost;
+    RETURN 'stream ' || lost || ' does not exist, so it may have lost its events';
+END $$;
+CREATE FUNCTION outbox.end_absence(stream text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE outbox.stream_mark m
+    SET life = m.life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, refilled = false, absent = false
+    WHERE m.stream = stream AND m.absent;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.end_absence(text) IS
+'begins a new life of a stream that does not exist, so that relays expect nothing of it; false if it is not absent';
+CREATE OR REPLACE FUNCTION outbox.cover_losses(run uuid, stream text, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    gone outbox.absence_losses;
+BEGIN
+    FOR gone IN SELECT * FROM outbox.absence_losses a WHERE a.stream = coalesce(stream, a.stream) ORDER BY a.stream LOOP
+        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream);
+    END LOOP;
+    UPDATE outbox.stream_loss l SET runs = run || l.runs[1:99]
+    WHERE l.stream = coalesce(stream, l.stream)
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position < from_position)
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position > to_position)
+      AND (num_nonnulls(from_time, to_time) = 0
+           OR NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND (e.created_at < from_time OR e.created_at > to_time)));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.close_losses(run uuid) RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    closed text[];
+BEGIN
+    WITH gone AS (
+        DELETE FROM outbox.stream_loss l WHERE run = ANY (l.runs) AND NOT EXISTS (
+            SELECT FROM outbox.verify_runs r WHERE r.batch_id = run AND r.stream = l.stream AND (r.missing > r.repaired OR r.unverifiable > 0))
+        RETURNING l.stream)
+    SELECT array_agg(g.stream) INTO closed FROM gone g;
+    UPDATE outbox.stream_loss l SET unverifiable = r.unverifiable FROM outbox.verify_runs r WHERE r.batch_id = run AND r.stream = l.stream AND run = ANY (l.runs);
+    -- The repair of a former stream goes to another one, so nothing is expected of a former stream that does not exist.
+    UPDATE outbox.stream_mark m SET refilled = true
+    FROM outbox.verify_runs r
+    WHERE r.batch_id = run AND r.stream = m.stream AND (r.repaired > 0 OR m.stream = ANY (closed))
+      AND (r.stream_created IS NOT NULL OR m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f));
+    RETURN FOUND OR closed IS NOT NULL;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.forget_loss(stream text) RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    was_absent boolean;
+BEGIN
+    IF stream IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'stream must not be null', DETAIL = 'Losses are forgotten for one stream at a time.',
+            HINT = 'outbox.stream_losses lists the streams.';
+    END IF;
+    was_absent := outbox.end_absence(stream);
+    DELETE FROM outbox.stream_loss l WHERE l.stream = stream;
+    IF NOT FOUND AND NOT was_absent THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RAISE LOG USING MESSAGE = format('the loss of stream "%s" in database "%s" is forgotten, by "%s"', stream, current_database(), session_user);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.forget_loss(text) IS
+'ends the alarm stream_lost_events of a stream without a repair, so that retention removes its events again. It also releases the events of a stream that does not exist.
+The call is logged, and returns false if there was nothing to forget';
+CREATE FUNCTION outbox.removed_events(to_position bigint) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (
+        SELECT string_agg(format('retention has removed %s events between positions %s and %s, which %s',
+                                 s.events, s.lo, s.hi, s.place), '; ' ORDER BY s.lo)
+        FROM (SELECT sum(p.events) AS events, min(p.first_position) AS lo, max(p.last_position) AS hi,
+                     CASE a.kind WHEN 'f' THEN 'are in the archive that outbox.archive_files lists'
+                                 WHEN 'u' THEN 'are in the archive at outbox.archive_url'
+                                 ELSE 'are in no archive' END AS place
+              FROM outbox.purges p LEFT JOIN (
+                  SELECT r.range, min(r.kind::text) AS kind FROM outbox.archives r WHERE r.state = 'd' GROUP BY r.range
+              ) a ON a.range = p.generation
+              WHERE p.events > 0 AND p.first_position <= to_position GROUP BY a.kind) s);
+END $$;
+COMMENT ON FUNCTION outbox.removed_events(bigint) IS
+'says which events up to a position retention has removed, and which archive has them; null if it has removed none';
+CREATE FUNCTION outbox.removed_before_loss(stream text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (SELECT outbox.removed_events(max(l.to_position))
+            FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
+                  UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
+            WHERE l.stream = coalesce(stream, l.stream));
+END $$;
+COMMENT ON FUNCTION outbox.removed_before_loss(text) IS
+'part of outbox.verify(): the events that a lost or absent stream may have had, and that the log no longer has';
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+               CASE WHEN l.unverifiable > 0 THEN format('SELECT outbox.forget_loss(%L);', l.stream) ELSE l.remedy END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
+                                removed_before_loss}'::name[]), '1.2.0';
 
 -- ---- sql/install/40-outside-relays.sql
 
@@ -701,6 +935,69 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.verify_begin(
+    batch_id uuid, caller name, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint, stream text, repair boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    kept_runs CONSTANT integer := 100;
+    streams text[] := ARRAY(SELECT current_setting('outbox.stream') UNION SELECT p.stream FROM outbox.route_partitions p);
+    since timestamptz := coalesce(from_time, '-infinity');
+    until timestamptz := coalesce(to_time, 'infinity');
+    covered record;
+BEGIN
+    IF stream <> ALL (streams) AND NOT EXISTS (SELECT FROM outbox.ledger g WHERE g.stream = stream)
+        AND NOT EXISTS (SELECT FROM outbox.stream_losses l WHERE l.stream = stream) THEN
+        RAISE undefined_object USING MESSAGE = format('this database does not publish to stream "%s"', stream),
+            DETAIL = format('No event of the log was acknowledged by it. The current streams are: %s.', (SELECT string_agg(s, ', ' ORDER BY s) FROM unnest(streams) s)),
+            HINT = 'Leave the argument out to verify all streams.';
+    END IF;
+    SELECT * INTO covered FROM outbox.positions_between(coalesce(from_position, 1), least(to_position, (SELECT coalesce(max(l.position), 0) FROM outbox.log l)), since, until);
+    INSERT INTO outbox.replay_job (batch_id, requested_by, source, from_time, to_time, from_position, to_position)
+    VALUES (batch_id, caller, 'verify', since, until, covered.from_position, covered.to_position);
+    INSERT INTO outbox.verify_runs (batch_id, stream, started_at, from_time, to_time, from_position, to_position, repair, last_position)
+    SELECT batch_id, s, now(), from_time, to_time, from_position, to_position, repair, covered.to_position
+    FROM unnest(CASE WHEN stream IS NULL THEN streams ELSE ARRAY[stream] END) s;
+    PERFORM outbox.cover_losses(batch_id, stream, from_time, to_time, from_position, to_position);
+    -- The runs that are left out may still be at work. The job of a repair stays, because its batch_id proves its messages to be ours.
+    WITH old AS (SELECT r.batch_id FROM outbox.verify_runs r GROUP BY r.batch_id ORDER BY max(r.started_at) DESC OFFSET kept_runs),
+         ended AS (SELECT o.batch_id FROM old o WHERE NOT EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = o.batch_id AND j.state = 'running')),
+         jobs AS (DELETE FROM outbox.replay_job j WHERE j.batch_id IN (TABLE ended) AND j.done + j.ahead = 0)
+    DELETE FROM outbox.verify_runs r WHERE r.batch_id IN (TABLE ended);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.verify(
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    INOUT stream text DEFAULT NULL, repair boolean DEFAULT false,
+    OUT checked bigint, OUT missing bigint, OUT expired bigint, OUT unverifiable bigint, OUT duplicated bigint, OUT out_of_order bigint, OUT repaired bigint)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    run uuid;
+    removed text;
+    unchecked text;
+    unpublished numeric;
+BEGIN
+    PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    unchecked := outbox.removed_before_loss(stream);
+    run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
+    IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
+        removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
+    END IF;
+    IF removed IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
+    END IF;
+    SELECT sum(r.unpublished) INTO unpublished FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF unpublished > 0 THEN
+        RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
+    END IF;
+    RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
+                 FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

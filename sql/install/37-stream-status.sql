@@ -49,11 +49,34 @@ RETURN CASE WHEN word ~ '^[A-Za-z0-9_-]+$' THEN word ELSE '''' || replace(word, 
 COMMENT ON FUNCTION outbox.shell_word(text) IS 'a name as one word of a shell command';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
 
+-- A pause of some types or subjects is often made before their route, and must not keep its new stream from being created.
+CREATE FUNCTION outbox.stream_is_paused(stream text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_variable
+BEGIN
+    IF NOT EXISTS (TABLE outbox.pauses) OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        RETURN EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL);
+    END IF;
+    RETURN NOT EXISTS (
+        SELECT FROM (SELECT r.aggregate_type, r.subjects FROM outbox.route_partitions r WHERE r.stream = stream
+                     UNION ALL SELECT NULL, outbox.template_subjects(current_setting('outbox.subject_template'))
+                     WHERE stream = current_setting('outbox.stream')) s
+        WHERE NOT EXISTS (SELECT FROM outbox.pauses p
+                          WHERE (p.aggregate_type IS NULL OR p.aggregate_type = s.aggregate_type)
+                            AND (p.subject IS NULL
+                                 OR p.subject LIKE '%>' AND starts_with(s.subjects, left(p.subject, -1)))));
+END $$;
+COMMENT ON FUNCTION outbox.stream_is_paused(text) IS
+'whether pauses hold all events of a stream, so that relays do not create it';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+
 CREATE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
             WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
             WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
             WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
+            WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)
+                THEN format('Restore or create stream %s. The relay does not create it during the pause.', stream)
             WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
             WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
             ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',

@@ -11,7 +11,9 @@ CREATE TABLE outbox.stream_mark (
     witness_ns       bigint  NOT NULL DEFAULT 0,
     created_ns       bigint  NOT NULL DEFAULT 0,
     refilled         boolean NOT NULL DEFAULT false, -- it has events from a repair, so a relay is to move the mark to its end
-    absent           boolean NOT NULL DEFAULT false  -- the server says that it does not exist, which may pass
+    absent           boolean NOT NULL DEFAULT false, -- the server says that it does not exist, which may pass
+    absent_since     timestamptz,
+    to_position      bigint                        -- it has acknowledged no event above this position; NULL: unknown
 ) WITH (fillfactor = 20, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200, autovacuum_vacuum_cost_delay = 0, vacuum_truncate = off);
 COMMENT ON TABLE outbox.stream_mark IS 'how far each stream has acknowledged events; relays notice by it that a stream has lost some';
 SELECT pg_catalog.pg_extension_config_dump('outbox.stream_mark', '');
@@ -30,11 +32,28 @@ CREATE TABLE outbox.stream_loss (
 COMMENT ON TABLE outbox.stream_loss IS 'each loss that is neither verified nor forgotten; read it through outbox.stream_losses';
 SELECT pg_catalog.pg_extension_config_dump('outbox.stream_loss', '');
 
+-- The array is built once. A join with the routes would be estimated so high that each query of the view is compiled.
+CREATE VIEW outbox.former_marks AS
+SELECT m.stream, m.life, m.sequence, m.refilled, m.absent, m.absent_since, m.to_position FROM outbox.stream_mark m
+WHERE m.stream <> pg_catalog.current_setting('outbox.stream', true)
+  AND m.stream <> ALL (ARRAY(SELECT pg_catalog.unnest(r.streams) FROM outbox.routes r));
+COMMENT ON VIEW outbox.former_marks IS 'the marks of the streams that neither outbox.stream nor a route names any more';
+
+-- A stream in use is judged when it is there again. Nobody will create a former one, so its absence counts as a loss.
+CREATE VIEW outbox.absence_losses AS
+SELECT m.stream, m.life, coalesce(m.absent_since, pg_catalog.now()) AS noticed_at,
+       'it does not exist, and is no longer in use'::text AS evidence,
+       coalesce(m.to_position, pg_catalog.pg_sequence_last_value('outbox.position'), 0) AS to_position
+FROM outbox.former_marks m WHERE m.absent;
+COMMENT ON VIEW outbox.absence_losses IS 'part of outbox.stream_losses: the former streams that do not exist';
+
 CREATE VIEW outbox.stream_losses AS
 SELECT DISTINCT ON (l.stream) l.stream, pg_catalog.min(l.noticed_at) OVER same AS noticed_at, pg_catalog.count(*) OVER same AS losses, l.evidence, l.to_position, l.unverifiable,
        pg_catalog.format('SELECT * FROM outbox.verify(stream => %L, to_position => %s, repair => true);', l.stream, l.to_position) AS remedy
-FROM outbox.stream_loss l WINDOW same AS (PARTITION BY l.stream) ORDER BY l.stream, l.life DESC;
-COMMENT ON VIEW outbox.stream_losses IS 'streams that were created again or went back, and are not verified yet; retention keeps their events. See docs/recovery.md';
+FROM (SELECT s.stream, s.life, s.noticed_at, s.evidence, s.to_position, s.unverifiable FROM outbox.stream_loss s
+      UNION ALL SELECT a.*, NULL FROM outbox.absence_losses a) l
+WINDOW same AS (PARTITION BY l.stream) ORDER BY l.stream, l.life DESC;
+COMMENT ON VIEW outbox.stream_losses IS 'streams that were created again, went back, or are gone and out of use, and are not verified yet; retention keeps their events. See docs/recovery.md';
 COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
 COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
 COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
@@ -61,6 +80,29 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.load_mark IS 'a stream''s row of outbox.stream_mark, and the highest sequence on record; relays call it';
 
+-- After a crash, the ledger above the watermark may name a stream that has no mark yet.
+CREATE FUNCTION outbox.former_streams() RETURNS SETOF text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+DECLARE
+    unsaved_from bigint := (SELECT coalesce(max(w.position), 0) / 1024 FROM outbox.watermark w);
+BEGIN
+    RETURN QUERY
+        SELECT m.stream FROM outbox.former_marks m
+        WHERE CASE WHEN m.absent THEN true
+                   WHEN m.sequence > 0 OR m.refilled OR m.stream IN (SELECT l.stream FROM outbox.stream_loss l) THEN (
+                       SELECT true FROM outbox.ledger g
+                       WHERE g.bucket <= coalesce(m.to_position, 9223372036854775807) / 1024 AND g.stream = m.stream
+                       ORDER BY g.bucket DESC LIMIT 1) END
+        UNION
+        SELECT g.stream
+        FROM (SELECT DISTINCT t.stream, t.stream_life FROM outbox.ledger t WHERE t.bucket >= unsaved_from) g
+        LEFT JOIN outbox.stream_mark m ON m.stream = g.stream
+        WHERE g.stream_life = coalesce(m.life, 0) AND g.stream <> current_setting('outbox.stream')
+          AND g.stream <> ALL (ARRAY(SELECT unnest(r.streams) FROM outbox.routes r))
+        ORDER BY 1;
+END $$;
+COMMENT ON FUNCTION outbox.former_streams() IS 'the streams that are no longer in use, and that relays still check';
+
 CREATE FUNCTION outbox.save_mark(
     stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
     followed_refill boolean, loss text, was_absent boolean, absent boolean)
@@ -80,6 +122,9 @@ BEGIN
     -- Another relay may know more.
     UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
         absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN pg_sequence_last_value('outbox.position') ELSE m.to_position END,
         named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
         witness_sequence = greatest(m.witness_sequence, witness_sequence),
         witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
@@ -102,18 +147,38 @@ BEGIN
     IF lost IS NOT NULL OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) THEN
         RETURN 'stream ' || lost || ' may have lost some of its events: see outbox.stream_losses';
     END IF;
-    -- No relay looks for a stream that is out of use, so its absence would never end.
     EXECUTE format('SELECT min(m.stream) FROM outbox.stream_mark m
-                    WHERE m.absent AND (m.stream = current_setting(''outbox.stream'') OR m.stream IN (SELECT p.stream FROM outbox.route_partitions p))
-                      AND EXISTS (SELECT FROM outbox.ledger_%s g WHERE coalesce(g.stream, m.stream) = m.stream)', child) INTO lost;
+                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g WHERE coalesce(g.stream, m.stream) = m.stream)', child) INTO lost;
     RETURN 'stream ' || lost || ' does not exist, so it may have lost its events';
 END $$;
 COMMENT ON FUNCTION outbox.loss_trouble(integer) IS 'which loss or absent stream keeps a range from being removed; null: none';
 
+-- This updates a row that relays write, but they have nothing to write while the stream is absent.
+CREATE FUNCTION outbox.end_absence(stream text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE outbox.stream_mark m
+    SET life = m.life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, refilled = false, absent = false
+    WHERE m.stream = stream AND m.absent;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.end_absence(text) IS
+'begins a new life of a stream that does not exist, so that relays expect nothing of it; false if it is not absent';
+
 CREATE FUNCTION outbox.cover_losses(run uuid, stream text, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
+DECLARE
+    gone outbox.absence_losses;
 BEGIN
+    FOR gone IN SELECT * FROM outbox.absence_losses a WHERE a.stream = coalesce(stream, a.stream) ORDER BY a.stream LOOP
+        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream);
+    END LOOP;
     UPDATE outbox.stream_loss l SET runs = run || l.runs[1:99]
     WHERE l.stream = coalesce(stream, l.stream)
       AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position < from_position)
@@ -134,40 +199,96 @@ BEGIN
         RETURNING l.stream)
     SELECT array_agg(g.stream) INTO closed FROM gone g;
     UPDATE outbox.stream_loss l SET unverifiable = r.unverifiable FROM outbox.verify_runs r WHERE r.batch_id = run AND r.stream = l.stream AND run = ANY (l.runs);
+    -- The repair of a former stream goes to another one, so nothing is expected of a former stream that does not exist.
     UPDATE outbox.stream_mark m SET refilled = true
-    WHERE m.stream = ANY (closed) OR m.stream IN (SELECT r.stream FROM outbox.verify_runs r WHERE r.batch_id = run AND r.repaired > 0);
-    RETURN FOUND;
+    FROM outbox.verify_runs r
+    WHERE r.batch_id = run AND r.stream = m.stream AND (r.repaired > 0 OR m.stream = ANY (closed))
+      AND (r.stream_created IS NOT NULL OR m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f));
+    RETURN FOUND OR closed IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.close_losses IS 'part of outbox.verify(): ends the losses that a finished run has shown to be over; true if relays must read the marks again';
 
 CREATE FUNCTION outbox.forget_loss(stream text) RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
+DECLARE
+    was_absent boolean;
 BEGIN
     IF stream IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'stream must not be null', DETAIL = 'Losses are forgotten for one stream at a time.',
             HINT = 'outbox.stream_losses lists the streams.';
     END IF;
+    was_absent := outbox.end_absence(stream);
     DELETE FROM outbox.stream_loss l WHERE l.stream = stream;
-    IF NOT FOUND THEN
+    IF NOT FOUND AND NOT was_absent THEN
         RETURN false;
     END IF;
+    PERFORM outbox.tell_relays();
     RAISE LOG USING MESSAGE = format('the loss of stream "%s" in database "%s" is forgotten, by "%s"', stream, current_database(), session_user);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.forget_loss(text) IS
-'ends the alarm stream_lost_events of a stream without a repair, so that retention removes its events again. The call is logged, and returns false if there was no alarm';
+'ends the alarm stream_lost_events of a stream without a repair, so that retention removes its events again. It also releases the events of a stream that does not exist.
+The call is logged, and returns false if there was nothing to forget';
+
+-- No record says which streams had the removed events. Monitors get this text, so it names no directory or URL.
+CREATE FUNCTION outbox.removed_events(to_position bigint) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (
+        SELECT string_agg(format('retention has removed %s events between positions %s and %s, which %s',
+                                 s.events, s.lo, s.hi, s.place), '; ' ORDER BY s.lo)
+        FROM (SELECT sum(p.events) AS events, min(p.first_position) AS lo, max(p.last_position) AS hi,
+                     CASE a.kind WHEN 'f' THEN 'are in the archive that outbox.archive_files lists'
+                                 WHEN 'u' THEN 'are in the archive at outbox.archive_url'
+                                 ELSE 'are in no archive' END AS place
+              FROM outbox.purges p LEFT JOIN (
+                  SELECT r.range, min(r.kind::text) AS kind FROM outbox.archives r WHERE r.state = 'd' GROUP BY r.range
+              ) a ON a.range = p.generation
+              WHERE p.events > 0 AND p.first_position <= to_position GROUP BY a.kind) s);
+END $$;
+COMMENT ON FUNCTION outbox.removed_events(bigint) IS
+'says which events up to a position retention has removed, and which archive has them; null if it has removed none';
+
+-- Call this before the run, which may end the loss.
+CREATE FUNCTION outbox.removed_before_loss(stream text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (SELECT outbox.removed_events(max(l.to_position))
+            FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
+                  UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
+            WHERE l.stream = coalesce(stream, l.stream));
+END $$;
+COMMENT ON FUNCTION outbox.removed_before_loss(text) IS
+'part of outbox.verify(): the events that a lost or absent stream may have had, and that the log no longer has';
 
 CREATE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
-        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
-                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed'),
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
                CASE WHEN l.unverifiable > 0 THEN format('SELECT outbox.forget_loss(%L);', l.stream) ELSE l.remedy END
         FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.stream_loss_findings() IS 'streams that may have lost events, for outbox.health()';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
+                                removed_before_loss}'::name[]), '1.2.0';

@@ -83,7 +83,7 @@ DECLARE
     covered record;
 BEGIN
     IF stream <> ALL (streams) AND NOT EXISTS (SELECT FROM outbox.ledger g WHERE g.stream = stream)
-        AND NOT EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = stream) THEN
+        AND NOT EXISTS (SELECT FROM outbox.stream_losses l WHERE l.stream = stream) THEN
         RAISE undefined_object USING MESSAGE = format('this database does not publish to stream "%s"', stream),
             DETAIL = format('No event of the log was acknowledged by it. The current streams are: %s.', (SELECT string_agg(s, ', ' ORDER BY s) FROM unnest(streams) s)),
             HINT = 'Leave the argument out to verify all streams.';
@@ -140,15 +140,22 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path 
 DECLARE
     run uuid;
     removed text;
+    unchecked text;
     unpublished numeric;
 BEGIN
     PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    unchecked := outbox.removed_before_loss(stream);
     run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
     IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
         removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
     END IF;
     IF removed IS NOT NULL THEN
         RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
     END IF;
     SELECT sum(r.unpublished) INTO unpublished FROM outbox.verify_runs r WHERE r.batch_id = run;
     IF unpublished > 0 THEN

@@ -76,6 +76,7 @@ typedef struct BrokerConfig
 	int			reconnect_max_ms;	/* ... doubled up to this, with jitter */
 	int			max_in_flight;	/* messages accepted and not yet reported, 1 to 65536 */
 	BrokerMark *mark; /* is not copied, and must outlive the broker; NULL: losses are not noticed */
+	const bool *paused; /* is not copied either; while it is true, no stream is created; NULL: never */
 } BrokerConfig;
 
 #endif /* OUTBOX_BROKER_CONFIG_H */

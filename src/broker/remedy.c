@@ -43,7 +43,7 @@ static const Remedy connection_remedies[] = {
 static const Remedy stream_remedies[] = {
 	{"\"no_ack\"", "Set \"no_ack\" to false in the stream's configuration." SEE("Stream without acknowledgements")},
 	{" outbox.stream_config", "Correct \"outbox.stream_config\" and reload, or create the stream by yourself." SEE("Stream not created")},
-	{"does not exist", "Create it, or set \"outbox.stream_create\" to on; \"outbox.stream\" or a route gives its name." SEE("Stream not found")},
+	{"does not exist", "Restore or create it. The relay creates it if \"outbox.stream_create\" is on and publishing is not paused." SEE("Stream not found")},
 	{"JetStream is not", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
 	{"JetStream not enabled", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
 	{"permissions violation", "Permit the NATS user to publish to the subject that the error names." SEE("Stream not permitted")},

@@ -37,7 +37,7 @@ visit_stream(BrokerAttempt *attempt, const BrokerServer *server)
 		.schedule_subjects = config->schedule_subjects,
 		.config = config->stream_config,
 		.duplicate_window_ms = config->duplicate_window_ms,
-		.create = config->stream_create,
+		.create = config->stream_create && !attempt->errand.paused,
 		.watch = config->stream_watch,
 	};
 

@@ -17,6 +17,9 @@
 /* Attempts that hang in a place without a bound are given up, but not without end. */
 #define MAX_HUNG_ATTEMPTS 4
 
+/* The back-off for a missing stream stops here during a pause, so that the stream is created soon after the pause ends. */
+#define PAUSED_RECHECK_US INT64_C(1000000)
+
 static int64_t
 earlier(int64_t a, int64_t b)
 {
@@ -83,14 +86,18 @@ first_server(Broker *broker, bool connect)
 void
 broker_life_start(Broker *broker, bool connect)
 {
+	const BrokerConfig *config = &broker->settings->config;
 	BrokerBackOff *schedule = connect ? &broker->reconnect : &broker->recheck;
 	BrokerErrand errand = {
 		.glance = !connect && broker_now_us() < broker->recheck.next_at_us,
 		.suspect_line = broker->suspect_line,
 		.named = broker_mark_claim(broker, connect),
+		.paused = config->stream_create && config->paused != NULL && *config->paused,
 		.known = broker->stream,
 	};
 
+	if (errand.paused)
+		broker->recheck.pause_us = earlier(broker->recheck.pause_us, PAUSED_RECHECK_US / 2);
 	if (!errand.glance)
 		schedule->next_at_us = BROKER_NEVER;
 	broker->glance_at_us = BROKER_NEVER;

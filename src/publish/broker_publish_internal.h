@@ -40,6 +40,7 @@ typedef struct BrokerErrand
 	bool		glance;			/* see broker_watch.c */
 	int			suspect_line;	/* a length of protocol line to try; 0: none */
 	BrokerNamed named; /* a message to look for */
+	bool paused; /* a missing stream is not to be created now */
 	BrokerStream known;
 } BrokerErrand;
 

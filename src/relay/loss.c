@@ -9,6 +9,9 @@
  * Each loss begins a new life of the stream, and sequences compare only within one
  * life. The table takes nothing from a relay that is still in an earlier life. That
  * relay loads the new mark instead, so several relays report a loss only once.
+ *
+ * A former stream is one that neither outbox.stream nor a route names any more. A relay
+ * goes on checking it while the log has its events, but sends it nothing.
  */
 #include "relay/loss.h"
 
@@ -39,10 +42,11 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	BrokerMark stored;
 	uint64 sequence;
 
-	outbox_store_run("SELECT * FROM outbox.load_mark($1, $2)", lengthof(types), types, values);
+	outbox_store_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint FROM outbox.load_mark($1, $2)", lengthof(types), types, values);
 	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7)}, .refilled = column(8) != 0, .absent = column(10) != 0};
 	strlcpy(stored.named.id, SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 4), sizeof(stored.named.id));
 	sequence = column(9);
+	destination->paused = column(11) != 0;
 	if (!destination->saved.loaded || destination->saved.life != column(1))
 	{
 		destination->saved = (OutboxSavedMark) {true, column(1), stored.sequence, stored.witness.sequence != 0, stored.refilled, stored.absent};
@@ -65,12 +69,31 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	}
 }
 
+/* Inside SPI. Streams in use come first if there is no room for all. A relay whose former streams have changed must end. */
+static void
+load_former_streams(OutboxRelay *relay)
+{
+	bool is_starting = !relay->destinations[0].saved.loaded;
+	int count;
+
+	if (!is_starting && relay->former_count == 0)
+		return;
+	outbox_store_run("SELECT * FROM outbox.former_streams()", 0, NULL, NULL);
+	count = (int) Min(SPI_processed, lengthof(relay->destinations) - relay->destination_count);
+	if (is_starting)
+		relay->former_count = count;
+	relay->rerouted |= count != relay->former_count;
+	for (int i = 0; i < count && is_starting; i++)
+		strlcpy(relay->destinations[relay->destination_count + i].stream, SPI_getvalue(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1), OUTBOX_TEXT_SIZE);
+}
+
 void
 outbox_loss_load(OutboxRelay *relay, bool with_ledger)
 {
 	outbox_store_begin(relay);
 	outbox_spi_connect();
-	for (int i = 0; i < relay->destination_count; i++)
+	load_former_streams(relay);
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 		load_mark(&relay->destinations[i], with_ledger);
 	SPI_finish();
 	outbox_store_end(relay);
@@ -128,7 +151,7 @@ save_mark(OutboxRelay *relay, OutboxDestination *destination)
 void
 outbox_loss_record(OutboxRelay *relay)
 {
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
 		const BrokerMark *mark = &destination->mark;
@@ -142,7 +165,7 @@ outbox_loss_record(OutboxRelay *relay)
 void
 outbox_loss_save_marks(OutboxRelay *relay)
 {
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		if (relay->destinations[i].mark.sequence != relay->destinations[i].saved.sequence)
 			save_mark(relay, &relay->destinations[i]);

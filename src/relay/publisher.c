@@ -17,7 +17,6 @@
 #include "broker/complaint.h"
 #include "broker/signals.h"
 #include "relay/claims.h"
-#include "relay/loss.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
 #include "relay/publisher.h"
@@ -39,7 +38,7 @@
 void
 outbox_publisher_start(OutboxRelay *relay)
 {
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
 		sigset_t	saved;
@@ -71,7 +70,7 @@ name_schedules(OutboxDestination *destination, const char *stream_subjects, char
 }
 
 static void
-configure(OutboxRelay *relay, OutboxDestination *destination)
+configure(OutboxDestination *destination, bool is_former)
 {
 	const OutboxRoute *route = destination->route;
 	char		subjects[OUTBOX_MAX_TEMPLATE + 2];
@@ -80,19 +79,13 @@ configure(OutboxRelay *relay, OutboxDestination *destination)
 	bool		ok;
 	BrokerConfig config = outbox_nats_config("outbox relay");
 
+	config.stream = destination->stream;
 	if (route != NULL)
-	{
-		config.stream = route->stream;
 		config.stream_config = route->stream_config;
-	}
-	else if (strcmp(destination->stream, outbox_stream) != 0)
-	{
-		strlcpy(destination->stream, outbox_stream, sizeof(destination->stream));
-		destination->warned = (OutboxWarned) {0};
-		destination->saved.loaded = false;
-		outbox_loss_load(relay, true);
-	}
-	config.stream_subjects = subjects;
+	/* The subjects of a former stream are not known, so it gets no probe. */
+	config.stream_subjects = is_former ? "" : subjects;
+	config.stream_create &= !is_former;
+	config.paused = &destination->paused;
 	config.schedule_subjects = schedules;
 	config.stream_watch = true;
 	config.mark = &destination->mark;
@@ -114,12 +107,12 @@ outbox_publisher_configure(OutboxRelay *relay)
 {
 	static char *url = NULL;	/* that the complaints are about */
 
-	for (int i = 0; i < relay->destination_count; i++)
-		configure(relay, &relay->destinations[i]);
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
+		configure(&relay->destinations[i], i >= relay->destination_count);
 	if (url != NULL && strcmp(url, outbox_nats_url) == 0)
 		return;
 	/* Other servers, another trouble. */
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 		outbox_complaint_begin(&relay->destinations[i].reported.complaint);
 	if (url != NULL)
 		pfree(url);
@@ -154,9 +147,9 @@ outbox_publisher_poll(OutboxRelay *relay)
 {
 	static int	first = 0;
 
-	first = (first + 1) % relay->destination_count;
-	for (int i = 0; i < relay->destination_count; i++)
-		poll_destination(relay, &relay->destinations[(first + i) % relay->destination_count]);
+	first = (first + 1) % outbox_relay_connections(relay);
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
+		poll_destination(relay, &relay->destinations[(first + i) % outbox_relay_connections(relay)]);
 }
 
 /* -------------------------------------------------------------- sending */
@@ -408,7 +401,7 @@ outbox_publisher_wait_limit(OutboxRelay *relay)
 {
 	int			limit = -1;
 
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		int			within = broker_poll_within(relay->destinations[i].broker);
 

@@ -476,7 +476,7 @@ reload_settings(void)
 {
 	int			workers = outbox_workers;
 
-	/* The ledger must get these acknowledgements while their stream has its old name. */
+	/* New settings may end the connections, and with them the acknowledgements that have arrived. */
 	outbox_publisher_poll(&relay);
 	outbox_store_settle(&relay);
 	outbox_loss_save_marks(&relay);
@@ -488,14 +488,13 @@ reload_settings(void)
 	relay.reload_wanted |= outbox_workers != workers;
 	/* Other keys in the schedule. */
 	relay.reload_wanted |= outbox_preserve_aggregate_order != relay.preserve_order;
-	/* Routes inherit from outbox.stream_config, and those to outbox.stream share its destination. */
+	/* Routes inherit from outbox.stream_config. */
 	if (relay.routes.count > 0)
-	{
 		relay.requests_at = 0;
-		relay.rerouted |= strcmp(relay.destinations[0].stream, outbox_stream) != 0;
-	}
+	relay.rerouted |= strcmp(relay.destinations[0].stream, outbox_stream) != 0;
 	outbox_destinations_set_limits(&relay);
-	outbox_publisher_configure(&relay);
+	if (!relay.rerouted)
+		outbox_publisher_configure(&relay);
 }
 
 /* One round. woken: somebody set the latch. */
@@ -566,8 +565,9 @@ drain(void)
 	if (outbox_destinations_counts(&relay).in_flight == 0)
 	{
 		outbox_store_settle(&relay);
+		outbox_loss_save_marks(&relay);
 		if (relay.rerouted)
-			outbox_relay_leave(&relay, "the routes have changed");
+			outbox_relay_leave(&relay, "its streams or routes have changed");
 		if (outbox_turn_is_over(&relay))
 			give_back();
 		outbox_membership_change(&relay);
@@ -601,10 +601,10 @@ OutboxRelayMain(Datum main_arg)
 	outbox_report_start(&relay);
 	outbox_publisher_start(&relay);
 
-	events = CreateWaitEventSet(OUTBOX_WAIT_SET_OWNER, 2 + relay.destination_count);
+	events = CreateWaitEventSet(OUTBOX_WAIT_SET_OWNER, 2 + outbox_relay_connections(&relay));
 	AddWaitEventToSet(events, WL_LATCH_SET, PGINVALID_SOCKET, MyLatch, NULL);
 	AddWaitEventToSet(events, WL_EXIT_ON_PM_DEATH, PGINVALID_SOCKET, NULL, NULL);
-	for (int i = 0; i < relay.destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(&relay); i++)
 		AddWaitEventToSet(events, WL_SOCKET_READABLE, broker_fd(relay.destinations[i].broker), NULL, NULL);
 	relay.loop_context = AllocSetContextCreate(TopMemoryContext, "outbox relay", ALLOCSET_DEFAULT_SIZES);
 	MemoryContextSwitchTo(relay.loop_context);

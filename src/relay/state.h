@@ -159,6 +159,7 @@ typedef struct OutboxDestination
 	OutboxWarned warned;
 	BrokerMark mark;
 	OutboxSavedMark saved;
+	bool paused; /* pauses hold all of its events, so a missing stream is not created */
 } OutboxDestination;
 
 /* NOLINTNEXTLINE(clang-analyzer-optin.performance.Padding): a process has one, so its fields go by topic. */
@@ -182,9 +183,10 @@ typedef struct OutboxRelay
 	/* Routes. The first destination is outbox.stream. */
 	OutboxRouteList routes;
 	int		   *destination_of_route;
-	bool		rerouted;		/* the table has other routes by now, so nothing more is sent */
+	bool		rerouted;		/* it needs other destinations by now, so nothing more is sent */
 	OutboxDestination destinations[1 + OUTBOX_MAX_ROUTED_STREAMS];
 	int			destination_count;
+	int former_count; /* more of them follow, which have only a connection and a mark: see loss.c */
 	int64		judge_at;		/* next decision on which of them are slow; PG_INT64_MAX: none */
 
 	/* Reading. */
@@ -240,6 +242,13 @@ static inline bool
 outbox_relay_owns(const OutboxRelay *relay, uint64 aggregate)
 {
 	return (relay->slots >> outbox_slots_of(aggregate) & 1) != 0;
+}
+
+/* The number of its destinations, including the former streams. */
+static inline int
+outbox_relay_connections(const OutboxRelay *relay)
+{
+	return relay->destination_count + relay->former_count;
 }
 
 static inline OutboxDestination *

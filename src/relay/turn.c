@@ -23,7 +23,7 @@
 static bool
 is_connecting(const OutboxRelay *relay)
 {
-	for (int i = 0; i < relay->destination_count; i++)
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		BrokerStatus broker;
 

@@ -176,7 +176,7 @@ next_row(OutboxReplaySource *source, OutboxRow *row)
 static void
 connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 {
-	outbox_replay_connect(replay.job, target, broker);
+	outbox_replay_connect(replay.job, target, &run->paused, broker);
 	AddWaitEventToSet(replay.events, WL_SOCKET_READABLE, broker_fd(*broker), NULL, NULL);
 }
 
@@ -308,6 +308,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->done_before = job->done;
 	/* The log itself raises an error for events that retention removes meanwhile. */
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;
+	/* A pause must be known before the first connection, which may create the stream. */
+	tell(run);
 	outbox_run_begin(run, job->rate, job->reached);
 	if (!run_to_end(replay.worker, run))
 		return NULL;

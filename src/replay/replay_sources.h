@@ -13,7 +13,7 @@
 
 /* replay_target.c */
 extern void outbox_replay_give_way(void);
-extern void outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, Broker **broker);
+extern void outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, const bool *paused, Broker **broker);
 
 /* replay_log.c */
 static inline bool

@@ -58,7 +58,7 @@ target_config(const OutboxReplayJob *job, const OutboxRoute *route, const char *
 
 /* Uses the settings' credentials only if the server is the settings' own. The connection ends with the process. */
 void
-outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, Broker **broker)
+outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, const bool *paused, Broker **broker)
 {
 	bool		ok;
 	sigset_t	saved;
@@ -68,6 +68,7 @@ outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target,
 	outbox_replay_give_way();
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
+	config.paused = paused;
 	config.max_in_flight = OUTBOX_PLAYER_WINDOW;
 	if (job->target_url != NULL)
 	{

@@ -26,6 +26,7 @@
 #include "runtime/clock.h"
 #include "runtime/extension.h"
 #include "runtime/test_points.h"
+#include "runtime/wishes.h"
 #include "runtime/worker.h"
 
 /* Carried over from one child at most; more than that holds it up. */
@@ -441,6 +442,9 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 	{
 		empty(child, archived);
 		outbox_reclaim_at_commit();
+		/* Relays stop checking a former stream when its last events have gone. */
+		if (is_true("SELECT EXISTS (TABLE outbox.former_marks)"))
+			outbox_wish(OUTBOX_WISH_RELAYS);
 		OUTBOX_TEST_POINT("retire-emptied");
 		outbox_retire_commit();
 	}

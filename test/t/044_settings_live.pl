@@ -55,10 +55,7 @@ my %setting = (
 	stream => {
 		context => 'superuser',
 		invalid => [ '', 'a b', 'a.b', 'a*', '>' ],
-		valid => [ 'ANOTHER', 'THIRD' ],
-		effect => sub {
-			wait_until(2, sub { (own_status($node, $db)->{state} // '') eq 'stream unavailable' && own_status($node, $db)->{stream} eq 'ANOTHER' });
-		},
+		live => 0,    # it takes another relay, see the end
 	},
 	allow_reset => { context => 'superuser', live => 0, invalid => [ 'maybe', '2', '' ] },
 	stream_config => { context => 'superuser', invalid => [ 'max_age', '{"max_age": 1}' ], valid => [ '{"max_bytes": 1000000000}', '{}' ] },
@@ -242,7 +239,7 @@ is(($nats->dump('OUTBOX', 'outbox.wrong.1.e'))[0]{msg_id}, $id, '... and then pu
 my $relay = wait_relay($node, $db);
 foreach my $name (@live)
 {
-	my $usable = $name !~ /^(?:stream|.*_file)$/;
+	my $usable = $name !~ /_file$/;
 
 	change("outbox.$name = " . quote($setting{$name}{valid}[0]));
 	ok($setting{$name}{effect}->(), "$name, idle: takes effect") if $setting{$name}{effect};
@@ -260,7 +257,7 @@ is(relay_pid($node, $db), $relay, 'idle: by the same relay');
 my $load = start_load($node, $db);
 foreach my $name (@live)
 {
-	my $usable = $name !~ /^(?:stream|.*_file)$/;
+	my $usable = $name !~ /_file$/;
 
 	change("outbox.$name = " . quote($setting{$name}{valid}[1]));
 	# what can't be used for long
@@ -285,12 +282,21 @@ foreach my $name (@live)
 }
 is(own_status($node, $db)->{state}, 'not connected', 'still not connected');
 change(map { "outbox.$_ = DEFAULT" } grep { /_file$/ } @live);
-change("outbox.stream = 'OUTBOX'", "outbox.nats_url = '" . $proxy[1]->url . "'");
+change("outbox.nats_url = '" . $proxy[1]->url . "'");
 $_->mode('forward') foreach @proxy;
 ok(wait_drained($node, $db), 'changed while not connected: everything is published');
 is(own_status($node, $db)->{server}, $proxy[1]->url, 'changed while not connected: at the new address');
 ok(defined relay_has_read_it("/$n"), 'changed while not connected: all is read');
 is(relay_pid($node, $db), $relay, 'changed while not connected: by the same relay');
+
+# ------------------------------------------- another stream, while publishing
+
+$load = start_load($node, $db);
+change("outbox.stream = 'ANOTHER'");
+ok(wait_for_query($node, $db, q{SELECT state = 'stream unavailable' AND stream = 'ANOTHER' FROM outbox.status()}), 'stream: takes effect');
+change('outbox.stream = DEFAULT');
+stop_load($load);
+ok(wait_drained($node, $db), 'stream: after the change back, everything is published');
 
 # ------------------------------------------------------------------- the end
 
