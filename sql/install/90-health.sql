@@ -36,7 +36,7 @@ FROM (VALUES
      'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.'),
     ('stream_trouble', 'critical', 'Stream unavailable', 'a stream cannot be used',
      'Check that the stream outbox.stream exists, takes the subjects and has room, and that the user may publish to it.'),
-    ('stream_lost_events', 'critical', 'Stream lost events', 'a stream was recreated, or has reverted to an older state',
+    ('stream_lost_events', 'critical', 'Stream lost events', 'a stream was recreated, has reverted, or is gone and out of use',
      'SELECT * FROM outbox.verify(repair => true);'),
     ('circuit_open', 'critical', 'No acknowledgements', 'NATS acknowledges nothing',
      'Check that JetStream has free storage and a leader, and that the account is within its limits.'),
