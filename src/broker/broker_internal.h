@@ -7,7 +7,7 @@
  *	  broker_options.c	the library's options: credentials, TLS, their files
  *	  broker_settings.c	the configuration, and the list of servers in it
  *	  broker_side.c		the short-lived connection for questions to the server
- *	  broker_stream.c	one look at a stream
+ *	  broker_stream.c	asks a stream about itself
  *	  broker_text.c		clocks, and texts without secrets
  */
 #ifndef OUTBOX_BROKER_INTERNAL_H
@@ -53,6 +53,9 @@
 
 /* A public NKey: 56 characters. */
 #define BROKER_NKEY_SIZE		57
+
+/* A new leader may answer before it has applied its log, so a replicated stream counts as behind only after this time. */
+#define BROKER_NEW_LEADER_US (5 * INT64_C(1000000))
 
 /* No server refuses a protocol line of this length, for it would refuse our CONNECT, too. */
 #define BROKER_SAFE_LINE		150
@@ -126,6 +129,8 @@ typedef struct BrokerStream
 	int			too_long_line;	/* the server closes the connection at a protocol line so long; 0: none is known */
 	bool		hidden;
 	bool		elsewhere;		/* it has answered although the API here said that it doesn't exist */
+	bool		leaderless;		/* the last answer was not the leader's, and was dropped */
+	bool		acks_unseen;	/* it has acknowledged a message while it was not seen */
 	bool		account_denied;
 	bool		message_denied;
 	bool		takes_batches;
@@ -137,7 +142,7 @@ typedef struct BrokerStream
 /* What the API has said of a stream. */
 typedef enum BrokerSight
 {
-	BROKER_SIGHT_NONE,			/* nothing, for now */
+	BROKER_SIGHT_NONE,			/* not known for now: no answer, or none from a leader */
 	BROKER_SIGHT_NO_API,		/* there is none here, or we may not ask */
 	BROKER_SIGHT_ABSENT,
 	BROKER_SIGHT_SEEN
@@ -154,13 +159,15 @@ typedef struct BrokerQuestion
 /* After so many questions the connection for them is replaced. */
 #define BROKER_SIDE_QUESTIONS 8
 
-/* The connection for an attempt's questions. */
+/* The connection for questions to the server. */
 typedef struct BrokerSide
 {
 	const BrokerSettings *settings;
 	const BrokerServer *server;
 	_Atomic int64_t *limit_us;	/* the attempt's, renewed with each question */
 	natsConnection *nc;			/* NULL while there is none */
+	bool		borrowed;		/* nc is a subscription's own connection, which is neither opened nor closed here */
+	bool		denied;			/* the last question was not permitted */
 	natsSubscription *answers[BROKER_SIDE_QUESTIONS];
 	int			questions;		/* asked on this connection */
 	char		error[BROKER_TEXT_SIZE];
@@ -177,6 +184,7 @@ extern int	broker_side_known_servers(BrokerSide *side);
 extern int	broker_side_measure_line(BrokerSide *side, int suspect, int known);
 
 /* broker_stream.c */
+extern BrokerSight broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, char *text);
 extern BrokerSight broker_stream_look(BrokerSide *side, const BrokerWish *wish, bool glance, BrokerStream *stream, char *text);
 extern bool broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed *named, BrokerStream *stream);
 

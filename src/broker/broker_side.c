@@ -120,13 +120,19 @@ broker_side_request(BrokerSide *side, const BrokerQuestion *question, natsMsg **
 	natsStatus status;
 
 	*answer = NULL;
-	if (!broker_side_open(side))
+	side->denied = false;
+	if (side->borrowed)
+		status = natsConnection_RequestString(answer, side->nc, question->subject, question->json, question->timeout_ms);
+	else if (broker_side_open(side))
+		status = exchange(side, question, answer);
+	else
 		return NATS_CONNECTION_CLOSED;
-	status = exchange(side, question, answer);
 	if (status == NATS_OK)
 		return status;
 	broker_text(side->error, "%s", status == NATS_NO_RESPONDERS ? "JetStream is not available" : broker_nats_error(status));
-	if (natsConnection_GetLastError(side->nc, &denial) != NATS_NOT_PERMITTED || denial == NULL)
+	/* The last error of a borrowed connection may belong to an earlier request. */
+	side->denied = !side->borrowed && natsConnection_GetLastError(side->nc, &denial) == NATS_NOT_PERMITTED && denial != NULL;
+	if (!side->denied)
 		return status;
 	broker_text(side->error, "%s", denial);
 	return NATS_NOT_PERMITTED;

@@ -1,7 +1,10 @@
 /*
  * broker_stream.c
- *	  One look at a stream, on an attempt's thread: what it is like, who else takes
- *	  its subjects, and whether it must be created.
+ *	  The one place that asks a stream about itself; and a publisher's look at it:
+ *	  who else takes its subjects, and whether it must be created.
+ *
+ * Only the answer of the stream's leader is handed out. Another replica can be
+ * behind by any number of messages, so its answer counts as little as silence.
  *
  * A stream may take our messages although the API doesn't show it: it is in another
  * domain or account, or the user may only publish. So where the API shows nothing,
@@ -20,12 +23,64 @@
 /* A cluster without a leader doesn't answer for the account, and publishing must not wait long for that. */
 #define ACCOUNT_TIMEOUT_MS 500
 
-static void
-draw_conclusions(const BrokerWish *wish, BrokerStream *stream, char *text)
+/* Returns why the answer can't be used, or NULL after reading it into the stream. */
+static const char *
+read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *stream)
+{
+	const char *json = broker_payload(answer);
+	size_t len = (size_t) natsMsg_GetDataLength(answer);
+	OutboxStreamExtent extent;
+	bool is_info = outbox_stream_extent_read(json, len, &extent);
+
+	stream->leaderless = is_info && extent.leaderless;
+	if (stream->leaderless)
+		return "its leader does not answer";
+	if (!is_info || !outbox_stream_info_read(json, len, &stream->facts, &stream->subjects))
+		return "the answer is not from JetStream";
+	stream->extent = extent;
+	outbox_stream_config_find_lacking(config->stream_config, json, len, stream->facts.lacking, sizeof(stream->facts.lacking));
+	return NULL;
+}
+
+/* The request is JSON, or "". If the stream isn't seen, text says why, and its facts, extent and subjects are as they were. */
+BrokerSight
+broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, char *text)
+{
+	const BrokerConfig *config = &side->settings->config;
+	natsMsg *answer;
+	natsStatus status = broker_side_ask(side, "STREAM.INFO.", config->stream, request, config->connect_timeout_ms, &answer);
+	AckReply refusal;
+	const char *reason = broker_side_read_refusal(side, answer, &refusal) ? refusal.description : read_answer(config, answer, stream);
+
+	natsMsg_Destroy(answer);
+	if (reason == NULL)
+		return BROKER_SIGHT_SEEN;
+	if (refusal.error_code == JSStreamNotFoundErr)
+	{
+		broker_text(text, "stream \"%s\" does not exist", config->stream);
+		return BROKER_SIGHT_ABSENT;
+	}
+	if (reason != refusal.description)
+		snprintf(refusal.description, sizeof(refusal.description), "%s", reason);
+	broker_side_describe(text, "look up", &(BrokerWish) {.name = config->stream}, &refusal, "");
+	if (side->denied)
+		return BROKER_SIGHT_NO_API;
+	if (status != NATS_NO_RESPONDERS && refusal.error_code != JSNotEnabledErr && refusal.error_code != JSNotEnabledForAccountErr)
+		return BROKER_SIGHT_NONE;
+	broker_add_api_advice(side->settings, text);
+	return BROKER_SIGHT_NO_API;
+}
+
+/* Asks the stream, and concludes from the answer what may be published to it. */
+static BrokerSight
+look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *text)
 {
 	const OutboxStreamFacts *facts = &stream->facts;
+	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
-	stream->hidden = stream->elsewhere = false;
+	if (sight != BROKER_SIGHT_SEEN)
+		return sight;
+	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
 	stream->few_peers_since_us = 0;
 	stream->single_interest_us = facts->interest_retention && facts->replicas <= 1 ? broker_now_us() : 0;
 	/* A republished message keeps the headers of its batch, and the stream that gets it would refuse it for them. */
@@ -35,72 +90,36 @@ draw_conclusions(const BrokerWish *wish, BrokerStream *stream, char *text)
 	text[0] = '\0';
 	if (facts->no_ack)
 		broker_text(text, "stream \"%s\" has \"no_ack\" set and acknowledges nothing, so publishing is paused", wish->name);
+	return sight;
 }
 
-/* If the stream isn't seen, text says why, and the stream is as it was. */
-static BrokerSight
-look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *text)
-{
-	natsMsg *answer;
-	natsStatus status = broker_side_ask(side, "STREAM.INFO.", wish->name, "", side->settings->config.connect_timeout_ms, &answer);
-	AckReply refusal;
-	bool refused = broker_side_read_refusal(side, answer, &refusal);
-	bool seen = !refused && outbox_stream_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts, &stream->subjects);
-
-	if (seen && !outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->extent))
-		stream->extent = (OutboxStreamExtent) {.leaderless = true};
-	if (seen)
-		outbox_stream_config_find_lacking(wish->config, broker_payload(answer), (size_t) natsMsg_GetDataLength(answer),
-										  stream->facts.lacking, sizeof(stream->facts.lacking));
-	natsMsg_Destroy(answer);
-	if (seen)
-	{
-		draw_conclusions(wish, stream, text);
-		return BROKER_SIGHT_SEEN;
-	}
-	if (refusal.error_code == JSStreamNotFoundErr)
-	{
-		broker_text(text, "stream \"%s\" does not exist", wish->name);
-		return BROKER_SIGHT_ABSENT;
-	}
-	if (!refused)
-		refusal = (AckReply) {.description = "the answer is not from JetStream"};
-	broker_side_describe(text, "look up", wish, &refusal, "");
-	if (status == NATS_NOT_PERMITTED)
-		return BROKER_SIGHT_NO_API;
-	if (status != NATS_NO_RESPONDERS && refusal.error_code != JSNotEnabledErr && refusal.error_code != JSNotEnabledForAccountErr)
-		return BROKER_SIGHT_NONE;
-	broker_add_api_advice(side->settings, text);
-	return BROKER_SIGHT_NO_API;
-}
-
-/* Finds the stream that takes the wish's subjects; its name is empty if none answers. False if we can't ask. */
-static bool
+/* Finds the stream that takes the wish's subjects; its name is empty if none answers. */
+static void
 probe(BrokerSide *side, const BrokerWish *wish, char name[ACK_STREAM_SIZE])
 {
 	size_t prefix_len = strcspn(wish->subjects, ">");
 	char subject[4096];
 	BrokerQuestion question = {subject, "", IMPOSSIBLE_NAME, side->settings->config.connect_timeout_ms};
 	natsMsg *answer = NULL;
-	natsStatus status;
 	AckReply refusal;
 
 	name[0] = '\0';
 	snprintf(subject, sizeof(subject), "%.*s%s", (int) prefix_len, wish->subjects, wish->subjects[prefix_len] == '>' ? PROBE_TOKEN : "");
 	if (!broker_subject_valid(subject))
-		return false;
-	status = broker_side_request(side, &question, &answer);
+		return;
+	(void) broker_side_request(side, &question, &answer);
 	if (broker_side_read_refusal(side, answer, &refusal))
 		memcpy(name, refusal.stream, ACK_STREAM_SIZE);
 	natsMsg_Destroy(answer);
-	return status == NATS_OK || status == NATS_NO_RESPONDERS || status == NATS_TIMEOUT;
 }
 
+/* Forgets what the API has said. What the stream has answered to a probe holds until another stream answers. */
 static void
 forget(BrokerStream *stream)
 {
+	if (stream->facts.seen)
+		stream->subjects.length = 0;
 	stream->facts = (OutboxStreamFacts) {0};
-	stream->subjects.length = 0;
 	stream->single_interest_us = 0;
 	stream->hidden = stream->takes_batches = stream->takes_ttl = stream->takes_schedules = false;
 }
@@ -110,9 +129,11 @@ static BrokerSight
 search(BrokerSide *side, const BrokerWish *wish, BrokerSight sight, BrokerStream *stream, char *text)
 {
 	char taker[ACK_STREAM_SIZE];
-	bool probed = probe(side, wish, taker);
 	bool creates = sight == BROKER_SIGHT_ABSENT && wish->create;
 
+	probe(side, wish, taker);
+	if (taker[0] != '\0')
+		stream->subjects.length = 0;
 	if (taker[0] != '\0' && strcmp(taker, wish->name) != 0)
 	{
 		if (creates)
@@ -121,8 +142,6 @@ search(BrokerSide *side, const BrokerWish *wish, BrokerSight sight, BrokerStream
 			broker_text(text, "%s; stream \"%s\" takes its subjects", text, taker);
 		return sight;
 	}
-	if (probed)
-		outbox_subject_list_add(&stream->subjects, wish->subjects);
 	/* The hub may only be out of reach. A stream created now would take its events from here on. */
 	if (taker[0] == '\0' && creates && stream->elsewhere)
 	{
@@ -132,6 +151,8 @@ search(BrokerSide *side, const BrokerWish *wish, BrokerSight sight, BrokerStream
 	if (taker[0] == '\0')
 		return creates && broker_create_stream(side, wish, stream, text) ? look_up(side, wish, stream, text) : sight;
 
+	/* Only this answer shows that the subjects are the stream's. After silence, another stream may take some of them. */
+	outbox_subject_list_add(&stream->subjects, wish->subjects);
 	/* Another relay may have created it since we looked. */
 	if (sight == BROKER_SIGHT_ABSENT)
 		sight = look_up(side, wish, stream, text);
@@ -149,9 +170,8 @@ static void
 look_at_account(BrokerSide *side, BrokerStream *stream)
 {
 	natsMsg *answer;
-	natsStatus status = broker_side_ask(side, "INFO", "", "", ACCOUNT_TIMEOUT_MS, &answer);
 
-	stream->account_denied = status == NATS_NOT_PERMITTED;
+	stream->account_denied = broker_side_ask(side, "INFO", "", "", ACCOUNT_TIMEOUT_MS, &answer) == NATS_NOT_PERMITTED;
 	if (answer != NULL)
 		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
 	natsMsg_Destroy(answer);
@@ -171,7 +191,7 @@ broker_stream_look(BrokerSide *side, const BrokerWish *wish, bool glance, Broker
 	{
 		if (sight != BROKER_SIGHT_NONE)
 			forget(stream);
-		if (stream->subjects.length == 0)
+		if (sight != BROKER_SIGHT_NONE || stream->subjects.length == 0)
 			sight = search(side, wish, sight, stream, text);
 	}
 	if (sight == BROKER_SIGHT_SEEN && wish->watch && !stream->account_denied)
@@ -188,7 +208,7 @@ broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed
 	natsMsg *answer;
 	bool replaced;
 
-	if (named->sequence == 0 || stream->message_denied || extent->leaderless ||
+	if (named->sequence == 0 || stream->message_denied ||
 		named->sequence < (uint64_t) extent->first_sequence || named->sequence > (uint64_t) extent->last_sequence)
 		return false;
 	snprintf(json, sizeof(json), "{\"seq\":%llu}", (unsigned long long) named->sequence);

@@ -225,20 +225,15 @@ adjust_window(OutboxPlayer *player, int round_trip_us, int64_t now_us, OutboxLiv
 	}
 }
 
-/* Whether an outcome means that the message is not stored, and why is known. A stream may be absent only because the look that creates it has failed. */
+/* Whether an outcome means that the message is not stored, and that sending it again would not help. */
 static bool
-is_refusal(const Broker *broker, const BrokerOutcome *outcome)
+is_refusal(const BrokerOutcome *outcome)
 {
-	BrokerStatus status;
-
-	broker_get_status(broker, &status);
-	if (outcome->kind == BROKER_NO_RESPONDERS && status.unanswered)
-		return false;
-	return outbox_error_class(outcome->kind, outcome->code, outcome->status) != OUTBOX_ERROR_UNKNOWN;
+	return !outcome->may_pass && outbox_error_class(outcome->kind, outcome->code, outcome->status) != OUTBOX_ERROR_UNKNOWN;
 }
 
 static void
-take(OutboxPlayer *player, const Broker *broker, const BrokerOutcome *outcome, int64_t now_us, OutboxLiveTraffic live)
+take(OutboxPlayer *player, const BrokerOutcome *outcome, int64_t now_us, OutboxLiveTraffic live)
 {
 	OutboxPlayed *played = outcome->cookie;
 
@@ -255,7 +250,7 @@ take(OutboxPlayer *player, const Broker *broker, const BrokerOutcome *outcome, i
 		adjust_window(player, outcome->round_trip_us, now_us, live);
 	}
 	else
-		note_trouble(player, is_refusal(broker, outcome) ? OUTBOX_PLAYER_REFUSED : OUTBOX_PLAYER_UNKNOWN, played->position,
+		note_trouble(player, is_refusal(outcome) ? OUTBOX_PLAYER_REFUSED : OUTBOX_PLAYER_UNKNOWN, played->position,
 					 outcome->code, outcome->text);
 	while (player->head < player->tail && player->flight[player->head % OUTBOX_PLAYER_WINDOW].acked)
 	{
@@ -294,7 +289,7 @@ outbox_player_poll(OutboxPlayer *player, int64_t now_us, OutboxLiveTraffic live)
 		{
 			count = broker_poll(player->brokers[b], outcomes, 64);
 			for (int i = 0; i < count; i++)
-				take(player, player->brokers[b], &outcomes[i], now_us, live);
+				take(player, &outcomes[i], now_us, live);
 		} while (count == 64);
 	}
 	if (player->window > player->max_window)

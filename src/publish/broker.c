@@ -15,6 +15,12 @@
 
 #include "publish/broker_publish_internal.h"
 
+/* A look at the stream is fresh for this long. */
+#define FRESH_US INT64_C(100000)
+
+/* For ten seconds after its start, a replica may answer in place of a leader that is at work. */
+#define REPLICA_START_US (15 * INT64_C(1000000))
+
 static int64_t
 earlier(int64_t a, int64_t b)
 {
@@ -179,9 +185,25 @@ broker_poll_within(const Broker *broker)
 	return wait_us <= 0 ? 0 : (int) earlier(wait_us / 1000 + 1, INT32_MAX);
 }
 
+/*
+ * A stream that has appeared since the last look would store Nats-Expected-Stream, for which its mirrors refuse
+ * a message, and would get no time to live. So while nothing is known of it, messages go out only just after a look.
+ */
+static bool
+needs_look(const Broker *broker)
+{
+	const BrokerStream *stream = &broker->stream;
+
+	if (stream->facts.seen || stream->acks_unseen || broker->sight == BROKER_SIGHT_NO_API)
+		return false;
+	if (stream->leaderless && broker_now_us() - broker->online_since_us < REPLICA_START_US)
+		return true;
+	return stream->subjects.length == 0 && broker_now_us() - broker->looked_us > FRESH_US;
+}
+
 /* Whether so many messages would be taken now. */
 static BrokerPublishResult
-find_room(const Broker *broker, int count)
+find_room(Broker *broker, int count)
 {
 	if (broker->link == NULL)
 		return BROKER_PUBLISH_OFFLINE;
@@ -191,6 +213,11 @@ find_room(const Broker *broker, int count)
 	/* Such a stream would store a copy of each sending, and none would ever count. */
 	if (broker->stream.facts.no_ack)
 		return BROKER_PUBLISH_FULL;
+	if (needs_look(broker))
+	{
+		broker_watch_glance_soon(broker);
+		return BROKER_PUBLISH_FULL;
+	}
 	if (broker->flight.count + count > broker->settings->config.max_in_flight ||
 		broker->flight.count + count > BROKER_MAX_SLOTS)
 		return BROKER_PUBLISH_FULL;
@@ -277,7 +304,6 @@ broker_get_status(const Broker *broker, BrokerStatus *status)
 		status->duplicate_window_ms = broker->stream.facts.duplicate_window_ns / 1000000;
 		status->discards_unwanted = broker->stream.facts.interest_retention;
 		status->hidden = broker->stream.hidden;
-		status->unanswered = broker->sight == BROKER_SIGHT_NONE;
 		status->facts = broker->stream.facts;
 		status->takes_batches = broker->stream.takes_batches;
 		status->takes_ttl = broker->stream.takes_ttl;

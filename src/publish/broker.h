@@ -41,7 +41,6 @@ typedef struct BrokerStatus
 	int64_t		duplicate_window_ms;	/* ONLINE: the stream's; 0: unknown */
 	bool		discards_unwanted;	/* ONLINE: the stream keeps only what a consumer waits for */
 	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
-	bool		unanswered;		/* ONLINE: the last look timed out or found JetStream unavailable, so text may be of a passing fault */
 	uint64_t	looks;			/* changes whenever hidden or facts may have changed */
 	OutboxStreamFacts facts;	/* ONLINE. With no_ack, no message is taken */
 	char		server[BROKER_TEXT_SIZE];	/* URL connected to, without credentials */

@@ -290,7 +290,7 @@ report(BrokerFlight *flight, BrokerSlotList *list, int slot, BrokerOutcome *outc
 {
 	outcome->cookie = flight->slots[slot].cookie;
 	outcome->kind = kind;
-	outcome->duplicate = false;
+	outcome->duplicate = outcome->may_pass = false;
 	outcome->sequence = 0;
 	outcome->count = flight->slots[slot].count;
 	outcome->code = 0;

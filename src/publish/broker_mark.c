@@ -18,9 +18,6 @@
 
 #include "publish/broker_publish_internal.h"
 
-/* A new leader may answer before it has applied its log, so a replicated stream must stay behind for this long. */
-#define PATIENCE_US (5 * INT64_C(1000000))
-
 /* The time between the looks at a claim that is not decided. */
 #define AGAIN_US (2 * INT64_C(1000000))
 
@@ -71,7 +68,7 @@ broker_mark_acked(Broker *broker, uint64_t number, const BrokerOutcome *outcome)
 		broker_mark_raise(broker, outcome->sequence);
 	else if (outcome->duplicate || outcome->sequence == 0)
 		return;
-	else if (number <= broker->mark_begun)
+	else if (number <= broker->mark_begun || broker->stream.extent.forgets_unwanted)
 		broker_watch_glance_soon(broker);
 	else
 	{
@@ -111,7 +108,9 @@ finds_loss(Broker *broker, const BrokerAttempt *attempt)
 	const BrokerStream *stream = &attempt->stream;
 	BrokerClaim *claim = &broker->claim;
 	BrokerMark *mark = broker->mark;
-	bool is_behind = (uint64_t) stream->extent.last_sequence < claim->sequence;
+	/* Lower sequences prove no loss if a restart can take them back, and the stream is still the same one. */
+	bool may_go_back = stream->extent.forgets_unwanted && outbox_stream_time_ns(stream->extent.created) == mark->witness.created_ns;
+	bool is_behind = !may_go_back && (uint64_t) stream->extent.last_sequence < claim->sequence;
 
 	if (!is_behind)
 		claim->behind_since_us = 0;
@@ -119,9 +118,9 @@ finds_loss(Broker *broker, const BrokerAttempt *attempt)
 		claim->behind_since_us = broker->looked_us;
 	if (is_another_stream(&mark->witness, stream))
 		broker_text(mark->loss, "it was created again at %s", stream->extent.created);
-	else if (attempt->named_is_replaced)
+	else if (attempt->named_is_replaced && !may_go_back)
 		broker_text(mark->loss, "it had stored event %s at sequence %llu, and now has another message there", claim->named.id, (unsigned long long) claim->named.sequence);
-	else if (is_behind && (stream->facts.replicas <= 1 || broker->looked_us - claim->behind_since_us >= PATIENCE_US))
+	else if (is_behind && (stream->facts.replicas <= 1 || broker->looked_us - claim->behind_since_us >= BROKER_NEW_LEADER_US))
 		broker_text(mark->loss, "it had acknowledged sequence %llu, and then ended at sequence %lld", (unsigned long long) claim->sequence, (long long) stream->extent.last_sequence);
 	else
 		return false;
@@ -135,7 +134,7 @@ take_witness(BrokerMark *mark, const BrokerStream *stream)
 	int64_t first_ns = outbox_stream_time_ns(stream->extent.first_time);
 	int64_t last_ns = outbox_stream_time_ns(stream->extent.last_time);
 
-	if (stream->facts.messages > 0 && last_ns > 0)
+	if ((stream->facts.messages > 0 || stream->extent.forgets_unwanted) && last_ns > 0)
 		mark->witness = (BrokerWitness) {(uint64_t) stream->extent.last_sequence, first_ns > last_ns ? first_ns : last_ns, outbox_stream_time_ns(stream->extent.created)};
 }
 
@@ -181,7 +180,7 @@ broker_mark_look(Broker *broker, const BrokerAttempt *attempt)
 		if (broker->mark->sequence > 0 || broker->mark->refilled)
 			broker_watch_glance_soon(broker);
 	}
-	else if (sight == BROKER_SIGHT_SEEN && !attempt->stream.extent.leaderless)
+	else if (sight == BROKER_SIGHT_SEEN)
 		judge(broker, attempt);
 	else
 	{

@@ -136,6 +136,18 @@ add_cause(const Broker *broker, BrokerOutcome *outcome)
 		broker_text(outcome->text, "%s: %s", outcome->text, broker->stream_text);
 }
 
+/*
+ * No server listens to a stream's subjects during an election or a restart. So "no responders" is final only if
+ * the leader has said that the subject is not its own, or if the API has answered and has never shown the stream.
+ */
+static bool
+may_be_heard_later(const Broker *broker, const char *subject)
+{
+	if (subject == NULL || outbox_subject_list_covers(&broker->stream.subjects, subject) || broker->sight == BROKER_SIGHT_NONE)
+		return true;
+	return broker->sight != BROKER_SIGHT_SEEN && broker->stream.extent.created[0] != '\0';
+}
+
 static int
 report_ended(Broker *broker, BrokerOutcome *outcomes, int max)
 {
@@ -143,7 +155,11 @@ report_ended(Broker *broker, BrokerOutcome *outcomes, int max)
 
 	while (count < max && broker_flight_any_ended(&broker->flight))
 	{
+		const BrokerSlot *slot = &broker->flight.slots[broker->flight.ended.head];
+		bool		may_pass = slot->ended == BROKER_NO_RESPONDERS && may_be_heard_later(broker, slot->subject);
+
 		broker_flight_report_ended(&broker->flight, &outcomes[count]);
+		outcomes[count].may_pass = may_pass;
 		if (outcomes[count].kind == BROKER_LOST)
 			memcpy(outcomes[count].text, broker->lost_text, BROKER_TEXT_SIZE);
 		else if (outcomes[count].kind == BROKER_NO_RESPONDERS)

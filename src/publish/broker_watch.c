@@ -28,7 +28,11 @@
 #define LINE_FRESH_US (2 * SECOND_US)
 
 #define ERR_ACCOUNT_RESOURCES 10002
+#define ERR_UNAVAILABLE 10008
 #define ERR_STORE_FAILED 10077
+
+/* A leader that has just stepped down answers with this status, and without an err_code. */
+#define ERR_NOT_LEADER 503
 
 /* The smaller of the limits at which the stream stops taking messages; 0 if there is none. */
 static int64_t
@@ -97,6 +101,7 @@ broker_watch_acked(Broker *broker, int64_t size)
 	int64_t limit = storage_limit(&broker->stream.facts);
 
 	broker->acked_bytes += size;
+	broker->stream.acks_unseen = !broker->stream.facts.seen;
 	if (limit != 0 && broker->acked_bytes > limit / STORAGE_FRACTION && broker->settings->config.stream_watch)
 		broker_watch_glance_soon(broker);
 	if (broker->stream_text[0] != '\0' && broker->sight == BROKER_SIGHT_NO_API)
@@ -129,6 +134,8 @@ broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome)
 	bool over_account = outcome->code == ERR_ACCOUNT_RESOURCES && facts->account_max_bytes != 0 && size > facts->account_max_bytes;
 
 	broker_watch_glance_soon(broker);
+	outcome->may_pass = outcome->code == ERR_UNAVAILABLE || outcome->code == ERR_NOT_LEADER ||
+		(outcome->code == ERR_STORE_FAILED && strstr(outcome->text, "closed") != NULL);
 	if (outcome->count > 1)
 		return;
 	if (over_account || (over_stream && strstr(outcome->text, "maximum bytes") != NULL))

@@ -1,6 +1,6 @@
 /*
  * broker_consume_base.c
- *	  What all files of a receiving connection need: asking for messages, waiting,
+ *	  What all files of a receiving connection need: asking the server, waiting,
  *	  ending the connection, and freeing it.
  */
 #include "receive/broker_consume_internal.h"
@@ -10,6 +10,10 @@
 
 /* Silence for so long after a request has expired means that the server has forgotten it. */
 #define PULL_GRACE_US INT64_C(5000000)
+
+/* A replica may answer for a consumer that was just created, so the question is repeated. */
+#define INFO_TRIES 10
+#define INFO_PAUSE_US 100000
 
 void
 broker_consume_free(BrokerReceived *message)
@@ -101,6 +105,55 @@ broker_consume_wait(BrokerConsumer *consumer, int64_t until_us)
 	struct timespec until = {.tv_sec = until_us / 1000000, .tv_nsec = (until_us % 1000000) * 1000};
 
 	pthread_cond_timedwait(&consumer->work, &consumer->lock, &until);
+}
+
+/* Returns early if the connection ends. */
+void
+broker_consume_pause(BrokerConsumer *consumer, int64_t us)
+{
+	int64_t until_us = broker_now_us() + us;
+
+	pthread_mutex_lock(&consumer->lock);
+	while (!consumer->stop && !consumer->dead && broker_now_us() < until_us)
+		broker_consume_wait(consumer, until_us);
+	pthread_mutex_unlock(&consumer->lock);
+}
+
+/* Brings consumer->stream up to date. The question takes the way of the messages, so it also notices a silent server. */
+BrokerSight
+broker_consume_ask_stream(BrokerConsumer *consumer, const char *request, char *error)
+{
+	BrokerSide side = {.settings = consumer->settings, .nc = consumer->nc, .borrowed = true};
+
+	return broker_stream_ask(&side, request, &consumer->stream, error);
+}
+
+/*
+ * Hands out only the answer of the durable consumer's leader, which the caller destroys. A replica that is starting
+ * answers too, with an old or an empty state, and names no leader.
+ */
+BrokerSight
+broker_consume_ask_durable(BrokerConsumer *consumer, jsConsumerInfo **info, char *error)
+{
+	const char *durable = consumer->config.durable;
+
+	for (int i = 0; i < INFO_TRIES; i++)
+	{
+		jsErrCode code = 0;
+		natsStatus status = js_GetConsumerInfo(info, consumer->js, consumer->settings->config.stream, durable, &consumer->bounds, &code);
+
+		if (status != NATS_OK)
+		{
+			(void) broker_consume_complain(error, "look up consumer", durable, status, code);
+			return status == NATS_NOT_FOUND || code == JSConsumerNotFoundErr ? BROKER_SIGHT_ABSENT : BROKER_SIGHT_NONE;
+		}
+		if (consumer->stream.facts.replicas <= 1 || ((*info)->Cluster != NULL && (*info)->Cluster->Leader != NULL))
+			return BROKER_SIGHT_SEEN;
+		jsConsumerInfo_Destroy(*info);
+		broker_consume_pause(consumer, INFO_PAUSE_US);
+	}
+	broker_text(error, "could not look up consumer \"%s\": its leader does not answer", durable);
+	return BROKER_SIGHT_NONE;
 }
 
 bool

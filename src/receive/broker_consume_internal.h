@@ -24,13 +24,10 @@ struct BrokerConsumer
 	char refusal[BROKER_TEXT_SIZE]; /* why a server that let us in was of no use */
 	natsSubscription *sub;
 	int64_t		start_at_us;	/* of config.start_new */
-	uint64_t	last_in_stream;	/* as the connection begins: sequence of the last message, and when it was stored */
-	int64_t		last_stored_ns;
+	BrokerStream stream;		/* as its leader described it last */
 	int64_t		progress_at_us;	/* when the server is to be told that we are at work */
 	jsCtx	   *js;
 	jsOptions	bounds;
-	jsRetentionPolicy retention;
-	int64_t		consumers;		/* how many the stream had as the connection began */
 	bool		recovering;		/* messages of an earlier connection are still to be fetched again */
 	uint64_t	accounted;		/* removals up to this sequence raise no doubt any more */
 	uint64_t	last_at_look;	/* the stream's last sequence at the previous look; 0: there was none */
@@ -75,11 +72,13 @@ extern void broker_consume_release(BrokerConsumer *consumer);
 extern void broker_consume_free(BrokerReceived *message);
 extern void broker_consume_pull(BrokerConsumer *consumer, int batch, int wait_ms);
 extern void broker_consume_wait(BrokerConsumer *consumer, int64_t until_us);
+extern void broker_consume_pause(BrokerConsumer *consumer, int64_t us);
+extern BrokerSight broker_consume_ask_stream(BrokerConsumer *consumer, const char *request, char *error);
+extern BrokerSight broker_consume_ask_durable(BrokerConsumer *consumer, jsConsumerInfo **info, char *error);
 extern bool broker_consume_complain(char *error, const char *action, const char *what, natsStatus status, jsErrCode code);
 
 /* broker_consume_limits.c */
 extern bool broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, bool exists, char *error);
-extern bool broker_consume_get_info(BrokerConsumer *consumer, jsConsumerInfo **info, char *error);
 extern bool broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error);
 
 /* broker_consume_receive.c */
@@ -90,7 +89,6 @@ extern bool broker_consume_recover(BrokerConsumer *consumer);
 
 /* broker_consume_watch.c */
 extern void broker_consume_doubt(BrokerConsumer *consumer, uint64_t first, uint64_t last);
-extern bool broker_consume_stream_is_new(BrokerConsumer *consumer, const jsStreamInfo *stream);
 extern void broker_consume_look(BrokerConsumer *consumer, bool thorough);
 
 /* broker_consume_open.c */

@@ -70,16 +70,6 @@ broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, boo
 	return true;
 }
 
-bool
-broker_consume_get_info(BrokerConsumer *consumer, jsConsumerInfo **info, char *error)
-{
-	const char *durable = consumer->config.durable;
-	jsErrCode code = 0;
-	natsStatus status = js_GetConsumerInfo(info, consumer->js, consumer->settings->config.stream, durable, &consumer->bounds, &code);
-
-	return status == NATS_OK || broker_consume_complain(error, "look up consumer", durable, status, code);
-}
-
 /* Gives the durable consumer this ack wait and the owner's window, without moving it. */
 bool
 broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
@@ -88,7 +78,7 @@ broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
 	jsConsumerConfig wanted;
 	bool done = true;
 
-	if (!broker_consume_get_info(consumer, &info, error))
+	if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
 		return false;
 	learn(consumer, info->Config);
 	wanted = *info->Config;

@@ -77,54 +77,66 @@ take_closed(natsConnection *nc, void *closure)
 /* ------------------------------------------------------------ the consumer */
 
 /*
- * Returns whether the consumer gets every sequence of the stream. A mirror can have gaps of its own.
- * A filter that matches the stream's subjects is not enough, because these can change.
+ * Finds out whether the owner's position belongs to an earlier stream of this name, and returns false if that is not
+ * known. After an update and a restart, nats-server 2.9 reports another time of creation for the same stream.
+ * So that time counts only if neither an old message nor the durable consumer is still there.
  */
 static bool
-takes_everything(const char *filter, const jsStreamConfig *stream)
+judge_position(BrokerConsumer *consumer, bool *is_new, char *error)
 {
-	return stream->Mirror == NULL && (filter[0] == '\0' || strcmp(filter, ">") == 0);
+	const BrokerConsumeConfig *config = &consumer->config;
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	jsConsumerInfo *info = NULL;
+	BrokerSight sight;
+
+	*is_new = config->position > (uint64_t) extent->last_sequence;
+	if (*is_new || config->stream_created_ns == 0 || config->stream_created_ns == outbox_stream_time_ns(extent->created))
+		return true;
+	if (consumer->stream.facts.messages > 0 && (uint64_t) extent->first_sequence <= config->mark.sequence)
+	{
+		*is_new = outbox_stream_time_ns(extent->first_time) > config->mark.stored_ns;
+		return true;
+	}
+	sight = broker_consume_ask_durable(consumer, &info, error);
+	*is_new = sight != BROKER_SIGHT_SEEN || info->Delivered.Stream < config->position;
+	if (sight == BROKER_SIGHT_SEEN)
+		jsConsumerInfo_Destroy(info);
+	return sight != BROKER_SIGHT_NONE;
 }
 
 /* What the stream says of the position. */
 static bool
-look_at_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+look_at_stream(BrokerConsumer *consumer, char *error)
 {
-	const char *stream = consumer->settings->config.stream;
 	BrokerConsumeConfig *config = &consumer->config;
 	BrokerConsumeStatus *known = &consumer->status;
-	jsStreamInfo *info = NULL;
-	jsErrCode	code = 0;
-	natsStatus	status = js_GetStreamInfo(&info, js, stream, bounds, &code);
-	bool		is_new;
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	BrokerSight sight = broker_consume_ask_stream(consumer, "", error);
+	bool		is_new = false;
 
-	if (status != NATS_OK)
+	if (sight == BROKER_SIGHT_SEEN && consumer->stream.facts.replicas > 1 && config->position > (uint64_t) extent->last_sequence)
 	{
-		broker_consume_complain(error, "look up stream", stream, status, code);
-		if (status == NATS_NO_RESPONDERS || code == JSNotEnabledErr || code == JSNotEnabledForAccountErr || code == JSStreamNotFoundErr)
-			broker_add_api_advice(consumer->settings, error);
+		broker_consume_pause(consumer, BROKER_NEW_LEADER_US);
+		sight = broker_consume_ask_stream(consumer, "", error);
+	}
+	if (sight == BROKER_SIGHT_ABSENT)
+		broker_add_api_advice(consumer->settings, error);
+	if (sight != BROKER_SIGHT_SEEN || (config->has_position && !judge_position(consumer, &is_new, error)))
 		return false;
-	}
-	is_new = broker_consume_stream_is_new(consumer, info);
 	pthread_mutex_lock(&consumer->lock);
-	known->stream_created_ns = info->Created;
-	known->stream_max_age_ms = info->Config->MaxAge / 1000000;
-	known->stream_is_new = is_new;
-	if (known->stream_is_new)
-	{
-		config->position = 0;
-		config->mark.sequence = 0;
-	}
+	known->stream_created_ns = outbox_stream_time_ns(extent->created);
+	known->stream_max_age_ms = consumer->stream.facts.max_age_ns / 1000000;
+	/* An attempt at another server may have found the stream new, and has taken the position back. */
+	known->stream_is_new |= is_new;
+	if (is_new)
+		config->position = config->mark.sequence = 0;
 	known->tried_up_to = 0;
-	known->contiguous = takes_everything(config->filter, info->Config);
-	consumer->retention = info->Config->Retention;
-	known->mark = (BrokerStreamMark) {info->State.LastTime > 0 ? info->State.LastSeq : 0, info->State.LastTime};
-	consumer->consumers = info->State.Consumers;
-	consumer->last_in_stream = info->State.LastSeq;
-	consumer->last_stored_ns = info->State.LastTime;
+	/* A mirror can have gaps of its own. A filter that matches the stream's subjects is not enough, because these can change. */
+	known->contiguous = !extent->is_mirror && (config->filter[0] == '\0' || strcmp(config->filter, ">") == 0);
+	known->mark.stored_ns = outbox_stream_time_ns(extent->last_time);
+	known->mark.sequence = known->mark.stored_ns > 0 ? extent->last_sequence : 0;
 	consumer->last_delivery = 0;
 	pthread_mutex_unlock(&consumer->lock);
-	jsStreamInfo_Destroy(info);
 	return true;
 }
 
@@ -144,7 +156,7 @@ create_consumer(BrokerConsumer *consumer, const char *name, char *error)
 		wanted.FilterSubject = config->filter;
 	wanted.DeliverPolicy = js_DeliverAll;
 	/* A work queue allows no other beginning, and holds only what is not acknowledged. */
-	if (config->position > 0 && consumer->retention != js_WorkQueuePolicy)
+	if (config->position > 0 && !consumer->stream.facts.workqueue_retention)
 	{
 		wanted.DeliverPolicy = js_DeliverByStartSequence;
 		wanted.OptStartSeq = config->position + 1;
@@ -213,7 +225,6 @@ probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, 
 	char		json[4 * BROKER_TEXT_SIZE];
 	natsMsg	   *answer = NULL;
 	jsConsumerInfo *info = NULL;
-	jsErrCode	code = 0;
 	natsStatus	status;
 
 	if (start_ns != 0)
@@ -225,10 +236,10 @@ probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, 
 			 stream, durable, start);
 	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, bounds->Wait);
 	natsMsg_Destroy(answer);
-	if (status == NATS_OK)
-		status = js_GetConsumerInfo(&info, js, stream, durable, bounds, &code);
 	if (status != NATS_OK)
-		return broker_consume_complain(error, "create consumer", durable, status, code);
+		return broker_consume_complain(error, "create consumer", durable, status, 0);
+	if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
+		return false;
 	*created_ns = info->Created;
 	*position = info->Delivered.Stream;
 	jsConsumerInfo_Destroy(info);
@@ -273,8 +284,8 @@ find_start(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
 	/* In most cases nothing was stored since then. */
 	if (!find_start_time(consumer, js, bounds, &start_ns, error))
 		return false;
-	consumer->config.position = consumer->last_in_stream;
-	return consumer->last_stored_ns < start_ns || probe(consumer, js, bounds, start_ns, &created_ns, &consumer->config.position, error);
+	consumer->config.position = consumer->stream.extent.last_sequence;
+	return outbox_stream_time_ns(consumer->stream.extent.last_time) < start_ns || probe(consumer, js, bounds, start_ns, &created_ns, &consumer->config.position, error);
 }
 
 /* Where a consumer stands: its acknowledgements tell, unless there was none. */
@@ -298,7 +309,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 
 	if (!config->has_position && info != NULL && !is_probe(info))
 		config->position = position_of(info, clean);
-	else if (!config->has_position && config->start_new && consumer->retention != js_WorkQueuePolicy)
+	else if (!config->has_position && config->start_new && !consumer->stream.facts.workqueue_retention)
 	{
 		/* A probe would be refused while there is another one. */
 		if ((info != NULL && !delete_consumer(consumer, config->durable, js, bounds, error)) || !find_start(consumer, js, bounds, error))
@@ -358,7 +369,7 @@ follow_restored_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, c
 	int64_t		created_ns;
 
 	/* A work queue allows no probe, and holds only what is not acknowledged. */
-	if (consumer->retention == js_WorkQueuePolicy)
+	if (consumer->stream.facts.workqueue_retention)
 		config->position = 0;
 	if (config->position == 0 || config->mark.sequence == 0)
 		return true;
@@ -395,7 +406,7 @@ delete_stray_keeper(BrokerConsumer *consumer, char *error)
 	jsErrCode	code = 0;
 	natsStatus	status;
 
-	if (consumer->retention != js_InterestPolicy)
+	if (!consumer->stream.facts.interest_retention)
 		return true;
 	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, consumer->config.durable);
 	allow_denial(consumer, true);
@@ -410,7 +421,7 @@ replace_consumer(BrokerConsumer *consumer, bool exists, jsCtx *js, jsOptions *bo
 {
 	const char *durable = consumer->config.durable;
 	char		keeper[BROKER_TEXT_SIZE];
-	bool		interest = consumer->retention == js_InterestPolicy;
+	bool		interest = consumer->stream.facts.interest_retention;
 
 	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, durable);
 	/* An interrupted attempt may have left its keeper. */
@@ -419,7 +430,7 @@ replace_consumer(BrokerConsumer *consumer, bool exists, jsCtx *js, jsOptions *bo
 	if ((exists && !delete_consumer(consumer, durable, js, bounds, error)) || !create_consumer(consumer, durable, error))
 		return false;
 	if (!exists)
-		return consumer->consumers == 0 || delete_stray_keeper(consumer, error);
+		return consumer->stream.extent.consumers == 0 || delete_stray_keeper(consumer, error);
 	return !interest || delete_consumer(consumer, keeper, js, bounds, error);
 }
 
@@ -435,7 +446,7 @@ begin_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *err
 static bool
 take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOptions *bounds, char *error)
 {
-	bool		retains = consumer->retention != js_LimitsPolicy;
+	bool		retains = consumer->stream.facts.interest_retention || consumer->stream.facts.workqueue_retention;
 	bool		ahead = retains && is_ahead_of_owner(consumer, info);
 	bool		kept;
 
@@ -447,7 +458,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 	if (!retains && consumer->config.mark.sequence > 0 && info->Delivered.Stream < consumer->config.position)
 		return delete_consumer(consumer, consumer->config.durable, js, bounds, error) && begin_consumer(consumer, js, bounds, error);
 	follow_restored_consumer(consumer, info);
-	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= consumer->last_in_stream : is_clean(consumer, info);
+	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= (uint64_t) consumer->stream.extent.last_sequence : is_clean(consumer, info);
 	consumer->recovering = kept && info->NumAckPending > 0;
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.tried_up_to = kept && !consumer->recovering ? 0 : info->Delivered.Stream;
@@ -460,7 +471,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 		return false;
 	if (!kept)
 		return replace_consumer(consumer, true, js, bounds, error);
-	if (consumer->consumers > 1 && !delete_stray_keeper(consumer, error))
+	if (consumer->stream.extent.consumers > 1 && !delete_stray_keeper(consumer, error))
 		return false;
 	return consumer->recovering || broker_consume_adjust(consumer, consumer->config.ack_wait_ms, error);
 }
@@ -471,21 +482,21 @@ see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *er
 {
 	const BrokerConsumeConfig *config = &consumer->config;
 	jsConsumerInfo *info = NULL;
-	jsErrCode	code = 0;
-	natsStatus	status = js_GetConsumerInfo(&info, js, consumer->settings->config.stream, config->durable, bounds, &code);
+	uint64_t	last = consumer->stream.extent.last_sequence;
+	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
 	bool		ready;
 
 	consumer->recovering = false;
-	if (status == NATS_NOT_FOUND || code == JSConsumerNotFoundErr)
+	if (sight == BROKER_SIGHT_ABSENT)
 	{
 		/* An interest stream has kept nothing for us since somebody deleted the consumer. */
-		if (consumer->retention == js_InterestPolicy && config->has_position && !consumer->status.stream_is_new &&
-			!consumer->status.contiguous && consumer->last_in_stream > consumer->accounted)
-			broker_consume_doubt(consumer, consumer->accounted + 1, consumer->last_in_stream);
+		if (consumer->stream.facts.interest_retention && config->has_position && !consumer->status.stream_is_new &&
+			!consumer->status.contiguous && last > consumer->accounted)
+			broker_consume_doubt(consumer, consumer->accounted + 1, last);
 		return begin_consumer(consumer, js, bounds, error);
 	}
-	if (status != NATS_OK)
-		return broker_consume_complain(error, "look up consumer", config->durable, status, code);
+	if (sight != BROKER_SIGHT_SEEN)
+		return false;
 	ready = take_over(consumer, info, js, bounds, error);
 	jsConsumerInfo_Destroy(info);
 	return ready;
@@ -495,19 +506,15 @@ see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *er
 static bool
 begin_account(BrokerConsumer *consumer, char *error)
 {
-	const char *name = consumer->settings->config.stream;
-	jsStreamInfo *stream = NULL;
-	jsErrCode	code = 0;
-	natsStatus	status = js_GetStreamInfo(&stream, consumer->js, name, &consumer->bounds, &code);
-	uint64_t	before;
+	const BrokerStream *stream = &consumer->stream;
+	int64_t		before;
 
-	if (status != NATS_OK)
-		return broker_consume_complain(error, "look up stream", name, status, code);
-	before = stream->State.LastSeq - stream->State.Msgs;
-	if (stream->State.Msgs > 0 && stream->State.FirstSeq != before + 1)
-		before = stream->State.LastSeq;
-	consumer->accounted = before > consumer->config.position ? before : consumer->config.position;
-	jsStreamInfo_Destroy(stream);
+	if (broker_consume_ask_stream(consumer, "", error) != BROKER_SIGHT_SEEN)
+		return false;
+	before = stream->extent.last_sequence - stream->facts.messages;
+	if (stream->facts.messages > 0 && stream->extent.first_sequence != before + 1)
+		before = stream->extent.last_sequence;
+	consumer->accounted = (uint64_t) before > consumer->config.position ? (uint64_t) before : consumer->config.position;
 	return true;
 }
 
@@ -518,11 +525,11 @@ prepare(BrokerConsumer *consumer, char *error)
 	const BrokerConsumeConfig *config = &consumer->config;
 	bool		had_position = config->has_position;
 
-	if (!look_at_stream(consumer, consumer->js, &consumer->bounds, error))
+	if (!look_at_stream(consumer, error))
 		return false;
 	consumer->accounted = config->reached > config->position ? config->reached : config->position;
-	if (consumer->accounted > consumer->last_in_stream)
-		consumer->accounted = consumer->last_in_stream;
+	if (consumer->accounted > (uint64_t) consumer->stream.extent.last_sequence)
+		consumer->accounted = consumer->stream.extent.last_sequence;
 	if (!see_to_consumer(consumer, consumer->js, &consumer->bounds, error))
 		return false;
 	if ((!had_position || consumer->status.stream_is_new) && !begin_account(consumer, error))

@@ -43,18 +43,6 @@ fetch(BrokerConsumer *consumer, int count)
 	return held;
 }
 
-/* Lets the short ack wait run out. */
-static void
-pause_for_a_round(BrokerConsumer *consumer)
-{
-	int64_t until_us = broker_now_us() + INT64_C(1500) * ROUND_MS;
-
-	pthread_mutex_lock(&consumer->lock);
-	while (!consumer->stop && !consumer->dead && broker_now_us() < until_us)
-		broker_consume_wait(consumer, until_us);
-	pthread_mutex_unlock(&consumer->lock);
-}
-
 /* Nothing is acknowledged meanwhile, so all open messages are here once the server counts no more than we hold. */
 static bool
 fetch_open_messages(BrokerConsumer *consumer, char *error)
@@ -67,13 +55,14 @@ fetch_open_messages(BrokerConsumer *consumer, char *error)
 		int before = held;
 		int open;
 
-		if (!broker_consume_get_info(consumer, &info, error))
+		if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
 			return false;
 		open = (int) info->NumAckPending;
 		jsConsumerInfo_Destroy(info);
 		if (open <= held)
 			break;
-		pause_for_a_round(consumer);
+		/* This lets the short ack wait run out. */
+		broker_consume_pause(consumer, INT64_C(1500) * ROUND_MS);
 		held = fetch(consumer, open);
 		if (held < 0)
 			return false;

@@ -34,56 +34,16 @@ broker_consume_doubt(BrokerConsumer *consumer, uint64_t first, uint64_t last)
 	broker_wake(consumer->post->wake_fd);
 }
 
-/* A stream takes its consumers with it when it is deleted. */
-static bool
-durable_has_survived(BrokerConsumer *consumer)
-{
-	const BrokerConsumeConfig *config = &consumer->config;
-	jsConsumerInfo *info = NULL;
-	bool survived;
-
-	if (js_GetConsumerInfo(&info, consumer->js, consumer->settings->config.stream, config->durable, &consumer->bounds, NULL) != NATS_OK)
-		return false;
-	survived = info->Delivered.Stream >= config->position;
-	jsConsumerInfo_Destroy(info);
-	return survived;
-}
-
-/*
- * Returns whether the owner's position belongs to an earlier stream of this name. After an
- * update and a restart, nats-server 2.9 reports another time of creation for the same stream.
- * So that time counts only if neither an old message nor the durable consumer is still there.
- */
-bool
-broker_consume_stream_is_new(BrokerConsumer *consumer, const jsStreamInfo *stream)
-{
-	const BrokerConsumeConfig *config = &consumer->config;
-	const jsStreamState *state = &stream->State;
-
-	if (!config->has_position)
-		return false;
-	if (config->position > state->LastSeq)
-		return true;
-	if (config->stream_created_ns == 0 || config->stream_created_ns == stream->Created)
-		return false;
-	if (state->Msgs > 0 && state->FirstSeq <= config->mark.sequence)
-		return state->FirstTime > config->mark.stored_ns;
-	return !durable_has_survived(consumer);
-}
-
 /* In other streams than those with limits retention, the beginning also moves by acknowledgements. */
 static bool
-removes_by_limits(const jsStreamInfo *stream)
+removes_by_limits(const OutboxStreamFacts *facts)
 {
-	const jsStreamConfig *config = stream->Config;
-	const jsStreamState *state = &stream->State;
-
-	if (config->Retention == js_LimitsPolicy)
+	if (!facts->interest_retention && !facts->workqueue_retention)
 		return true;
-	if (config->Discard != js_DiscardOld || state->Msgs == 0)
+	if (facts->discards_new || facts->messages == 0)
 		return false;
-	return (config->MaxMsgs > 0 && state->Msgs >= (uint64_t) config->MaxMsgs) ||
-		(config->MaxBytes > 0 && state->Bytes + 2 * (state->Bytes / state->Msgs) > (uint64_t) config->MaxBytes);
+	return (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
+		(facts->max_bytes > 0 && facts->bytes + 2 * (facts->bytes / facts->messages) > facts->max_bytes);
 }
 
 /*
@@ -91,9 +51,9 @@ removes_by_limits(const jsStreamInfo *stream)
  * is off while acknowledged messages are removed, so it is compared only while we acknowledge none.
  */
 static bool
-backlog_has_shrunk(BrokerConsumer *consumer, const jsStreamState *stream, const jsConsumerInfo *info, bool exhausted)
+backlog_has_shrunk(BrokerConsumer *consumer, const jsConsumerInfo *info, bool exhausted)
 {
-	uint64_t removed = stream->LastSeq - stream->Msgs;
+	uint64_t removed = consumer->stream.extent.last_sequence - consumer->stream.facts.messages;
 	int held;
 	bool still;
 	bool shrunk;
@@ -112,57 +72,51 @@ backlog_has_shrunk(BrokerConsumer *consumer, const jsStreamState *stream, const 
 
 /* In other streams than those with limits retention acknowledgements make holes, and a mirror has holes for what it leaves out. */
 static void
-look_for_holes(BrokerConsumer *consumer, const jsStreamInfo *stream)
+look_for_holes(BrokerConsumer *consumer)
 {
-	const jsStreamState *state = &stream->State;
-	uint64_t removed = state->LastSeq - state->Msgs;
-	uint64_t holes = state->Msgs == 0 ? 0 : removed + 1 - state->FirstSeq;
-	jsOptions options = consumer->bounds;
-	jsStreamInfo *details = NULL;
-	uint64_t last = 0;
+	const OutboxStreamFacts *facts = &consumer->stream.facts;
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	uint64_t removed = extent->last_sequence - facts->messages;
+	uint64_t holes = facts->messages == 0 ? 0 : removed + 1 - extent->first_sequence;
+	char error[BROKER_TEXT_SIZE];
 
-	if (stream->Config->Retention != js_LimitsPolicy || stream->Config->Mirror != NULL || holes == 0 || holes > MAX_HOLES ||
-		state->LastSeq <= consumer->accounted || removed == consumer->removed_at_holes)
+	if (facts->interest_retention || facts->workqueue_retention || extent->is_mirror || holes == 0 || holes > MAX_HOLES ||
+		(uint64_t) extent->last_sequence <= consumer->accounted || removed == consumer->removed_at_holes)
 		return;
-	options.Stream.Info.DeletedDetails = true;
-	if (js_GetStreamInfo(&details, consumer->js, consumer->settings->config.stream, &options, NULL) != NATS_OK)
-		return;
-	for (int i = 0; i < details->State.DeletedLen; i++)
-	{
-		if (details->State.Deleted[i] > last)
-			last = details->State.Deleted[i];
-	}
-	jsStreamInfo_Destroy(details);
+	/* The next request would pass over the holes, so the connection ends if they are not known. */
+	if (broker_consume_ask_stream(consumer, "{\"deleted_details\":true}", error) != BROKER_SIGHT_SEEN)
+		broker_consume_end(consumer, error);
+	else if ((uint64_t) extent->last_hole > consumer->accounted)
+		broker_consume_doubt(consumer, consumer->accounted + 1, extent->last_hole);
 	consumer->removed_at_holes = removed;
-	if (last > consumer->accounted)
-		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 }
 
 /* Whether the stream's own counts allow that all messages after one sequence, up to another, are gone. */
 static bool
-may_be_gone(const jsStreamState *stream, uint64_t after, uint64_t last)
+may_be_gone(const BrokerStream *stream, uint64_t after, uint64_t last)
 {
-	uint64_t first = after < stream->FirstSeq ? stream->FirstSeq : after + 1;
+	uint64_t beginning = stream->extent.first_sequence;
+	uint64_t first = after < beginning ? beginning : after + 1;
 
-	return stream->Msgs == 0 || last < first || last + 1 - first <= stream->LastSeq + 1 - stream->FirstSeq - stream->Msgs;
+	return stream->facts.messages == 0 || last < first || last + 1 - first <= stream->extent.last_sequence + 1 - beginning - stream->facts.messages;
 }
 
 /* The stream's state is from just before. */
 static void
-look_at_consumer(BrokerConsumer *consumer, const jsStreamState *stream, bool exhausted)
+look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 {
-	uint64_t last = stream->LastSeq;
+	uint64_t last = consumer->stream.extent.last_sequence;
 	jsConsumerInfo *info = NULL;
-	jsErrCode code = 0;
-	natsStatus status = js_GetConsumerInfo(&info, consumer->js, consumer->settings->config.stream, consumer->config.durable, &consumer->bounds, &code);
+	char error[BROKER_TEXT_SIZE];
+	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
 	bool contiguous = consumer->status.contiguous;
 	uint64_t drained = 0;
 
-	if (status == NATS_NOT_FOUND || code == JSConsumerNotFoundErr)
+	if (sight == BROKER_SIGHT_ABSENT)
 		broker_consume_end(consumer, "the durable consumer was deleted");
-	if (status != NATS_OK)
+	if (sight != BROKER_SIGHT_SEEN)
 		return;
-	if (!contiguous && backlog_has_shrunk(consumer, stream, info, exhausted) && last > consumer->accounted)
+	if (!contiguous && backlog_has_shrunk(consumer, info, exhausted) && last > consumer->accounted)
 		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 	pthread_mutex_lock(&consumer->lock);
 	/*
@@ -170,7 +124,7 @@ look_at_consumer(BrokerConsumer *consumer, const jsStreamState *stream, bool exh
 	 * In a cluster it comes from a replica that can lag for longer, so the stream's leader must agree.
 	 */
 	if (!exhausted && info->NumPending == 0 && info->Delivered.Consumer == consumer->last_delivery && consumer->last_at_look > 0 &&
-		(!contiguous || may_be_gone(stream, consumer->accounted, consumer->last_at_look)))
+		(!contiguous || may_be_gone(&consumer->stream, consumer->accounted, consumer->last_at_look)))
 		drained = consumer->status.drained_up_to = contiguous ? consumer->last_at_look : last;
 	pthread_mutex_unlock(&consumer->lock);
 	jsConsumerInfo_Destroy(info);
@@ -180,25 +134,13 @@ look_at_consumer(BrokerConsumer *consumer, const jsStreamState *stream, bool exh
 		broker_wake(consumer->post->wake_fd);
 }
 
-/* A later look can make up for this one, unless the next request would pass over what it should have seen. */
-static void
-note_failed_look(BrokerConsumer *consumer, bool exposed, natsStatus status, jsErrCode code)
-{
-	char error[BROKER_TEXT_SIZE];
-
-	if (++consumer->failed_looks < MAX_FAILED_LOOKS && !exposed)
-		return;
-	(void) broker_consume_complain(error, "look up stream", consumer->settings->config.stream, status, code);
-	broker_consume_end(consumer, error);
-}
-
 /* The thread calls this before each request for messages, and at intervals with thorough. */
 void
 broker_consume_look(BrokerConsumer *consumer, bool thorough)
 {
-	jsStreamInfo *stream = NULL;
-	jsErrCode code = 0;
-	natsStatus status;
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	char error[BROKER_TEXT_SIZE];
+	BrokerSight sight;
 	bool exhausted;
 	bool exposed;
 
@@ -210,22 +152,21 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 	exposed = exhausted && !consumer->status.contiguous;
 	if (!thorough && !exposed)
 		return;
-	status = js_GetStreamInfo(&stream, consumer->js, consumer->settings->config.stream, &consumer->bounds, &code);
-	if (status == NATS_NOT_FOUND)
-		broker_consume_end(consumer, "the stream was deleted");
-	if (status != NATS_OK)
+	sight = broker_consume_ask_stream(consumer, "", error);
+	if (sight != BROKER_SIGHT_SEEN)
 	{
-		note_failed_look(consumer, exposed, status, code);
+		/* A later look can make up for this one, unless the next request would pass over what it should have seen. */
+		if (sight == BROKER_SIGHT_ABSENT || exposed || ++consumer->failed_looks >= MAX_FAILED_LOOKS)
+			broker_consume_end(consumer, error);
 		return;
 	}
 	consumer->failed_looks = 0;
-	if (exposed && stream->State.FirstSeq > consumer->accounted + 1 && removes_by_limits(stream))
-		broker_consume_doubt(consumer, consumer->accounted + 1, stream->State.FirstSeq - 1);
+	if (exposed && (uint64_t) extent->first_sequence > consumer->accounted + 1 && removes_by_limits(&consumer->stream.facts))
+		broker_consume_doubt(consumer, consumer->accounted + 1, extent->first_sequence - 1);
 	if (exposed)
-		look_for_holes(consumer, stream);
-	if (thorough && (stream->State.LastSeq != consumer->status.drained_up_to || stream->State.Consumers == 0))
-		look_at_consumer(consumer, &stream->State, exhausted);
+		look_for_holes(consumer);
+	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0))
+		look_at_consumer(consumer, exhausted);
 	if (thorough)
-		consumer->last_at_look = stream->State.LastSeq;
-	jsStreamInfo_Destroy(stream);
+		consumer->last_at_look = extent->last_sequence;
 }

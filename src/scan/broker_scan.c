@@ -23,7 +23,9 @@
 
 /* So many requests in a row may bring no message before the scan fails. */
 #define MAX_TRIES 10
-#define INFO_TRIES 3
+
+/* A look waits for an election, or for a late answer, so many times the timeout of one question. */
+#define LOOK_TIMEOUTS 3
 
 /* If the last messages were removed meanwhile, none says that it is the last. Then so many new consumers must be empty. */
 #define EMPTY_ANSWERS 3
@@ -44,6 +46,14 @@ release(BrokerScan *scan)
 	if (scan->settings != NULL)
 		broker_settings_release(scan->settings);
 	free(scan);
+}
+
+static void
+pause_for(int64_t us)
+{
+	struct timespec time = {.tv_nsec = (us < MAX_PAUSE_US ? us : MAX_PAUSE_US) * 1000};
+
+	(void) nanosleep(&time, NULL);
 }
 
 /* --------------------------------------------------------------- the stream */
@@ -67,46 +77,32 @@ confirm_absence(BrokerScan *scan)
 		broker_text(scan->result.text, "stream \"%s\" was just being created", config->stream);
 }
 
-/* One late answer must not cost all that was read. */
-static natsStatus
-ask_for_info(BrokerScan *scan, natsMsg **answer)
-{
-	const BrokerConfig *config = &scan->settings->config;
-	natsStatus status = NATS_TIMEOUT;
-
-	for (int i = 0; i < INFO_TRIES && status == NATS_TIMEOUT; i++)
-		status = broker_side_ask(&scan->side, "STREAM.INFO.", config->stream, "", config->connect_timeout_ms, answer);
-	return status;
-}
-
 /* Brings facts and extent up to date. If that fails, the result says why. */
 static bool
 look(BrokerScan *scan)
 {
+	const BrokerConfig *config = &scan->settings->config;
+	int64_t until_us = broker_now_us() + LOOK_TIMEOUTS * INT64_C(1000) * config->connect_timeout_ms;
 	BrokerScanResult *result = &scan->result;
-	OutboxStreamExtent before = result->extent;
-	OutboxSubjectList subjects;
-	natsMsg *answer;
-	natsStatus status = ask_for_info(scan, &answer);
-	AckReply refusal;
-	bool refused = broker_side_read_refusal(&scan->side, answer, &refusal);
-	bool seen = !refused && outbox_stream_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->facts, &subjects) &&
-		outbox_stream_extent_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &result->extent);
+	BrokerStream stream = {0};
+	char text[BROKER_TEXT_SIZE];
+	BrokerSight sight;
 
-	natsMsg_Destroy(answer);
-	if (seen && before.created[0] != '\0' && (strcmp(before.created, result->extent.created) != 0 || result->extent.last_sequence < before.last_sequence))
-		refusal = (AckReply) {.description = "it was replaced while it was read"};
-	else if (seen)
+	while ((sight = broker_stream_ask(&scan->side, "", &stream, text)) == BROKER_SIGHT_NONE && broker_now_us() < until_us && !atomic_load(&scan->stop))
+		pause_for(MAX_PAUSE_US);
+	if (sight == BROKER_SIGHT_SEEN && result->facts.seen &&
+		(strcmp(result->extent.created, stream.extent.created) != 0 || stream.extent.last_sequence < result->extent.last_sequence))
+		broker_text(text, "could not look up stream \"%s\": it was replaced while it was read", config->stream);
+	else if (sight == BROKER_SIGHT_SEEN)
 	{
+		result->facts = stream.facts;
+		result->extent = stream.extent;
 		atomic_store(&scan->total, result->facts.messages);
 		return true;
 	}
-	else if (!refused)
-		refusal = (AckReply) {.description = "the answer is not from JetStream"};
-	broker_scan_refused(scan, "look up", status, &refusal);
-	if (status == NATS_NO_RESPONDERS)
-		broker_add_api_advice(scan->settings, result->text);
-	if (refusal.error_code == JSStreamNotFoundErr && !result->facts.seen)
+	memcpy(result->text, text, sizeof(text));
+	result->end = scan->side.denied ? BROKER_SCAN_DENIED : BROKER_SCAN_FAILED;
+	if (sight == BROKER_SIGHT_ABSENT && !result->facts.seen)
 		confirm_absence(scan);
 	return false;
 }
@@ -123,14 +119,6 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 	broker_text(scan->result.text, "stream \"%s\" counts %lld messages, but has delivered only %lld", scan->settings->config.stream,
 				(long long) (scan->result.facts.messages - later), (long long) read);
 	return false;
-}
-
-static void
-pause_for(int64_t us)
-{
-	struct timespec time = {.tv_nsec = (us < MAX_PAUSE_US ? us : MAX_PAUSE_US) * 1000};
-
-	(void) nanosleep(&time, NULL);
 }
 
 /* Reads as far as the last look has shown the stream to reach, and looks again. */

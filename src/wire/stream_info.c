@@ -80,7 +80,7 @@ static bool
 is_word(OutboxJson object, const char *name, const char *word)
 {
 	OutboxJson value = member(object, name);
-	char text[WORD_SIZE];
+	char text[NAME_SIZE];
 
 	return outbox_json_copy_string(&value, text, sizeof(text)) && strcmp(text, word) == 0;
 }
@@ -107,13 +107,9 @@ static bool
 is_cluster(OutboxJson cluster)
 {
 	OutboxJson name = member(cluster, "name");
-	OutboxJson leader = member(cluster, "leader");
-	char name_text[NAME_SIZE];
-	char leader_text[NAME_SIZE];
+	char text[NAME_SIZE];
 
-	if (!outbox_json_copy_string(&name, name_text, sizeof(name_text)) || name_text[0] == '\0')
-		return false;
-	return !outbox_json_copy_string(&leader, leader_text, sizeof(leader_text)) || strcmp(name_text, leader_text) != 0;
+	return outbox_json_copy_string(&name, text, sizeof(text)) && text[0] != '\0' && !is_word(cluster, "leader", text);
 }
 
 /* False if the text is not one well-formed value. */
@@ -175,22 +171,64 @@ copy_time(OutboxJson object, const char *name, char *out, size_t size)
 		out[0] = '\0';
 }
 
+/*
+ * Every replica answers while there is no leader, and one of them also answers for a while after its start.
+ * A server lists the replicas other than itself, and lists none before it has joined the stream's Raft group.
+ */
+static bool
+is_from_leader(OutboxJson cluster, int64_t replica_count)
+{
+	OutboxJson leader = member(cluster, "leader");
+	OutboxJson replicas = member(cluster, "replicas");
+	char name[NAME_SIZE];
+
+	if (!outbox_json_enter_array(&replicas))
+		return replica_count <= 1;
+	if (!outbox_json_copy_string(&leader, name, sizeof(name)))
+		return false;
+	for (; outbox_json_element(&replicas); (void) outbox_json_skip(&replicas, MAX_DEPTH, true))
+	{
+		if (is_word(replicas, "name", name))
+			return false;
+	}
+	return true;
+}
+
+static int64_t
+highest(OutboxJson array)
+{
+	int64_t result = 0;
+	int64_t value;
+
+	(void) outbox_json_enter_array(&array);
+	while (outbox_json_element(&array) && outbox_json_signed(&array, &value))
+		result = value > result ? value : result;
+	return result;
+}
+
 bool
 outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *extent)
 {
 	OutboxJson answer;
+	OutboxJson config;
 	OutboxJson state;
 
 	if (!begin(&answer, text, len) || !is_object(member(answer, "state")))
 		return false;
+	config = member(answer, "config");
 	state = member(answer, "state");
 	extent->first_sequence = number(state, "first_seq");
 	extent->last_sequence = number(state, "last_seq");
-	extent->max_per_subject = number(member(answer, "config"), "max_msgs_per_subject");
+	extent->last_hole = highest(member(state, "deleted"));
+	extent->max_per_subject = number(config, "max_msgs_per_subject");
+	extent->consumers = number(state, "consumer_count");
 	copy_time(answer, "created", extent->created, sizeof(extent->created));
 	copy_time(state, "first_ts", extent->first_time, sizeof(extent->first_time));
 	copy_time(state, "last_ts", extent->last_time, sizeof(extent->last_time));
-	extent->leaderless = number(member(answer, "config"), "num_replicas") > 1 && member(member(answer, "cluster"), "leader").failed;
+	extent->is_mirror = is_object(member(config, "mirror"));
+	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
+	extent->forgets_unwanted = is_word(config, "retention", "interest") && number(config, "num_replicas") <= 1 && member(answer, "ts").failed;
+	extent->leaderless = !is_from_leader(member(answer, "cluster"), number(config, "num_replicas"));
 	return true;
 }
 

@@ -37,16 +37,20 @@ typedef struct OutboxStreamFacts
 	char lacking[96]; /* fields of our configuration that the stream doesn't have, with commas between them */
 } OutboxStreamFacts;
 
-/* What a reader of the whole stream needs beside the facts. Times are RFC 3339 texts, or empty. */
+/* What a reader of the stream needs beside the facts. Times are RFC 3339 texts, or empty. */
 typedef struct OutboxStreamExtent
 {
 	int64_t first_sequence;
 	int64_t last_sequence;
+	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
 	int64_t max_per_subject;
+	int64_t consumers;
 	char created[40];
 	char first_time[40];
 	char last_time[40];
-	bool leaderless; /* any replica has answered, however far behind it is */
+	bool is_mirror;
+	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
+	bool leaderless; /* another replica than the leader has answered, however far behind it is */
 } OutboxStreamExtent;
 
 /* The answer to CONSUMER.CREATE. A limit of 0 is no limit. */

@@ -142,6 +142,32 @@ test_stream_limits(void)
 	broker_destroy(broker, 2000);
 }
 
+/* A message that went out before the next look would carry Nats-Expected-Stream into the new stream. */
+static void
+test_stream_appears(void)
+{
+	BrokerConfig config = base_config(&server);
+	Broker	   *broker = broker_create();
+	int64_t		until_us = clock_us() + slack(10000000);
+	BrokerStatus status;
+
+	config.stream = "LATE";
+	config.stream_subjects = "late.>";
+	config.stream_create = false;
+	config.reconnect_base_ms = config.reconnect_max_ms = 600000;
+	broker_configure(broker, &config);
+	ok(wait_text(broker, BROKER_ONLINE, "does not exist", 5000), "a stream is missing");
+	/* The look must be no longer fresh. */
+	usleep(200000);
+	server_api(&server, "$JS.API.STREAM.CREATE.LATE", "{\"name\":\"LATE\",\"subjects\":[\"late.>\"]}");
+	tally_reset();
+	while (publish(broker, "late.a", NULL, NULL, 10) == BROKER_PUBLISH_FULL && clock_us() < until_us)
+		step(broker, 20);
+	broker_get_status(broker, &status);
+	ok(tally.published == 1 && status.facts.seen, "once it is there, it is looked at before it gets a message");
+	broker_destroy(broker, 2000);
+}
+
 static void
 expect_refusal(Broker *broker, const char *subject, int size, const char *what)
 {
@@ -324,6 +350,7 @@ test_basics(void)
 	test_publish();
 	test_unanswered_subject();
 	test_stream_limits();
+	test_stream_appears();
 	test_headers();
 	test_refused_by_client();
 	test_window();

@@ -9,6 +9,7 @@
 #include <poll.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -67,20 +68,51 @@ static atomic_int leader_is_ahead;
 static atomic_int leader_has_removed;
 static atomic_int looks;
 
+/* This takes the place of the next answer about the stream. */
+static _Atomic(const char *) next_answer;
+
+/* Adds to the first number of that name, which must keep its length. */
+static void
+add_to_number(const natsMsg *msg, const char *name, int more)
+{
+	char	   *at = strstr(natsMsg_GetData(msg), name) + strlen(name);
+	char		digits[24];
+
+	memcpy(at, digits, (size_t) snprintf(digits, sizeof(digits), "%ld", strtol(at, NULL, 10) + more));
+}
+
 natsStatus
-js_GetStreamInfo(jsStreamInfo **info, jsCtx *js, const char *stream, jsOptions *options, jsErrCode *code)
+natsConnection_RequestString(natsMsg **answer, natsConnection *nc, const char *subject, const char *request, int64_t timeout)
 {
 	static _Atomic(void *) real;
-	natsStatus	status = ((__typeof__(js_GetStreamInfo) *) real_function(&real, "js_GetStreamInfo")) (info, js, stream, options, code);
+	bool		is_info = strstr(subject, ".STREAM.INFO.") != NULL;
+	const char *given = is_info ? atomic_exchange(&next_answer, NULL) : NULL;
 	int			ahead = atomic_load(&leader_is_ahead);
+	natsStatus	status;
 
-	if (status == NATS_OK && ahead > 0)
+	if (given != NULL)
+		return natsMsg_Create(answer, "answer", NULL, given, (int) strlen(given));
+	status = ((__typeof__(natsConnection_RequestString) *) real_function(&real, "natsConnection_RequestString")) (answer, nc, subject, request, timeout);
+	if (status == NATS_OK && is_info && ahead > 0)
 	{
-		(*info)->State.LastSeq += (uint64_t) ahead;
-		(*info)->State.Msgs += (uint64_t) (ahead - atomic_load(&leader_has_removed));
+		add_to_number(*answer, "\"last_seq\":", ahead);
+		add_to_number(*answer, "\"messages\":", ahead - atomic_load(&leader_has_removed));
 		atomic_fetch_add(&looks, 1);
 	}
 	return status;
+}
+
+/* So many of the next questions about a consumer get no answer. */
+static atomic_int unanswered;
+
+natsStatus
+js_GetConsumerInfo(jsConsumerInfo **info, jsCtx *js, const char *stream, const char *name, jsOptions *options, jsErrCode *code)
+{
+	static _Atomic(void *) real;
+
+	if (atomic_load(&unanswered) > 0 && atomic_fetch_sub(&unanswered, 1) > 0)
+		return NATS_TIMEOUT;
+	return ((__typeof__(js_GetConsumerInfo) *) real_function(&real, "js_GetConsumerInfo")) (info, js, stream, name, options, code);
 }
 
 static BrokerConsumer *
@@ -209,6 +241,30 @@ test_lagging_replica(void)
 	ok(broker_consume_stop(consumer, GRACE_MS), "consume: stopped behind a lagging replica");
 }
 
+/* Returns whether a connection has taken the stream for a new one. */
+static bool
+finds_new_stream(BrokerConsumer *consumer, BrokerConsumeState expected)
+{
+	BrokerConsumeStatus status;
+	bool		came = wait_for(consumer, expected, &status);
+
+	(void) broker_consume_stop(consumer, GRACE_MS);
+	return !came || status.stream_is_new;
+}
+
+static void
+test_no_evidence(void)
+{
+	BrokerConfig connection = base_config(&server);
+	BrokerConsumeConfig config = {.durable = "d", .has_position = true, .position = 510, .stream_created_ns = 1, .ack_wait_ms = 30000, .window = 64};
+
+	atomic_store(&unanswered, 1);
+	ok(!finds_new_stream(broker_consume_start(&connection, &config), BROKER_CONSUME_ENDED), "consume: silence does not show that the consumer is gone");
+	atomic_store(&next_answer, "{\"config\":{\"num_replicas\":3},\"state\":{\"last_seq\":509},"
+							   "\"cluster\":{\"leader\":\"a\",\"replicas\":[{\"name\":\"b\"}]}}");
+	ok(!finds_new_stream(start(510, 64), BROKER_CONSUME_RUNNING), "consume: a new leader may be behind for a moment");
+}
+
 static void
 test_positions(void)
 {
@@ -332,6 +388,7 @@ test_consume(void)
 	publish_some(500);
 	test_flow();
 	test_lagging_replica();
+	test_no_evidence();
 	test_positions();
 	test_start_new();
 	test_stops_in_flow();

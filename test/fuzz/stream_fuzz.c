@@ -47,7 +47,9 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	char *config = fuzz_take_text(&input);
 	char complaint[OUTBOX_STREAM_COMPLAINT_SIZE];
 	OutboxStreamFacts facts = {0};
+	OutboxStreamExtent extent;
 
+	(void) outbox_stream_extent_read((const char *) data, size, &extent);
 	(void) outbox_stream_info_read((const char *) data, size, &facts, &subjects);
 	(void) outbox_account_info_read((const char *) data, size, &facts);
 	outbox_stream_config_find_lacking("{\"a\": 1, \"b\": [2]}", (const char *) data, size, facts.lacking, sizeof(facts.lacking));

@@ -64,7 +64,7 @@ sub quickly
 $node->safe_psql('postgres', "CREATE DATABASE d; ALTER DATABASE d SET outbox.connect_timeout = '60s'");
 $node->safe_psql('d', 'CREATE EXTENSION outbox');
 $node->safe_psql('d', $setup);
-shows('d', q{state = 'not connected' AND last_error ~ 'could not look up stream "S": '}, 'no stream: it says so');
+shows('d', q{state = 'not connected' AND last_error ~ 'stream "S" does not exist'}, 'no stream: it says so');
 $nats->tool('create', 'S', 's.>');
 $nats->tool('publish', 's.1', '1');
 shows('d', q{state = 'active' AND applied = 1 AND last_error IS NULL}, 'the stream is there: it works');

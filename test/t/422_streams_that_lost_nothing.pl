@@ -92,7 +92,7 @@ sub answer
 {
 	my ($last, $leader) = @_;
 	my $reply = next_line($api, qr/^MSG \S+ 1 (\S+)/);
-	my $json = sprintf('{"config":{"name":"OUTBOX","subjects":["outbox.>"],"num_replicas":3},"state":{"last_seq":%d},"cluster":{"name":"c"%s}}',
+	my $json = sprintf('{"config":{"name":"OUTBOX","subjects":["outbox.>"],"num_replicas":3},"state":{"last_seq":%d},"cluster":{"name":"c","replicas":[{"name":"n2"}]%s}}',
 		$last, $leader ? ',"leader":"n1"' : '');
 
 	printf {$api} "PUB %s %d\r\n%s\r\n", $reply, length($json), $json;

@@ -40,7 +40,6 @@ struct Broker
 	BrokerOutcome answers[2 * OUTBOX_PLAYER_WINDOW];
 	int			answer_count;
 	BrokerPublishResult result;	/* of the next publish */
-	bool		unanswered;		/* its last look at the stream */
 };
 
 static struct Broker broker;
@@ -67,12 +66,6 @@ broker_poll(Broker *from, BrokerOutcome *outcomes, int max)
 	from->answer_count -= count;
 	memmove(from->answers, from->answers + count, (size_t) from->answer_count * sizeof(BrokerOutcome));
 	return count;
-}
-
-void
-broker_get_status(const Broker *of, BrokerStatus *status)
-{
-	*status = (BrokerStatus) {.unanswered = of->unanswered};
 }
 
 /* ---------- a replay by hand ---------- */
@@ -471,10 +464,9 @@ test_conflict(void)
 	begin(0, OUTBOX_PLAYER_WINDOW);
 	(void) send_one(DAY, 1);
 	answer(0, BROKER_NO_RESPONDERS, 1000, false);
-	broker.unanswered = true;
+	broker.answers[0].may_pass = true;
 	outbox_player_poll(&player, DAY, OUTBOX_LIVE_IDLE);
-	broker.unanswered = false;
-	ok(player.trouble == OUTBOX_PLAYER_UNKNOWN, "so is one that nobody took while the stream could not be looked up");
+	ok(player.trouble == OUTBOX_PLAYER_UNKNOWN, "so is one that nobody took during an election");
 }
 
 /* ---------- order within an aggregate ---------- */

@@ -80,9 +80,36 @@ test_stored_messages(void)
 	ok(!lacks("{\"error\":{\"err_code\":10037}}", "abc") && !lacks("{\"message\":{\"seq\":7", "abc"), "an error or a broken answer proves nothing");
 }
 
+static OutboxStreamExtent
+extent_of(int replicas, const char *more)
+{
+	OutboxStreamExtent extent = {0};
+	char text[512];
+
+	snprintf(text, sizeof(text), "{\"config\":{\"retention\":\"interest\",\"num_replicas\":%d},\"state\":{\"deleted\":[4,9,7]}%s}", replicas, more);
+	ok(outbox_stream_extent_read(text, strlen(text), &extent), "an answer is read");
+	return extent;
+}
+
+#define CLUSTER(members) ",\"cluster\":{\"name\":\"c\"" members "}"
+#define OTHERS ",\"replicas\":[{\"name\":\"b\",\"lag\":1},{\"name\":\"c\"}]"
+
+static void
+test_extents(void)
+{
+	ok(!extent_of(1, "").leaderless && !extent_of(1, CLUSTER(",\"leader\":\"a\"")).leaderless, "a single replica is its own leader");
+	ok(!extent_of(3, CLUSTER(",\"leader\":\"a\"" OTHERS)).leaderless, "a leader lists the others");
+	ok(extent_of(3, CLUSTER(OTHERS)).leaderless, "a replica without a leader names none");
+	ok(extent_of(3, CLUSTER(",\"leader\":\"c\"" OTHERS)).leaderless, "a follower lists the leader among the others");
+	ok(extent_of(3, CLUSTER(",\"leader\":\"a\"")).leaderless, "a replica that has not joined its group lists nobody");
+	ok(extent_of(1, "").last_hole == 9, "the last hole is the highest one");
+	ok(extent_of(1, "").forgets_unwanted && !extent_of(1, ",\"ts\":\"2026-01-01T00:00:00Z\"").forgets_unwanted, "only nats-server 2.9 forgets sequences");
+}
+
 int
 main(void)
 {
+	test_extents();
 	test_times();
 	test_stored_messages();
 	test_accounts();

@@ -1,0 +1,37 @@
+# After a restart, nats-server 2.9 takes back the sequences of the last messages that
+# no consumer of an interest stream wanted. That is no loss, but a new stream still is.
+
+use strict;
+use warnings;
+
+use OutboxLoss;
+use OutboxStreams;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+
+plan skip_all => 'it needs nats-server 2.9' if $nats->minor_version != 9;
+
+make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
+my $node = new_cluster('main', nats => $nats, extra => $QUICK_RETRIES);
+
+watch_database($node, 'postgres');
+create_roles();
+events(20);
+ok(wait_for_query($node, 'postgres', 'SELECT sequence = 20 AND witness_sequence > 0 FROM outbox.stream_mark', timeout => 5), 'nobody wants the events');
+
+events(20);
+$nats->restart;
+note('after 40 events and a restart, the stream ends at ' . $nats->info('OUTBOX')->{last_seq});
+events(1) foreach 1 .. 2;
+is(losses(), '', 'a restart takes the sequence back, and raises no alarm');
+
+$node->stop;
+$nats->tool('delete', 'OUTBOX');
+make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
+$node->start;
+alarmed('OUTBOX', 'ended at sequence 0', 'a stream that is created again raises it');
+
+check_no_crash($node);
+done_testing();
