@@ -2,7 +2,8 @@
 #
 # A chaos run: writers (OutboxChaosWriter) against faults of all kinds
 # (OutboxChaosPlan says which and when, OutboxChaosFaults what they are), with
-# scenes in between (OutboxChaosScenes), while a watcher notes what health() says.
+# scenes in between (OutboxChaosScenes, OutboxChaosDisasters), while a watcher notes
+# what health() says and an operator follows it (OutboxChaosRemedies).
 # In the end all is read (OutboxChaosEvidence) and compared (OutboxChaosCheck,
 # OutboxChaosHealth).
 #
@@ -20,8 +21,8 @@ use warnings;
 
 package OutboxChaos;
 
+use OutboxChaosDisasters;
 use OutboxChaosPlan;
-use OutboxChaosScenes;
 use OutboxChaosWatcher;
 use OutboxChaosWriter;
 use OutboxTest;
@@ -30,7 +31,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(clock_gettime sleep CLOCK_MONOTONIC);
 
-our @ISA = qw(OutboxChaosScenes);
+our @ISA = qw(OutboxChaosDisasters);
 
 use constant WRITERS => 6;
 # No run makes more events than about this, so that comparing them doesn't take longer than making them.
@@ -55,7 +56,7 @@ sub start_writers
 
 		push @{ $self->{journals} }, $journal;
 		$self->{writers}{$number} = start_writer(
-			number => $number, seed => $self->{seed}, stop => "$log/stop", shape => $self->{shape},
+			number => $number, seed => $self->{seed}, stop => "$log/stop", preparing => "$log/preparing", shape => $self->{shape},
 			psql => $self->psql_command('application_name=writer'), journal => $journal, log => "$log/writer.$number.log",
 			pause => $pause > 0.02 ? $pause : 0.02);
 	}
@@ -134,12 +135,12 @@ sub run
 {
 	my ($self) = @_;
 	my @plan = plan_of($self->{seed}, $self->{seconds});
-	my @scenes = scenes_of($self->{seed}, $self->{seconds});
+	my @scenes = scenes_of($self->{seed}, $self->{seconds}, @{ $self->{scenes} });
 	my ($looked, $next_scene) = (0, 0);
 
 	$self->{begin} = now();
 	$self->start_writers;
-	while (@plan || now() < $self->{begin} + $self->{seconds})
+	while (@plan || @scenes && @{ $self->{scenes} } || now() < $self->{begin} + $self->{seconds})
 	{
 		my $time = now() - $self->{begin};
 
@@ -220,9 +221,9 @@ sub recover
 sub last_verify
 {
 	my ($self) = @_;
-	my (undef, $missing) = eval { $self->verify('') };
+	my %missing = eval { $self->verify('missing', '') };
 
-	return $@ || ($missing ? "outbox.verify() misses $missing events" : ());
+	return $@ || map { "outbox.verify() misses $missing{$_} events of $_" } grep { $missing{$_} } sort keys %missing;
 }
 
 # Makes room for another run.

@@ -12,15 +12,23 @@ package OutboxChaosCheck;
 
 use Digest::MD5 qw(md5_hex);
 use Exporter 'import';
+use List::Util qw(any max);
 use OutboxChaosWriter;
 
 our @EXPORT = qw(journal_differences position_contradictions terminal_differences stream_contradictions
   dead_letter_contradictions server_contradictions repair_contradictions effect_contradictions archive_contradictions
-  dump_contradictions arrivals in_inbox unhandled);
+  dump_contradictions fork_contradictions sequence_contradictions progress_contradictions arrivals in_inbox unhandled);
 
 use constant MEMORY_LIMIT_KB => 100 * 1024;
+# A subscription holds at most three times its batch_size.
+use constant UNDER_WAY => 300;
 
 # ------------------------------------------------- journals and outbox.events
+
+sub forgotten_events { my ($evidence) = @_; return { map { %{ $_->{forgotten} } } @{ $evidence->{forks} } } }
+
+# An event that a fork has forgotten was committed all the same, and the streams may have it.
+sub committed_events { my ($evidence) = @_; return { %{ forgotten_events($evidence) }, %{ $evidence->{events} } } }
 
 sub transaction_differences
 {
@@ -42,7 +50,7 @@ sub transaction_differences
 sub journal_differences
 {
 	my ($evidence) = @_;
-	my $events = $evidence->{events};
+	my $events = committed_events($evidence);
 	my $known = $evidence->{known};
 	my @differences;
 
@@ -64,17 +72,21 @@ sub journal_differences
 
 # Position order within an aggregate is commit order: by the writers' clocks, as
 # far as they can tell, and by the server's commit timestamps, where they are known.
+# No position is given twice, not even that of a forgotten event.
 sub position_contradictions
 {
 	my ($evidence) = @_;
-	my (%of_aggregate, @contradictions);
+	my $events = committed_events($evidence);
+	my (%of_aggregate, %owner, @contradictions);
 
 	foreach my $transaction (@{ $evidence->{transactions} })
 	{
 		my $place = 0;
 
-		foreach my $event (grep { $_ } map { $evidence->{events}{ $_->{id} } } @{ $transaction->{events} })
+		foreach my $event (grep { $_ } map { $events->{ $_->{id} } } @{ $transaction->{events} })
 		{
+			push @contradictions, "position $event->{position} was given to $owner{ $event->{position} } and $event->{id}" if $owner{ $event->{position} };
+			$owner{ $event->{position} } = $event->{id};
 			@{$event}{qw(transaction place)} = ($transaction, $place++);
 			push @{ $of_aggregate{"$event->{type} $event->{aggregate}"} }, $event;
 		}
@@ -96,6 +108,28 @@ sub position_contradictions
 			  if $before && $before->{committed} && $event->{committed} && $before->{committed} > $event->{committed};
 			$begun = $transaction->{begin} if $transaction->{begin} > $begun;
 			$before = $event;
+		}
+	}
+	return @contradictions;
+}
+
+# A fork forgets only whole transactions that committed after its copy was made. One that forgets no published event proves nothing.
+sub fork_contradictions
+{
+	my ($evidence) = @_;
+	my @contradictions;
+
+	foreach my $fork (@{ $evidence->{forks} })
+	{
+		my $forgotten = $fork->{forgotten};
+
+		push @contradictions, 'a fork has forgotten no event that a stream has' if !any { $forgotten->{ $_->{id} } } @{ $evidence->{messages} };
+		foreach my $transaction (@{ $evidence->{transactions} })
+		{
+			my ($gone) = grep { $forgotten->{ $_->{id} } } @{ $transaction->{events} } or next;
+
+			push @contradictions, "$gone->{id} is forgotten, but was committed before the copy was made" if $transaction->{end} < $fork->{copied};
+			push @contradictions, "$gone->{id} is forgotten, but not its whole transaction" if any { $evidence->{events}{ $_->{id} } } @{ $transaction->{events} };
 		}
 	}
 	return @contradictions;
@@ -168,7 +202,7 @@ sub message_contradictions
 sub stream_contradictions
 {
 	my ($evidence) = @_;
-	my ($events, $known) = @{$evidence}{qw(events known)};
+	my ($events, $known) = (committed_events($evidence), $evidence->{known});
 	my (%copies, %last, @contradictions);
 
 	foreach my $message (@{ $evidence->{messages} })
@@ -189,7 +223,26 @@ sub stream_contradictions
 		$last{$name} = $event->{position};
 	}
 	push @contradictions, map { "$_->{id}, position $_->{position}: published at $_->{published}, but in no stream" }
-	  sort { $a->{position} <=> $b->{position} } grep { $_->{state} eq 'published' && !$copies{ $_->{id} } } values %$events;
+	  sort { $a->{position} <=> $b->{position} } grep { $_->{state} eq 'published' && !$copies{ $_->{id} } } values %{ $evidence->{events} };
+	return @contradictions;
+}
+
+# What a consumer relies on, from the messages alone: ce-sequence rises within each aggregate, across all forks, and JavaScript can compare it.
+sub sequence_contradictions
+{
+	my ($evidence) = @_;
+	my (%copies, %last, @contradictions);
+
+	foreach my $message (grep { defined $_->{position} && !$copies{ $_->{id} }++ } @{ $evidence->{messages} })
+	{
+		my $name = "$message->{type} $message->{aggregate}";
+		my $at = "$message->{stream}, sequence $message->{seq}: $name: ce-sequence $message->{position}";
+
+		push @contradictions, "$at is not below 2^53" if $message->{position} >= 2**53;
+		next if may_be_late($evidence, $message->{id});
+		push @contradictions, "$at follows $last{$name}" if $message->{position} <= ($last{$name} // 0);
+		$last{$name} = $message->{position};
+	}
 	return @contradictions;
 }
 
@@ -203,6 +256,7 @@ sub repair_contradictions
 	{
 		my %there = map { $_->{id} => 1 } @{ $repair->{messages} };
 
+		push @contradictions, map { "the remedy for $_ left $repair->{left}{$_} events to a second repair" } grep { $repair->{left}{$_} } sort keys %{ $repair->{left} };
 		push @contradictions, map { "$_ is in no stream after the repair" } grep { !$there{$_} } @{ $repair->{published} };
 		push @contradictions, map { "$_->{id} was repaired, but never lost" }
 		  grep { $_->{replayed} && $_->{time} > $repair->{from} && !$repair->{lost}{ $_->{id} } } @{ $repair->{messages} };
@@ -222,7 +276,7 @@ sub unhandled
 	my %handled = map { (in_inbox($_) => 1, $_->{id} => 1) } @{ $evidence->{effects} };
 
 	return grep { !$handled{ $_->{wiped} ? $_->{id} : in_inbox($_) } }
-	  grep { !$_->{wiped} || ($evidence->{events}{ $_->{id} }{state} // '') eq 'published' } @{ $evidence->{messages} };
+	  grep { !$_->{wiped} || ($evidence->{events}{ $_->{id} } // { state => '' })->{state} eq 'published' } @{ $evidence->{messages} };
 }
 
 # Exactly one effect for each event and inbox, from the message's bytes, in the stream's order for each aggregate.
@@ -248,6 +302,25 @@ sub effect_contradictions
 
 		push @contradictions, "$at: after that of a later message of its aggregate" if ($last{$name} // 0) > $effect->{stored};
 		$last{$name} = $effect->{stored};
+	}
+	return @contradictions;
+}
+
+# The inbox hides a subscription that starts its stream again, but its counters don't. After a loss of the majority, it may repeat only what was under way.
+sub progress_contradictions
+{
+	my ($evidence) = @_;
+	my @contradictions;
+
+	foreach my $scene (@{ $evidence->{majorities} })
+	{
+		foreach my $stream (sort keys %{ $scene->{before} })
+		{
+			my ($before, $after) = map { $scene->{$_}{$stream} } qw(before after);
+			my $again = ($after->{read} - $before->{read}) - ($after->{position} - $before->{position});
+
+			push @contradictions, "the subscription to $stream stood at $before->{position}, and read $again messages again" if $again > max(UNDER_WAY, $before->{position} / 2);
+		}
 	}
 	return @contradictions;
 }
@@ -286,6 +359,7 @@ sub restore_contradictions
 {
 	my ($evidence, $dump, $arrival) = @_;
 	my %has = (%{ $dump->{events} }, map { $_->{id} => $dump->{events}{ $_->{id} } // 'archived' } grep { $dump->{files}{ $_->{file} } } @{ $evidence->{archived} });
+	my $forgotten = forgotten_events($evidence);
 	my @contradictions = map { "$_ is there, but nobody wrote it" } grep { !$evidence->{known}{$_} } sort keys %has;
 
 	return "it can't be restored: $dump->{error}" if $dump->{error};
@@ -295,7 +369,7 @@ sub restore_contradictions
 		my $outcome = $transaction->{outcome};
 
 		$outcome = 'U' if $outcome eq 'C' && $transaction->{end} > $dump->{begin};
-		$outcome = 'R' if $transaction->{begin} > $dump->{end};
+		$outcome = 'R' if $transaction->{begin} > $dump->{end} || any { $forgotten->{ $_->{id} } } @{ $transaction->{events} };
 		push @contradictions, transaction_differences(\%has, { %$transaction, outcome => $outcome });
 	}
 	push @contradictions, map { "$_ is published, but no stream had it then" }

@@ -5,11 +5,12 @@
 #
 #   transactions   the writers' journals; known: their events by id, with outcome and end
 #   events         by id: those of outbox.events, and those that only the archive has
+#   forks          where a copy took over (OutboxChaosDisasters); forgotten, in each: the events that it lacked, by id
 #   messages       of all streams, also wiped ones, in the order in which they were stored
 #   effects        of the handlers, in their order
 #   archived       the lines of the archive
 #   dumps          what the restored dumps have
-#   samples        what health() said; calms, outages, repairs: what the scenes did
+#   samples        what health() said; calms, outages, repairs, majorities: what the scenes did
 
 package OutboxChaosEvidence;
 
@@ -41,7 +42,7 @@ sub load_evidence
 {
 	my ($chaos) = @_;
 	my $evidence = {
-		(map { $_ => $chaos->{$_} // [] } qw(calms outages repairs)),
+		(map { $_ => $chaos->{$_} // [] } qw(calms outages repairs majorities forks)),
 		begin => $chaos->{begin},
 		policy => $chaos->{shape}{policy},
 		envelope => $chaos->{deployment}{envelope},
@@ -52,13 +53,14 @@ sub load_evidence
 	load_journals($evidence, $chaos);
 	load_events($evidence, $chaos);
 	load_archive($evidence, $chaos);
+	load_forgotten($evidence, $_) foreach @{ $evidence->{forks} };
 	$evidence->{dumps} = [ map { restore($chaos, $_) } grep { $_ } (reverse @{ $chaos->{dumps} // [] })[ 0 .. $MOST_RESTORES - 1 ] ];
 	load_messages($evidence, $chaos);
 	wait_until(60, sub { load_effects($evidence, $chaos); !unhandled($evidence) });
 	$evidence->{samples} = [ read_samples("$chaos->{folder}/health") ];
 	load_logs($evidence, $chaos);
 	note(join(', ', map { my $part = $evidence->{$_}; (ref($part) eq 'HASH' ? keys %$part : @$part) . " $_" }
-		qw(transactions events messages dead effects archived dumps samples calms outages repairs)));
+		qw(transactions events messages dead effects archived dumps samples calms outages repairs majorities forks)));
 	return $evidence;
 }
 
@@ -89,14 +91,15 @@ sub load_events
 		SELECT e.event_id, e.position, e.aggregate_type, e.aggregate_id, e.publish_state, coalesce(d.state = 'x', false), d.state,
 			extract(epoch FROM pg_xact_commit_timestamp(l.xmin)), e.published_at
 		FROM outbox.events e JOIN outbox.log l ON l.position = e.position LEFT JOIN outbox.delivery d ON d.position = e.position};
+	my $forked = max(0, map { $_->{crashed} } @{ $evidence->{forks} });
 
 	$evidence->{events} = {};
 	foreach my $event (rows($chaos->{node}, 'postgres', $query, qw(id position type aggregate state discarded delivery committed published)))
 	{
 		my $own = $evidence->{known}{ $event->{id} };
 
-		# A timestamp says nothing if the clock was set then, or if retention may have moved the row.
-		$event->{committed} = '' if $chaos->{deployment}{retention} || !$own || abs(($event->{committed} || 0) - $boot_time - $own->{end}) > 1000;
+		# A timestamp says nothing if the clock was set then, or if retention or a restore may have moved the row.
+		$event->{committed} = '' if $chaos->{deployment}{retention} || !$own || $own->{end} < $forked || abs(($event->{committed} || 0) - $boot_time - $own->{end}) > 1000;
 		$event->{times} = ($evidence->{events}{ $event->{id} }{times} // 0) + 1;
 		$evidence->{events}{ $event->{id} } = $event;
 	}
@@ -122,17 +125,48 @@ sub archived_event
 		$field{state} eq 'discarded' ? (state => 'failed', discarded => 't') : (state => $field{state}, discarded => 'f') };
 }
 
+sub archived_events
+{
+	my (@files) = @_;
+
+	return map { my $file = $_; map { archived_event($file, $_) } archived_lines($file) } @files;
+}
+
 # After the log, because retention goes on: what leaves the log is in the archive by then. A file may be replaced while it is read.
+# Of the directories from before a fork, only the files that the database knows belong to its archive.
 sub load_archive
 {
 	my ($evidence, $chaos) = @_;
-	my $read = sub { [ map { my $file = $_; map { archived_event($file, $_) } archived_lines($file) } glob("$chaos->{folder}/archive/*.jsonl.*") ] };
+	my $inherited = "SELECT directory || '/' || file FROM outbox.archive_files WHERE directory <> '$chaos->{archive}'";
+	my $read = sub { [ archived_events(split(/\n/, $chaos->{node}->safe_psql('postgres', $inherited)), glob("$chaos->{archive}/*.jsonl.*")) ] };
 
 	@{$evidence}{qw(archived archive_problems)} = ([], []);
 	return if !$chaos->{deployment}{retention};
 	wait_until(30, sub { $evidence->{archived} = eval { $read->() } }) or croak "the archive can't be read: $@";
 	$evidence->{events}{ $_->{id} } //= $_ foreach @{ $evidence->{archived} };
 	wait_until(30, sub { $evidence->{archive_problems} = [ split(/\n/, problems($chaos->{node}, 'postgres')) ]; !@{ $evidence->{archive_problems} } });
+	return;
+}
+
+# What the crashed primary has and the copy never had. It is read in single-user mode, so that it publishes nothing.
+sub load_forgotten
+{
+	my ($evidence, $fork) = @_;
+	my $node = $fork->{node};
+	my $file = $node->basedir . '/events';
+	my $statement = "COPY (SELECT event_id, position, aggregate_type, aggregate_id FROM outbox.log) TO '$file'\n";
+	my @events = archived_events(glob("$fork->{archive}/*.jsonl.*"));
+	my $log = '';
+
+	IPC::Run::run([ 'postgres', '--single', '-D', $node->data_dir, qw(-c shared_preload_libraries= -c exit_on_error=on postgres) ], '<', \$statement, '>&', \$log)
+	  or croak "the crashed primary can't be read: $log";
+	foreach my $line (split(/\n/, slurp_file($file)))
+	{
+		push @events, { times => 1, delivery => '' };
+		@{ $events[-1] }{qw(id position type aggregate)} = split(/\t/, $line);
+	}
+	$fork->{forgotten} = { map { $_->{id} => $_ } grep { !$fork->{inherited}{ $_->{id} } && !$evidence->{events}{ $_->{id} } } @events };
+	note($node->name . ' had ' . keys(%{ $fork->{forgotten} }) . ' events that were forgotten');
 	return;
 }
 

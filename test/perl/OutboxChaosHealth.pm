@@ -25,9 +25,9 @@ my $LONGEST_GAP = 5;
 my $NEVER = 9**9**9;
 
 my @broker = qw(not_connected stream_trouble circuit_open);
-my @relay = (@broker, qw(backlog_late paused events_retried relay_missing relays_off relay_starting relay_frozen relay_waits_for_lock tables_locked));
+my @relay = (@broker, qw(backlog_late not_armed paused events_retried relay_missing relays_off relay_starting relay_frozen relay_waits_for_lock tables_locked));
 my @poison = qw(dead_letters aggregates_blocked);
-my @subscription = (@broker, qw(subscription_stopped subscription_paused subscription_failing));
+my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing));
 
 # The silences that are long enough to matter, as [ first time, last time ].
 sub silences
@@ -102,8 +102,11 @@ sub waits_for_handlers
 	}
 	foreach my $message (grep { !$seen{ in_inbox($_) }++ } @{ $evidence->{messages} })
 	{
-		push @waits, { what => "$message->{id} was in $message->{stream} and had no effect", from => $message->{time},
-			until => min($handled{ in_inbox($message) } // $NEVER, $message->{wiped} // $NEVER) };
+		my $until = min($handled{ in_inbox($message) } // $NEVER, $message->{wiped} // $NEVER);
+		# A fork forgets the effects that came after its copy was made.
+		my $from = max($message->{time}, map { $_->{crashed} } grep { $_->{copied} < $until && $message->{time} < $_->{crashed} } @{ $evidence->{forks} });
+
+		push @waits, { what => "$message->{id} was in $message->{stream} and had no effect", from => $from, until => $until };
 	}
 	return grep { $_->{until} - $_->{from} >= $PATIENCE } @waits;
 }

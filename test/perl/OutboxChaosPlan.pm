@@ -200,17 +200,24 @@ sub plan_of
 	return sort { $a->{at} <=> $b->{at} } @plan;
 }
 
-# About once a minute, from the 30th second on. Names are those of methods of OutboxChaosScenes.
+# About once a minute, from the 30th second on; or the chosen ones, as soon as possible.
+# Names are those of methods of OutboxChaosScenes and OutboxChaosDisasters.
 sub scenes_of
 {
-	my ($seed, $seconds) = @_;
+	my ($seed, $seconds, @chosen) = @_;
+	my $deployment = deployment_of($seed);
 	my $random = random_source($seed, 'scenes');
-	my @names = (('outage') x 5, qw(wipe_stores delete_stream), ('promote_standby') x (3 * deployment_of($seed)->{standby}));
+	my @names = (('outage') x 5, qw(wipe_stores delete_stream), ('promote_standby') x (3 * $deployment->{standby}));
+	# Disasters take the place of some scenes. The number in the source's name spares those that chaos.list needs.
+	my $fate = random_source($seed, 'disasters', 192);
+	my @disasters = (qw(promote_after_crash restore_dump), ('stop_majority') x ($deployment->{replicas} == 3 ? 2 : 0));
 	my @scenes;
 
+	return map { { name => $_, at => 5, numbers => [ map { $random->() } 1 .. 3 ] } } @chosen if @chosen;
 	for (my $at = 30 + 10 * $random->(); $at < $seconds; $at += 45 + 25 * $random->())
 	{
 		push @scenes, { name => pick($random, @names), at => $at, numbers => [ map { $random->() } 1 .. 3 ] };
+		$scenes[-1]{name} = pick($fate, @disasters) if $fate->() < 0.4;
 	}
 	return @scenes;
 }

@@ -12,7 +12,7 @@ package OutboxChaosScenes;
 use strict;
 use warnings;
 
-use parent 'OutboxChaosFaults';
+use parent 'OutboxChaosRemedies';
 
 use File::Copy qw(copy);
 use File::Path qw(remove_tree);
@@ -75,7 +75,8 @@ sub calm_down
 	my $calm = { from => now(), clock_was_set => $self->{clock_was_set} };
 	my $has_calmed;
 
-	wait_until(90, sub {
+	# After an election, nats-server 2.10 may not store a message until its id has left the duplicate window of two minutes.
+	wait_until($self->{deployment}{replicas} > 1 ? 210 : 90, sub {
 		my $samples = $self->samples;
 
 		return 1 if ($has_calmed = has_calmed($samples, $calm)) || now() > $calm->{from} + 45 && is_there_to_stay($samples);
@@ -97,51 +98,6 @@ sub is_there_to_stay
 	return @$samples >= 60 && !any { "@{ $_->{reasons} // [] }" !~ /messages_missed|messages_in_doubt|stream_lost_events|events_deduplicated/ } @{$samples}[ -60 .. -1 ];
 }
 
-sub apply_remedies
-{
-	my ($self, $sample) = @_;
-	my %says = map { $_ => 1 } @{ $sample->{reasons} // [] };
-	my $wiped = join(',', keys %{ $self->{wiped} });
-
-	eval { $self->redrive_all } if $says{dead_letters};
-	# Otherwise the relay takes 20 seconds to see that a stream has room again.
-	eval { $self->sql('SELECT pg_reload_conf()') } if $says{storage_nearly_full};
-	eval { $self->sql("SELECT outbox.forget_missed(stream, durable) FROM outbox.subscriptions WHERE stream = ANY ('{$wiped}')") }
-	  if $says{messages_missed} || $says{messages_in_doubt};
-	$self->see_to_late_alarms if $says{stream_lost_events};
-	$self->make_way_in_archive($sample->{details}) if $says{archive_failing};
-	return;
-}
-
-sub alarmed_streams { my ($self) = @_; return split(/\n/, $self->sql('SELECT stream FROM outbox.stream_losses')) }
-
-# The relay notices the wipe of a stream when a route next leads there, which may be after the repair. That is right once.
-sub see_to_late_alarms
-{
-	my ($self) = @_;
-
-	foreach my $stream (grep { delete $self->{unnoticed}{$_} } $self->alarmed_streams)
-	{
-		$self->verify("stream => '$stream', repair => true");
-		# Retention may have removed all that the stream had.
-		$self->sql("SELECT outbox.forget_loss(stream) FROM outbox.stream_losses WHERE stream = '$stream'");
-	}
-	return;
-}
-
-# A range that has changed after a restart doesn't replace its file from before it. The remedy is to delete that file, once.
-sub make_way_in_archive
-{
-	my ($self, $details) = @_;
-	my ($since, $name) = $details =~ /failures since ([^"]+)"\Q$self->{folder}\E\/archive\/([\w-]+)\.jsonl\.gz" exists with other content/ or return;
-
-	return if $self->{deleted}{"$since $name"}++;
-	unlink(map { "$self->{folder}/archive/$name.$_" } qw(jsonl.gz manifest.json));
-	$self->describe("$name is deleted from the archive");
-	eval { $self->sql('SELECT FROM outbox.purge()') };
-	return;
-}
-
 # ------------------------------------------------------------------- outages
 
 sub outage
@@ -149,13 +105,22 @@ sub outage
 	my ($self, $scene) = @_;
 	my $impossible = @{ $self->{brokers} } > 1 ? 'stream_full' : 'kill_two_brokers';
 	my $name = OutboxChaosFaults::choose($scene, grep { $_ ne $impossible } sort keys %outages);
-	my $end = $self->$name({ numbers => [ 0, 0, 0 ] });
+
+	$self->{ends}{scene} = { name => $name, end => $self->$name({ numbers => [ 0, 0, 0 ] }), at => 0 };
+	return $self->endure($name);
+}
+
+# Lets the fault of the scene last, and ends it. A pause is ended by its remedy.
+sub endure
+{
+	my ($self, $name) = @_;
+	my $reasons = $outages{$name} // \@unreachable;
 	my $from = now();
 
-	$self->{ends}{scene} = { name => $name, end => $end, at => 0 };
 	$self->describe($name);
 	sleep(0.2) while now() < $from + $OUTAGE_SECONDS;
-	push @{ $self->{outages} }, { name => $name, from => $from, until => now(), reasons => $outages{$name} };
+	push @{ $self->{outages} }, { name => $name, from => $from, until => now(), reasons => $reasons };
+	$self->cure($reasons->[0]) if $name =~ /^pause_/;
 	wait_until(60, sub { $self->end_faults(1) }) or die "$name does not end\n";
 	return;
 }
@@ -230,35 +195,44 @@ sub lose
 	return;
 }
 
-# A verify that meets an election raises an error, and is called again.
+# Returns the stream's name, and this column of the result, for each stream.
 sub verify
 {
-	my ($self, $arguments) = @_;
-	my ($code, $out, $err);
+	my ($self, $column, $arguments) = @_;
+	my @counts = split(/[|\n]/, $self->as_operator("SELECT stream, $column FROM outbox.verify($arguments);"), -1);
 
-	wait_until(90, sub {
-		($code, $out, $err) = $self->{node}->psql('postgres', "SELECT sum(checked), sum(missing), sum(repaired) FROM outbox.verify($arguments)", timeout => slack(120));
-		return $code == 0;
-	}) or die "outbox.verify() fails: $err\n";
-	$self->describe("verify($arguments): checked|missing|repaired $out");
-	return split(/\|/, $out, -1);
+	$self->describe("verify($arguments), $column: @counts");
+	return @counts;
 }
 
 # Notes which published events the log has both before and after the repair, and what the streams have then.
+# The streams with an alarm get its remedy. A second repair is for the others, and must find nothing left of the first.
 sub repair
 {
 	my ($self, $repair) = @_;
 	my $published = sub { split(/\n/, $self->{node}->safe_psql('postgres', q{SELECT event_id FROM outbox.events WHERE publish_state = 'published'})) };
 	my %before = map { $_ => 1 } $published->();
+	my @alarmed = $self->repair_alarmed_streams;
+	my %repaired = $self->verify('repaired', 'repair => true');
 
-	delete @{ $self->{unnoticed} }{ $self->alarmed_streams };
-	$self->verify('repair => true');
+	$repair->{left} = { map { $_ => $repaired{$_} } @alarmed };
 	$repair->{published} = [ grep { $before{$_} } $published->() ];
 	$repair->{messages} = [ map { read_stream($self, $_) } @{ $self->{streams} } ];
 	return;
 }
 
 # ------------------------------------------------------------------ failover
+
+sub promote
+{
+	my ($self, $standby) = @_;
+
+	copy($self->{node}->data_dir . '/postgresql.auto.conf', $standby->data_dir) or die "could not copy the settings: $!\n";
+	$standby->reload;
+	$standby->promote;
+	$self->serve_from($standby);
+	return;
+}
 
 # With pending events, and without losing a commit: a primary that shuts down sends all its WAL first.
 sub promote_standby
@@ -275,10 +249,7 @@ sub promote_standby
 	$old->stop('fast');
 	($lsn) = (run_command([ 'pg_controldata', $old->data_dir ]))[0] =~ /^Latest checkpoint location: +(\S+)/m;
 	wait_for_query($new, 'postgres', "SELECT pg_last_wal_replay_lsn() > '$lsn'") or die "the standby lacks the end of the WAL\n";
-	copy($old->data_dir . '/postgresql.auto.conf', $new->data_dir) or die "could not copy the settings: $!\n";
-	$new->reload;
-	$new->promote;
-	$self->serve_from($new);
+	$self->promote($new);
 	$self->end_faults(1);
 	$self->start_standby;
 	$self->calm_down;

@@ -29,11 +29,12 @@ my $clockshift = dirname($ENV{NATSTOOL} // abs_path(dirname(__FILE__) . '/..') .
 
 # ------------------------------------------------------------ the servers
 
-# Options: seed, seconds
+# Options: seed, seconds, scenes (names, in place of those of the seed)
 sub start
 {
 	my ($class, %opt) = @_;
 	my $self = bless {
+		scenes => [],
 		%opt,
 		shape => shape_of($opt{seed}),
 		deployment => deployment_of($opt{seed}),
@@ -51,13 +52,32 @@ sub start
 		note("$part: " . join(', ', map { "$_ $self->{$part}{$_}" } sort keys %{ $self->{$part} }));
 	}
 	$self->{streams} = [ $self->{deployment}{partitions} ? sort keys %subjects : STREAM ];
-	mkdir("$self->{folder}/archive", 0700) or die "could not make the archive: $!";
+	$self->new_archive;
 	append_to_file("$self->{folder}/clock", pack('q', 0));
 	$self->start_brokers;
-	$self->serve_from($self->on_own_clock(sub { new_cluster("seed$opt{seed}", allows_streaming => 1, extra => $self->configuration) }));
+	$self->serve_from($self->new_server("seed$opt{seed}"));
 	$self->prepare_database;
 	$self->start_standby if $self->{deployment}{standby};
 	return $self;
+}
+
+sub new_archive
+{
+	my ($self) = @_;
+
+	$self->{archive} = "$self->{folder}/archive." . @{ $self->{forks} // [] };
+	mkdir($self->{archive}, 0700) or die "could not make the archive: $!";
+	return;
+}
+
+# With a role that only monitors, and one for the operator.
+sub new_server
+{
+	my ($self, $name, %opt) = @_;
+	my $node = $self->on_own_clock(sub { new_cluster($name, allows_streaming => 1, extra => $self->configuration, %opt) });
+
+	$node->safe_psql(DATABASE, 'CREATE ROLE watcher LOGIN IN ROLE pg_monitor; CREATE ROLE operator LOGIN');
+	return $node;
 }
 
 sub configuration
@@ -66,7 +86,7 @@ sub configuration
 	my ($shape, $deployment) = @{$self}{qw(shape deployment)};
 	# on a busy machine, attempts that were given up would keep a proxy from serving new ones
 	my $connect_timeout = slack(1) > 1 ? 3 : 1;
-	my $retention = "outbox.retention = $deployment->{retention}s\noutbox.archive_directory = '$self->{folder}/archive'\n";
+	my $retention = "outbox.retention = $deployment->{retention}s\noutbox.archive_directory = '$self->{archive}'\n";
 
 	return ($deployment->{retention} ? $retention : '') . <<"CONF";
 restart_after_crash = on
@@ -102,7 +122,7 @@ outbox.lag_warning = 5s
 CONF
 }
 
-# A subscription to each stream, whose handler notes all that it gets, and a role that only monitors.
+# A subscription to each stream, whose handler notes all that it gets.
 sub prepare_database
 {
 	my ($self) = @_;
@@ -110,7 +130,7 @@ sub prepare_database
 	my $options = q{max_attempts => 10000, ack_wait => '2 s'};
 
 	$self->{node}->safe_psql(DATABASE, <<'SQL');
-CREATE ROLE watcher LOGIN IN ROLE pg_monitor;
+SELECT outbox.grant_operator('operator');
 CREATE TABLE effects (n bigserial PRIMARY KEY, event_id uuid, stream text, stored timestamptz, body text);
 GRANT SELECT ON effects TO watcher;
 CREATE TABLE handler_fails ();

@@ -23,12 +23,13 @@ use warnings;
 package OutboxChaosWriter;
 
 use Exporter 'import';
+use Fcntl qw(:flock);
 use IPC::Open2;
 use OutboxChaosPlan;
 use POSIX ();
 use Time::HiRes qw(clock_gettime sleep CLOCK_MONOTONIC);
 
-our @EXPORT = qw(start_writer read_journal body_of);
+our @EXPORT = qw(start_writer read_journal body_of lock_preparing);
 
 # More than any stream takes while a run wants large messages refused.
 use constant LARGE => 3000;
@@ -43,7 +44,7 @@ sub body_of
 
 # Forks a writer and returns its process id.
 #   number, seed, stop (a file: it writes until that exists), psql (command, as a list), journal,
-#   log, shape (see OutboxChaosPlan), pause (mean seconds between transactions)
+#   log, shape (see OutboxChaosPlan), pause (mean seconds between transactions), preparing (see lock_preparing)
 sub start_writer
 {
 	my (%opt) = @_;
@@ -279,7 +280,9 @@ sub transaction
 	return commit($writer, $transaction, 0) if $opt{plain};
 	# an open transaction that others may have to wait for
 	sleep(4 * $random->()) if $hold < 0.005;
-	return prepare($writer, $transaction, $random->() < 0.7) if $kind < 0.01;
+	my $may_prepare = $kind < 0.01 && lock_preparing($writer->{preparing});
+
+	return prepare($writer, $transaction, $random->() < 0.7) if $may_prepare;
 	if ($kind < 0.15)
 	{
 		ask($writer, $kind < 0.1 ? 'ROLLBACK;' : "SELECT 1 / 0;\nCOMMIT;");
@@ -306,6 +309,15 @@ sub commit
 }
 
 # ------------------------------------------------------ prepared transactions
+
+# Writers share the lock of a file while they have a prepared transaction. Returns a handle that holds it, or false.
+sub lock_preparing
+{
+	my ($path, $alone) = @_;
+
+	open(my $handle, '>>', $path) or die "could not open $path: $!";
+	return flock($handle, ($alone ? LOCK_EX : LOCK_SH) | LOCK_NB) && $handle;
+}
 
 # Whether the prepared transaction exists; asks until it gets an answer.
 sub is_prepared

@@ -13,7 +13,7 @@ use Test::More;
 
 my @judges = (\&journal_differences, \&position_contradictions, \&terminal_differences, \&dead_letter_contradictions, \&stream_contradictions,
 	\&repair_contradictions, \&effect_contradictions, \&archive_contradictions, \&dump_contradictions, \&server_contradictions,
-	\&unnamed_stalls, \&unnamed_losses, \&false_alarms);
+	\&fork_contradictions, \&sequence_contradictions, \&progress_contradictions, \&unnamed_stalls, \&unnamed_losses, \&false_alarms);
 
 # The evidence that a case changes.
 my $run;
@@ -38,7 +38,7 @@ sub add_event
 sub good_run
 {
 	$run = { begin => 0, policy => 'block', envelope => 'binary', routes => { odd => { 2 => 1 } }, dead => {}, left => '0|0|0|0|0|0',
-		memory => [5000], crashes => [], archive_problems => [], outages => [], repairs => [], calms => [ { from => 50, until => 60 } ] };
+		memory => [5000], crashes => [], archive_problems => [], outages => [], repairs => [], forks => [], majorities => [], calms => [ { from => 50, until => 60 } ] };
 	add_event(1, 'a');
 	add_event(2, 'b');
 	add_event(3, 'c');
@@ -74,6 +74,27 @@ sub loss
 	return $run->{repairs}[0];
 }
 
+# A copy is made between "b" and "c". The primary publishes "c" and crashes, and the copy goes on with "d" at this position.
+sub fork_at
+{
+	my ($position) = @_;
+
+	add_event(4, 'd');
+	$_->{position} = $position foreach $run->{events}{d}, $run->{messages}[3];
+	$_->{effects} = 4 foreach between(5, 60);
+	$run->{forks} = [ { copied => 2.5, crashed => 3.6, forgotten => { c => delete $run->{events}{c} } } ];
+	return $run->{forks}[0];
+}
+
+# A subscription stands at 1000 when the majority stops, and at 1500 afterwards.
+sub reads_meanwhile
+{
+	my ($count) = @_;
+
+	$run->{majorities} = [ { before => { OUTBOX => { position => 1000, read => 40 } }, after => { OUTBOX => { position => 1500, read => 40 + $count } } } ];
+	return;
+}
+
 accepts('a good run', sub { });
 
 notices(qr/outcome C: 0 of 1 events exist/, sub { $run->{dumps} = []; delete $run->{events}{c} });
@@ -100,6 +121,29 @@ notices(qr/position and aggregate are 1 odd 1/, sub { $run->{envelope} = 'bare' 
 notices(qr/no route has led odd 1 there/, sub { $run->{messages}[2]{stream} = 'PARTS_1' });
 notices(qr/position 2 after 3/, sub { $run->{routes}{odd}{1} = 1; $run->{messages}[2]{stream} = 'SPARE'; @{ $run->{messages} }[ 1, 2 ] = @{ $run->{messages} }[ 2, 1 ] });
 accepts('a second copy', sub { push @{ $run->{messages} }, { %{ $run->{messages}[0] }, seq => 4, time => 4 } });
+
+my $high = 1_000_000_000_000_000;
+accepts('a fork after which positions jump', sub { fork_at($high) });
+accepts('a forgotten event that is wiped later', sub { fork_at($high); $run->{messages}[2]{wiped} = 9; splice(@{ $run->{effects} }, 2, 1); unhandled($run) });
+notices(qr/odd 1: ce-sequence 3 follows 3/, sub { fork_at(3) });
+notices(qr/odd 1: ce-sequence $high follows/, sub { fork_at($high); $run->{messages}[2]{position} = $high + 1 });
+notices(qr/ce-sequence 9007199254740992 is not below 2\^53/, sub { fork_at(9_007_199_254_740_992) });
+notices(qr/position 3 was given to c and d/, sub { fork_at(3) });
+notices(qr/its commit was over before/, sub { fork_at(4)->{forgotten}{c}{position} = 5 });
+notices(qr/c is forgotten, but was committed before the copy was made/, sub { fork_at($high)->{copied} = 3.1 });
+notices(qr/c is forgotten, but not its whole transaction/, sub { fork_at($high); push @{ $run->{transactions}[2]{events} }, @{ pop(@{ $run->{transactions} })->{events} } });
+notices(qr/a fork has forgotten no event that a stream has/, sub { fork_at($high); splice(@{ $run->{messages} }, 2, 1) });
+notices(qr/transaction of c, outcome R: 1 of 1/, sub { fork_at($high); $run->{transactions}[2]{outcome} = 'R' });
+notices(qr/transaction of d, outcome C: 0 of 1/, sub { fork_at($high); delete $run->{events}{d} });
+notices(qr/c: another body/, sub { fork_at($high); $run->{messages}[2]{body} = 'other' });
+notices(qr/c had no effect/, sub { fork_at($high); splice(@{ $run->{effects} }, 2, 1) });
+accepts('a later dump without the forgotten event', sub { fork_at($high); @{ $run->{dumps}[0] }{qw(begin end)} = (3.7, 3.8) });
+notices(qr/dump: transaction of c, outcome R: 1 of 1/, sub { fork_at($high); @{ $run->{dumps}[0] }{qw(begin end)} = (3.7, 3.8); $run->{dumps}[0]{events}{c} = 'pending' });
+accepts('an effect that a fork has undone', sub { fork_at($high)->{crashed} = 25; handled_at(30) });
+notices(qr/from 25.0 to 45.0 s, c was in PARTS_0 and had no effect/, sub { fork_at($high)->{crashed} = 25; handled_at(45) });
+
+accepts('a subscription that repeats what was under way', sub { reads_meanwhile(700) });
+notices(qr/OUTBOX stood at 1000, and read 1000 messages again/, sub { reads_meanwhile(1500) });
 
 notices(qr/c had no effect/, sub { pop @{ $run->{effects} } });
 notices(qr/c had no effect/, sub { pop @{ $run->{effects} }; $run->{messages}[2]{wiped} = 4 });
@@ -136,6 +180,7 @@ accepts('a loss that is named and repaired', sub { loss(); health_says('stream_l
 notices(qr/1 events were lost, and health\(\) said only: ok/, sub { loss(); health_says('stream_lost_events', 30, 40) });
 notices(qr/1 events were lost, and health\(\) never said so/, sub { loss(); health_says('stream_trouble', 11, 40) });
 notices(qr/a is in no stream after the repair/, sub { loss()->{messages} = [] });
+notices(qr/the remedy for OUTBOX left 2 events to a second repair/, sub { loss()->{left}{OUTBOX} = 2 });
 notices(qr/b was repaired, but never lost/, sub { push @{ loss()->{messages} }, { id => 'b', replayed => 1, time => 41 } });
 
 notices(qr/no stream had been wiped/, sub { health_says('stream_lost_events', 20, 20) });
@@ -144,5 +189,7 @@ notices(qr/did not come to ok: clock_jumped/, sub { health_says('clock_jumped', 
 accepts('the warning after a clock step', sub { health_says('clock_jumped', 1, 60); $run->{calms}[0]{clock_was_set} = 1 });
 
 is_deeply([ shape_of(6)->{brokers}, @{ deployment_of(6) }{qw(replicas partitions)} ], [ 3, 3, 2 ], 'seed 6 of t/070 has a cluster with partitions');
+is_deeply([ map { $_->{name} } map { scenes_of(@$_) } [ 4, 200 ], [ 8, 60 ], [ 11, 75 ], [ 20, 75 ], [ 107, 45 ], [ 117, 150 ] ],
+	[qw(outage delete_stream outage wipe_stores outage outage wipe_stores outage outage)], 'the seeds of chaos.list have the scenes with which they found their faults');
 
 done_testing();
