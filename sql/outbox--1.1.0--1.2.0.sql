@@ -976,6 +976,7 @@ DECLARE
     removed text;
     unchecked text;
     unpublished numeric;
+    unrepaired numeric;
 BEGIN
     PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
     unchecked := outbox.removed_before_loss(stream);
@@ -991,13 +992,22 @@ BEGIN
             DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
             HINT = 'See docs/recovery.md, "Events that the log no longer has".';
     END IF;
-    SELECT sum(r.unpublished) INTO unpublished FROM outbox.verify_runs r WHERE r.batch_id = run;
+    SELECT sum(r.unpublished), sum(r.missing - r.repaired) INTO unpublished, unrepaired
+    FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF repair AND unrepaired > 0 THEN
+        RAISE WARNING USING MESSAGE = format('missing events that were not repaired: %s', unrepaired),
+            DETAIL = 'outbox.verify_findings has the reason for each.',
+            HINT = 'Remove the cause and repair again, or send them with outbox.replay(). '
+                   'To accept a loss, call outbox.forget_loss().';
+    END IF;
     IF unpublished > 0 THEN
         RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
     END IF;
     RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
                  FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
 END $$;
+COMMENT ON FUNCTION outbox.verify IS
+'reads the streams and compares them with the published events of the log (times by created_at, ranges inclusive); with repair, sends those missing events again that have room; returns one row for each stream; see docs/verify.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

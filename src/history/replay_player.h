@@ -13,6 +13,7 @@
 #include <stdint.h>
 
 #include "publish/broker.h"
+#include "history/replay_source.h"
 #include "history/traffic.h"
 #include "wire/route.h"
 
@@ -29,6 +30,7 @@ typedef struct OutboxPlayed
 	int64_t		created_at;
 	uint64_t	aggregate;
 	bool		acked;
+	bool		passed_over;	/* it was refused, and counts as answered */
 	int			next;			/* in flight with the same bucket, as an index + 1; 0: the last one */
 } OutboxPlayed;
 
@@ -48,6 +50,7 @@ typedef struct OutboxPlayer
 	int			window;			/* messages in flight at the moment ... */
 	int			max_window;		/* ... and at most */
 	bool		in_groups;		/* with pauses between them: for the caller to set */
+	OutboxReplaySource *lenient;	/* is told of refusals, which then stop nothing; or NULL. For the caller to set */
 	int			group_left;		/* messages that the group has room for */
 	int64_t		group_at;		/* when it began, without the time when none was in flight */
 	int64_t		free_at;		/* since when none is, if none is ... */

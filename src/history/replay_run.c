@@ -35,8 +35,8 @@ outbox_run_end(OutboxRun *run, OutboxRunState state, const char *text)
 
 /* -------------------------------------------------------------- connections */
 
-static const OutboxRoute *
-route_to(const OutboxEnvelope *envelope, const char *stream)
+const OutboxRoute *
+outbox_run_route_to(const OutboxEnvelope *envelope, const char *stream)
 {
 	for (int i = 0; i < envelope->routes.count && strcmp(stream, envelope->stream) != 0; i++)
 	{
@@ -77,7 +77,7 @@ broker_of(OutboxRun *run, const char *stream)
 		if (strcmp(run->streams[i], stream) == 0)
 			return player->brokers[i];
 	}
-	target.route = route_to(run->envelope, stream);
+	target.route = outbox_run_route_to(run->envelope, stream);
 	if (at > OUTBOX_MAX_ROUTED_STREAMS)
 		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "the routes lead to too many streams");
 	else if (!name_subjects(run, target.route, subjects))
@@ -144,6 +144,7 @@ open_source(OutboxRun *run)
 	outbox_run_close(run);
 	run->source_ended = false;
 	run->source = run->owner->open(run, run->player.reached);
+	run->player.lenient = run->source != NULL && run->source->refused != NULL ? run->source : NULL;
 }
 
 /* Adds an event's message to the batch, and returns its size. */
@@ -170,7 +171,10 @@ add_message(OutboxRun *run, OutboxRow *row)
 		return size;
 	}
 	snprintf(text, sizeof(text), "could not build the message of position %lld: %s", (long long) row->position, error);
-	outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, text);
+	if (run->source->refused != NULL)
+		run->source->refused(run->source, row->position, text);
+	else
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, text);
 	return 0;
 }
 
@@ -208,10 +212,14 @@ static int64_t
 send_batch(OutboxRun *run)
 {
 	OutboxPlayer *player = &run->player;
+	bool is_answered = outbox_player_in_flight(player) == 0 && player->trouble == OUTBOX_PLAYER_FINE;
 	int64_t wait_us = -1;
 	sigset_t saved;
 
-	if (run->paused || run->cancelled || all_is_sent(run))
+	/* The source of a repair chooses a batch by the room in the streams, which may be gone after a pause. */
+	if (player->lenient != NULL && run->paused && is_answered && run->batch_at < run->batch_count)
+		open_source(run);
+	if (run->paused || run->cancelled || all_is_sent(run) || (player->lenient != NULL && run->batch_at == run->batch_count && !is_answered))
 		return -1;
 	if (run->batch_at == run->batch_count)
 		read_batch(run);
@@ -268,7 +276,7 @@ judge(OutboxRun *run, int64_t now_us)
 		outbox_run_end(run, OUTBOX_RUN_REFUSED, run->player.text);
 	else if (outbox_run_find_trouble(run, BROKER_ONLINE, &status))
 		outbox_run_end(run, OUTBOX_RUN_REFUSED, status.text);
-	else if (all_is_sent(run) && done < run->expected)
+	else if (all_is_sent(run) && done < run->expected && run->player.lenient == NULL)
 	{
 		run->state = OUTBOX_RUN_BAD_SOURCE;
 		snprintf(run->text, sizeof(run->text), "the source has changed: it has yielded only %lld of the %lld events that it had at first",

@@ -86,6 +86,9 @@ struct OutboxRun
 	int64_t retry_at;
 };
 
+/* Returns NULL for the default stream, and for one that no route leads to. */
+extern const OutboxRoute *outbox_run_route_to(const OutboxEnvelope *envelope, const char *stream);
+
 /* The stream that an event's route leads to, or else the default one. */
 static inline const char *
 outbox_run_routed_stream(const OutboxEnvelope *envelope, const OutboxRow *row)

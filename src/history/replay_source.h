@@ -29,6 +29,11 @@ typedef struct OutboxReplaySource
 	/* For now nothing more is asked for: what is held meanwhile is given back. NULL: that is nothing. */
 	void (*rest)(struct OutboxReplaySource *source);
 	void (*close)(struct OutboxReplaySource *source);
+	/*
+	 * With this function, the run reports an event that is refused, and goes on. It then reads a batch only when the
+	 * one before is answered. The function is called with signals blocked, and must not fail.
+	 */
+	void (*refused)(struct OutboxReplaySource *source, int64_t position, const char *text);
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];
 } OutboxReplaySource;
 

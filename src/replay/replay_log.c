@@ -271,7 +271,10 @@ outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
 	return more;
 }
 
-/* Shows the next rows to a function, published or not, without reading their payloads. False: those were the last. */
+/*
+ * Shows the next rows to a function, published or not. False: those were the last. A payload is
+ * left empty, unless the structured envelope may have to encode it, which changes its size.
+ */
 bool
 outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *event, void *arg), void *arg)
 {
@@ -286,6 +289,8 @@ outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *
 	{
 		const OutboxLogScan *scan = source->merge.at;
 		OutboxLogVisit event;
+		OutboxRow  *row = &event.log.row;
+		Datum		payload;
 		bool		isnull;
 
 		source->behind = outbox_log_scan_position(scan);
@@ -297,10 +302,14 @@ outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *
 		event.has_failed = source->delivery_position == source->behind;
 		MemoryContextReset(source->row_memory);
 		MemoryContextSwitchTo(source->row_memory);
-		event.payload_size = (int64) toast_raw_datum_size(outbox_log_scan_head(scan, scan->tuple, &event.log)) - VARHDRSZ;
-		outbox_held_head_to_utf8(&event.log.row);
-		if (!source->filtered || outbox_replay_filter_matches(&source->filter, source->envelope, &event.log.row))
-			visit(&event, arg);
+		payload = outbox_log_scan_head(scan, scan->tuple, &event.log);
+		event.payload_size = (int64) toast_raw_datum_size(payload) - VARHDRSZ;
+		outbox_held_head_to_utf8(row);
+		row->payload = "";
+		row->payload_len = 0;
+		if (source->envelope->mode == OUTBOX_ENVELOPE_STRUCTURED && (row->payload_kind != PAYLOAD_JSONB || row->content_type != NULL))
+			outbox_log_scan_payload(row, payload);
+		visit(&event, arg);
 	}
 	more = source->merge.at != NULL;
 	MemoryContextSwitchTo(caller);

@@ -29,7 +29,9 @@ typedef struct BrokerScanResult
 	OutboxStreamFacts facts;	/* these two are from after the reading */
 	OutboxStreamExtent extent;
 	int64_t largest;			/* what storing the largest message takes, in bytes */
-	int64_t largest_head;		/* the same without payloads */
+	int64_t first_read;			/* the sequence of the first message that was read */
+	OutboxAmount read;
+	OutboxAmount replayed;		/* the copies from replays and repairs among those */
 	char server_time[40];		/* the server's clock ("": unknown) at some moment ... */
 	int64_t asked_us;			/* ... between these two of CLOCK_REALTIME */
 	int64_t answered_us;

@@ -24,9 +24,6 @@
 /* A request ends after this time. nats-server 2.9 doesn't say so if it is in the middle of one. */
 #define EXPIRES_MS 1000
 
-/* The file store's own bytes for each message. */
-#define RECORD_OVERHEAD 34
-
 void
 broker_scan_refused(BrokerScan *scan, const char *action, natsStatus status, const AckReply *refusal)
 {
@@ -118,16 +115,20 @@ typedef struct Request
 	OutboxSighting sightings[BATCH];
 } Request;
 
+/* The header Nats-Msg-Size is not stored. A file has no length of the headers for a message without any. */
 static void
-note_size(BrokerScanResult *result, const natsMsg *msg, const char *block, size_t size)
+note_size(BrokerScanResult *result, const natsMsg *msg, const char *block, size_t size, bool is_replayed)
 {
-	int64_t head = (int64_t) (strlen(natsMsg_GetSubject(msg)) + size) + RECORD_OVERHEAD;
-	int64_t payload = outbox_sighting_payload_size(block, size);
+	int64_t payload = outbox_sighting_payload_size(block, size) & INT32_MAX;
+	int64_t headers = (int64_t) size - snprintf(NULL, 0, "Nats-Msg-Size: %d\r\n", (int) payload);
+	int64_t bytes = OUTBOX_RECORD_BYTES(result->facts.in_memory) + (int64_t) strlen(natsMsg_GetSubject(msg)) + payload;
 
-	if (head > result->largest_head)
-		result->largest_head = head;
-	if (payload <= INT32_MAX && head + payload > result->largest)
-		result->largest = head + payload;
+	bytes += headers > OUTBOX_HEADER_FRAME_BYTES ? headers : (result->facts.in_memory ? 0 : -4);
+	if (bytes > result->largest)
+		result->largest = bytes;
+	result->read = (OutboxAmount) {result->read.messages + 1, result->read.bytes + bytes};
+	if (is_replayed)
+		result->replayed = (OutboxAmount) {result->replayed.messages + 1, result->replayed.bytes + bytes};
 }
 
 static BrokerPull
@@ -138,6 +139,7 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 	const char *block;
 	size_t size;
 	bool follows;
+	bool is_ours;
 
 	if (!broker_find_headers(msg, &block, &size))
 	{
@@ -158,11 +160,14 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 		broker_text(scan->result.text, "messages of stream \"%s\" got lost on their way", scan->settings->config.stream);
 		return BROKER_PULL_BROKEN;
 	}
-	note_size(&scan->result, msg, block, size);
-	sighting->removed = scan->sequence - (atomic_fetch_add(&scan->messages, 1) + 1);
+	if (atomic_fetch_add(&scan->messages, 1) == 0)
+		scan->result.first_read = scan->sequence;
+	is_ours = outbox_sighting_read(block, size, sighting);
+	note_size(&scan->result, msg, block, size, is_ours && sighting->kind == OUTBOX_COPY_REPLAYED);
+	sighting->through = scan->result.read;
 	sighting->sequence = scan->sequence;
 	sighting->subject = outbox_sighting_hash(natsMsg_GetSubject(msg), strlen(natsMsg_GetSubject(msg)));
-	request->count += outbox_sighting_read(block, size, sighting);
+	request->count += is_ours;
 	request->left--;
 	/* The server says nothing when a message takes exactly the last byte of a request. */
 	request->bytes_left -= (int64_t) (strlen(natsMsg_GetSubject(msg)) + strlen(natsMsg_GetReply(msg)) + size);

@@ -3,7 +3,7 @@
  *	  Compares the events of the log with the messages of the streams.
  *
  * Both are sorted by id and merged. The events that were found are then sorted by
- * aggregate, to check their order. The others are sorted by time, to judge their
+ * aggregate, to check their order. The others are sorted by time, twice, to judge their
  * absence. All findings are sorted by position, which is the order of a repair.
  * The sorts need a transaction, but it has no snapshot and locks no table.
  */
@@ -17,6 +17,9 @@
 
 #define SORT(verify, type, descending, ...) \
 	outbox_verify_sort_begin(verify, sizeof(type), (const size_t[]) {__VA_ARGS__}, sizeof((const size_t[]) {__VA_ARGS__}) / sizeof(size_t), descending)
+
+#define SORT_BY_AGE(verify, descending) \
+	SORT(verify, VerifyEvent, descending, offsetof(VerifyEvent, latest), offsetof(VerifyEvent, aggregate), offsetof(VerifyEvent, position))
 
 typedef struct Comparison
 {
@@ -34,7 +37,7 @@ typedef struct Copies
 {
 	int64 first; /* the sequences of the first two that a relay has caused; 0: none */
 	int64 second;
-	int64 removed; /* messages before the first */
+	OutboxAmount through; /* of the first */
 	int64 likely; /* the sequence of a message that may be one more of those */
 	bool doubtful; /* some message with its id is no proven copy */
 	bool scheduled;
@@ -44,9 +47,14 @@ typedef struct Copies
 static void
 add_finding(Comparison *comparison, const VerifyEvent *event, VerifyReason reason, int64 sequence)
 {
-	VerifyFinding finding = {.position = event->position, .reason = reason, .stream = event->stream, .sequence = sequence, .id = event->id};
+	VerifyStream *streams = comparison->verify->streams;
+	VerifyFinding finding = {.position = event->position, .reason = reason, .stream = event->stream, .sequence = sequence, .id = event->id, .routed = event->routed};
 
-	comparison->verify->streams[event->stream].counts[outbox_verify_reasons[reason].kind]++;
+	if ((event->flags & VERIFY_IS_UNCHECKED) != 0)
+		return;
+	finding.bytes = event->bytes + VERIFY_REPLAY_BYTES -
+		OUTBOX_RECORD_BYTES(streams[event->stream].scan.facts.in_memory) + OUTBOX_RECORD_BYTES(streams[event->routed].scan.facts.in_memory);
+	streams[event->stream].counts[outbox_verify_reasons[reason].kind]++;
 	outbox_verify_sort_put(comparison->findings, &finding);
 }
 
@@ -79,7 +87,7 @@ note_message(Copies *copies, const VerifyStream *streams, const VerifyMessage *m
 	{
 		copies->scheduled |= message->kind != OUTBOX_COPY_PUBLISHED;
 		if (copies->first == 0)
-			copies->removed = message->removed;
+			copies->through = message->through;
 		if (message->kind != OUTBOX_COPY_WAITING && copies->second == 0)
 			*(copies->first == 0 ? &copies->first : &copies->second) = message->sequence;
 	}
@@ -100,21 +108,6 @@ find_copies(Comparison *comparison, const VerifyEvent *event)
 	return copies;
 }
 
-static void
-note_ends(VerifyStream *stream, const VerifyEvent *event, int64 removed)
-{
-	if (event->sequence >= stream->scan.extent.first_sequence && (stream->head.sequence == 0 || event->sequence < stream->head.sequence))
-	{
-		stream->head = *event;
-		stream->removed_before_head = removed;
-	}
-	if (event->sequence > stream->tail.sequence)
-	{
-		stream->tail = *event;
-		stream->removed_before_tail = removed;
-	}
-}
-
 /* Replayed and scheduled messages are stored late on purpose, so they take no part in the check of the order. */
 static void
 match_event(Comparison *comparison, VerifyEvent *event)
@@ -123,20 +116,32 @@ match_event(Comparison *comparison, VerifyEvent *event)
 	Copies copies = find_copies(comparison, event);
 
 	event->sequence = copies.first;
+	event->bytes += OUTBOX_RECORD_BYTES(stream->scan.facts.in_memory);
 	if (copies.second != 0)
 		add_finding(comparison, event, VERIFY_TWICE, copies.second);
 	else if (copies.first != 0 && copies.likely != 0)
 		add_finding(comparison, event, VERIFY_MAYBE_TWICE, copies.likely);
 	if (copies.scheduled)
 		return;
-	if (copies.first == 0 && copies.replayed)
-		stream->counts[VERIFY_REPLAYED]++;
-	else if (copies.first == 0 && copies.doubtful)
+	if (copies.first != 0)
+	{
+		event->through = copies.through;
+		outbox_verify_sort_put(comparison->present, event);
+	}
+	else if (copies.replayed)
+	{
+		stream->counts[VERIFY_REPLAYED] += (event->flags & VERIFY_IS_UNCHECKED) == 0;
+		event->flags |= VERIFY_IS_REPLAYED | VERIFY_IS_UNCHECKED;
+		if (outbox_verify_has_size_limit(stream))
+			outbox_verify_sort_put(comparison->absent, event);
+	}
+	else if (copies.doubtful)
 		add_finding(comparison, event, VERIFY_SAME_ID, 0);
 	else
-		outbox_verify_sort_put(copies.first != 0 ? comparison->present : comparison->absent, event);
-	if (copies.first != 0)
-		note_ends(stream, event, copies.removed);
+	{
+		stream->newest_absent = Max(stream->newest_absent, event->latest);
+		outbox_verify_sort_put(comparison->absent, event);
+	}
 }
 
 static void
@@ -152,9 +157,29 @@ match(Comparison *comparison)
 	outbox_verify_sort_put_file(comparison->messages, comparison->verify->messages);
 	comparison->has_message = outbox_verify_sort_get(comparison->messages, &comparison->message);
 	while (outbox_verify_sort_get(events, &event))
-		match_event(comparison, &event);
+	{
+		if (comparison->verify->streams[event.stream].needed)
+			match_event(comparison, &event);
+	}
 	outbox_verify_sort_end(events);
 	outbox_verify_sort_end(comparison->messages);
+}
+
+/* The events that were found show where the absent ones belong. Of those newer than all absent ones, only the sum matters. */
+static void
+place_among_absent(Comparison *comparison, const VerifyEvent *event)
+{
+	VerifyStream *stream = &comparison->verify->streams[event->stream];
+	VerifyTally *newer = &stream->from_newest.all;
+
+	if (!outbox_verify_has_size_limit(stream) || event->sequence < stream->scan.extent.first_sequence)
+		return;
+	if (event->sequence == stream->scan.extent.first_sequence)
+		stream->head_recorded = event->latest;
+	if (event->latest <= stream->newest_absent)
+		outbox_verify_sort_put(comparison->absent, event);
+	else
+		newer->stored = amount_max(newer->stored, amount_add(amount_less(stream->held, event->through), (OutboxAmount) {1, event->bytes}));
 }
 
 /* Each aggregate's events come newest first. One is late if any that came before it has a lower sequence. */
@@ -170,41 +195,33 @@ check_order(Comparison *comparison)
 			add_finding(comparison, &event, (event.flags & VERIFY_HAS_FAILED) != 0 ? VERIFY_LATE_AFTER_FAILURE : VERIFY_LATE, event.sequence);
 		else
 			lowest = event;
+		place_among_absent(comparison, &event);
 	}
 	outbox_verify_sort_end(comparison->present);
 }
 
-/* The first pass only counts, for each stream, the events that were stored before its first message, and between its messages. */
 static void
 judge_absences(Comparison *comparison)
 {
-	OutboxVerify *verify = comparison->verify;
-	VerifyAbsence *absences = palloc(verify->stream_count * sizeof(VerifyAbsence));
-	BufFile *again = BufFileCreateTemp(false);
+	VerifyStream *streams = comparison->verify->streams;
+	VerifySort *weighed = SORT_BY_AGE(comparison->verify, false);
 	VerifyEvent event;
 
 	InvalidateCatalogSnapshot();
-	for (int i = 0; i < verify->stream_count; i++)
-		outbox_verify_absence_begin(&absences[i], &verify->streams[i]);
 	while (outbox_verify_sort_get(comparison->absent, &event))
 	{
-		(void) outbox_verify_absence_judge(&absences[event.stream], &event);
-		BufFileWrite(again, &event, sizeof(event));
+		outbox_verify_weigh(&streams[event.stream], &event);
+		outbox_verify_sort_put(weighed, &event);
 	}
 	outbox_verify_sort_end(comparison->absent);
-	for (int i = 0; i < verify->stream_count; i++)
-		outbox_verify_absence_again(&absences[i]);
-	outbox_verify_file_rewind(again);
-	while (outbox_verify_file_read(again, &event, sizeof(event)))
+	while (outbox_verify_sort_get(weighed, &event))
 	{
-		VerifyReason reason = outbox_verify_absence_judge(&absences[event.stream], &event);
+		VerifyReason reason = outbox_verify_judge(&streams[event.stream], &event);
 
-		/* A replay would deliver it before its time. */
-		if (outbox_verify_reasons[reason].kind == VERIFY_MISSING && (event.flags & VERIFY_IS_EARLY) != 0)
-			reason = VERIFY_NOT_DUE;
-		add_finding(comparison, &event, reason, 0);
+		if (event.sequence == 0)
+			add_finding(comparison, &event, reason, 0);
 	}
-	BufFileClose(again);
+	outbox_verify_sort_end(weighed);
 }
 
 static void
@@ -228,6 +245,7 @@ keep_findings(Comparison *comparison)
 		{
 			BufFileWrite(verify->repairs, &finding, sizeof(finding));
 			verify->repair_count++;
+			verify->streams[finding.routed].planned = amount_add(verify->streams[finding.routed].planned, (OutboxAmount) {1, finding.bytes});
 		}
 	}
 	outbox_verify_sort_end(comparison->findings);
@@ -240,7 +258,7 @@ outbox_verify_compare(OutboxVerify *verify)
 
 	StartTransactionCommand();
 	comparison.present = SORT(verify, VerifyEvent, true, offsetof(VerifyEvent, aggregate), offsetof(VerifyEvent, stream), offsetof(VerifyEvent, position));
-	comparison.absent = SORT(verify, VerifyEvent, true, offsetof(VerifyEvent, latest), offsetof(VerifyEvent, position));
+	comparison.absent = SORT_BY_AGE(verify, true);
 	comparison.findings = SORT(verify, VerifyFinding, false, offsetof(VerifyFinding, position));
 	match(&comparison);
 	check_order(&comparison);

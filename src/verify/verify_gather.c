@@ -24,7 +24,6 @@
 #include "runtime/settings.h"
 #include "runtime/worker.h"
 #include "wire/encode.h"
-#include "wire/json.h"
 
 #define TELL_US INT64CONST(1000000)
 #define WAIT_MS 100
@@ -76,25 +75,27 @@ find_stream(OutboxVerify *verify, const char *name)
 	return verify->stream_count++;
 }
 
-/* Reading the headers spoils them. */
-static int64
-read_ttl(char *headers)
+/* Builds the event's message, as a relay would now, to learn its size, its subject and its time to live. */
+static void
+note_message(const OutboxVerify *verify, VerifyEvent *event, OutboxRow *row)
 {
-	OutboxJson json;
-	char *key;
-	char *value;
-	int64_t seconds;
+	OutboxEnvelope envelope = *verify->envelope;
+	BrokerMessage message;
+	const char *error;
+	size_t size;
+	void *block;
 
-	if (headers == NULL || strstr(headers, OUTBOX_TTL_HEADER) == NULL)
-		return 0;
-	outbox_json_begin(&json, headers, strlen(headers));
-	(void) outbox_json_enter(&json);
-	while (outbox_json_key(&json, &key) && outbox_json_string(&json, &value, NULL))
-	{
-		if (strcmp(key, OUTBOX_TTL_HEADER) == 0 && outbox_encode_read_ttl(value, &seconds) == NULL)
-			return seconds;
-	}
-	return 0;
+	envelope.replay_id = NULL;
+	block = outbox_envelope_make(&envelope, row, 0, &message, &size, &error);
+	if (block == NULL)
+		return;
+	event->bytes = strlen(message.subject) + OUTBOX_HEADER_FRAME_BYTES + message.headers_len - message.guard_len +
+		message.data_len + event->size - row->payload_len;
+	if ((event->flags & VERIFY_ID_IS_GIVEN) != 0)
+		event->subject = (int64) outbox_sighting_hash(message.subject, strlen(message.subject));
+	if (message.ttl != NULL)
+		(void) outbox_encode_read_ttl(message.ttl, &event->ttl);
+	free(block);
 }
 
 /* A stream that keeps an event until its time stores it again then. */
@@ -134,20 +135,10 @@ set_streams(OutboxVerify *verify, VerifyEvent *event, const OutboxLogVisit *visi
 	}
 }
 
-static void
-note_given_id(const OutboxVerify *verify, VerifyEvent *event, const OutboxRow *row)
-{
-	char buffer[OUTBOX_SUBJECT_BUFFER];
-	const char *subject = outbox_envelope_subject(verify->envelope, row, buffer);
-
-	event->flags |= VERIFY_ID_IS_GIVEN;
-	if (subject != NULL)
-		event->subject = (int64) outbox_sighting_hash(subject, strlen(subject));
-}
-
 typedef struct Reading
 {
 	OutboxVerify *verify;
+	OutboxReplayFilter range;
 	int64 events;
 } Reading;
 
@@ -156,13 +147,14 @@ take_event(OutboxLogVisit *visit, void *arg)
 {
 	Reading *reading = arg;
 	OutboxVerify *verify = reading->verify;
+	bool is_checked = outbox_replay_filter_matches(&reading->range, verify->envelope, &visit->log.row);
 	VerifyStream *stream;
 	VerifyEvent event = {
 		.id = outbox_verify_id(visit->log.row.event_id.data),
 		.position = visit->log.row.position,
 		.aggregate = (int64) visit->log.agg_hash,
-		.flags = (visit->has_failed ? VERIFY_HAS_FAILED : 0) | (visit->log.row.after_reset ? VERIFY_AFTER_RESET : 0),
-		.ttl = read_ttl(visit->log.row.headers),
+		.flags = (visit->has_failed ? VERIFY_HAS_FAILED : 0) | (visit->log.row.after_reset ? VERIFY_AFTER_RESET : 0) |
+			(visit->id_given ? VERIFY_ID_IS_GIVEN : 0) | (is_checked ? 0 : VERIFY_IS_UNCHECKED),
 		.size = visit->payload_size,
 	};
 
@@ -171,25 +163,29 @@ take_event(OutboxLogVisit *visit, void *arg)
 	stream = &verify->streams[event.stream];
 	if (!stream->listed)
 		return;
-	stream->counts[visit->published ? VERIFY_CHECKED : VERIFY_UNPUBLISHED]++;
+	stream->counts[visit->published ? VERIFY_CHECKED : VERIFY_UNPUBLISHED] += is_checked;
 	if (!visit->published)
 		return;
 	set_times(&event, visit);
-	if (visit->id_given)
-		note_given_id(verify, &event, &visit->log.row);
-	stream->largest_payload = Max(stream->largest_payload, event.size);
-	stream->needed = true;
-	verify->streams[event.routed].needed = true;
+	note_message(verify, &event, &visit->log.row);
+	stream->needed |= is_checked;
+	verify->streams[event.routed].needed |= is_checked;
 	BufFileWrite(verify->events, &event, sizeof(event));
 }
 
+/* The whole log is read, because events outside the range have used the streams' room too. */
 bool
 outbox_verify_read_log(OutboxVerify *verify)
 {
-	OutboxReplaySource *source = outbox_replay_log_open(verify->job, verify->database, verify->envelope, 0);
+	OutboxReplayJob whole = *verify->job;
+	OutboxReplaySource *source;
 	Reading reading = {.verify = verify};
 	bool more = true;
 
+	outbox_replay_filter_of(verify->job, &reading.range);
+	whole.from_position = 1;
+	whole.to_position = PG_INT64_MAX;
+	source = outbox_replay_log_open(&whole, verify->database, verify->envelope, 0);
 	while (more && go_on(verify, reading.events, -1))
 	{
 		int64 began = outbox_clock_now();
@@ -226,36 +222,24 @@ end_scan_at_exit(int code, Datum arg)
 
 /* The subjects serve to ask for a stream that the API doesn't show. Those of a former stream are not known. */
 static void
-name_subjects(const OutboxVerify *verify, const char *stream, char *subjects, size_t size)
-{
-	const OutboxRouteList *routes = &verify->envelope->routes;
-	const char *template = strcmp(stream, outbox_stream) == 0 ? outbox_subject_template : NULL;
-
-	for (int i = 0; i < routes->count && template == NULL; i++)
-	{
-		if (strcmp(routes->routes[i].stream, stream) == 0)
-			template = routes->routes[i].subject_template;
-	}
-	if (template == NULL || outbox_encode_stream_subjects(template, subjects, size) < 0)
-		subjects[0] = '\0';
-}
-
-static void
-start_scan(const OutboxVerify *verify, const char *stream)
+start_scan(const OutboxVerify *verify, const char *stream, const char *name)
 {
 	static bool has_callback = false;
+	const OutboxRoute *route = outbox_run_route_to(verify->envelope, stream);
+	const char *template = strcmp(stream, outbox_stream) == 0 ? outbox_subject_template : NULL;
 	BrokerConfig config = outbox_nats_config("outbox verify");
 	char subjects[OUTBOX_MAX_TEMPLATE + 2];
-	char name[32];
 	sigset_t saved;
 
 	if (!has_callback)
 		on_proc_exit(end_scan_at_exit, (Datum) 0);
 	has_callback = true;
-	name_subjects(verify, stream, subjects, sizeof(subjects));
+	if (route != NULL)
+		template = route->subject_template;
+	if (template == NULL || outbox_encode_stream_subjects(template, subjects, sizeof(subjects)) < 0)
+		subjects[0] = '\0';
 	config.stream = stream;
 	config.stream_subjects = subjects;
-	snprintf(name, sizeof(name), "outbox_verify_%.8s", verify->job->id);
 	outbox_signals_block(&saved);
 	scan = broker_scan_start(&config, name);
 	outbox_signals_restore(&saved);
@@ -301,7 +285,7 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 			.flags = outbox_verify_identity_flags(verify, seen),
 			.size = seen->size,
 			.subject = (int64) seen->subject,
-			.removed = seen->removed,
+			.through = seen->through,
 			.stored_at = seen->stored_at,
 		};
 
@@ -310,6 +294,48 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 	arrivals->bytes = (arrivals->bytes + got) % sizeof(OutboxSighting);
 	memmove(arrivals->sightings, arrivals->sightings + count, arrivals->bytes);
 	return got > 0;
+}
+
+/* A stream that is in use will be created with its configuration. The limits of a former one are not known. */
+static void
+assume_limits(const OutboxVerify *verify, const char *stream, BrokerScanResult *result)
+{
+	const OutboxRoute *route = outbox_run_route_to(verify->envelope, stream);
+	const char *config = route != NULL ? route->stream_config : (strcmp(stream, outbox_stream) == 0 ? outbox_stream_config : "");
+	char *info = psprintf("{\"state\":{},\"config\":%s}", config[0] != '\0' ? config : "{}");
+	OutboxSubjectList subjects;
+
+	(void) outbox_stream_info_read(info, strlen(info), &result->facts, &subjects);
+	(void) outbox_stream_extent_read(info, strlen(info), &result->extent);
+	pfree(info);
+}
+
+static void
+finish_scan(const OutboxVerify *verify, const char *stream, BrokerScanResult *result)
+{
+	*result = *broker_scan_result(scan);
+	end_scan(SCAN_GRACE_MS);
+	if (result->end == BROKER_SCAN_DENIED || result->end == BROKER_SCAN_FAILED)
+		ereport(ERROR,
+				(errcode(result->end == BROKER_SCAN_DENIED ? ERRCODE_INSUFFICIENT_PRIVILEGE : ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
+				 errmsg("could not verify stream \"%s\": %s", stream, result->text),
+				 verify->recorded ? errdetail("Events that it has repaired stay repaired.") : errdetail("No event was checked or repaired."),
+				 result->end == BROKER_SCAN_DENIED ? errhint("Give the NATS user the permissions that docs/verify.md lists.") :
+													 errhint("Remove the cause, and call outbox.verify() again.")));
+	if (result->end == BROKER_SCAN_NO_STREAM)
+		assume_limits(verify, stream, result);
+}
+
+/* Asks for the stream's limits and state, and reads no message. */
+void
+outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result)
+{
+	Arrivals none = {.bytes = 0};
+
+	start_scan(verify, stream->name, "");
+	while (take_messages(verify, 0, &none))
+		outbox_worker_check(0);
+	finish_scan(verify, stream->name, result);
 }
 
 bool
@@ -321,7 +347,7 @@ outbox_verify_read_stream(OutboxVerify *verify, int index)
 	int64_t total;
 	int64_t server_time = 0;
 
-	start_scan(verify, stream->name);
+	start_scan(verify, stream->name, psprintf("outbox_verify_%.8s", verify->job->id));
 	do
 	{
 		broker_scan_be_gentle(scan, has_live_traffic(verify));
@@ -329,18 +355,12 @@ outbox_verify_read_stream(OutboxVerify *verify, int index)
 		if (!go_on(verify, done, Max(done, total)))
 			return false;
 	} while (take_messages(verify, index, &arrivals));
-	stream->scan = *broker_scan_result(scan);
+	finish_scan(verify, stream->name, &stream->scan);
+	/* Messages may have come and gone during the scan. */
+	stream->held = amount_max(stream->scan.read, (OutboxAmount) {stream->scan.facts.messages, stream->scan.facts.bytes});
 	stream->read_at = outbox_unix_us(GetCurrentTimestamp());
 	stream->has_clock = outbox_replay_parse_time(stream->scan.server_time, &server_time);
 	stream->clock_lag = stream->scan.answered_us - server_time;
 	stream->clock_doubt = stream->scan.answered_us - stream->scan.asked_us;
-	end_scan(SCAN_GRACE_MS);
-	if (stream->scan.end == BROKER_SCAN_DENIED || stream->scan.end == BROKER_SCAN_FAILED)
-		ereport(ERROR,
-				(errcode(stream->scan.end == BROKER_SCAN_DENIED ? ERRCODE_INSUFFICIENT_PRIVILEGE : ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
-				 errmsg("could not verify stream \"%s\": %s", stream->name, stream->scan.text),
-				 errdetail("No event was checked or repaired."),
-				 stream->scan.end == BROKER_SCAN_DENIED ? errhint("Give the NATS user the permissions that docs/verify.md lists.") :
-														  errhint("Remove the cause, and call outbox.verify() again.")));
 	return true;
 }

@@ -57,6 +57,8 @@ typedef enum VerifyReason
 	VERIFY_NO_STREAM,
 	VERIFY_NOT_THERE,
 	VERIFY_NOT_DUE,
+	VERIFY_NO_ROOM,
+	VERIFY_REFUSED,
 	VERIFY_BY_AGE,
 	VERIFY_BY_COUNT,
 	VERIFY_BY_BYTES,
@@ -86,6 +88,11 @@ extern const VerifyMeaning outbox_verify_reasons[];
 #define VERIFY_IS_EARLY 8 /* its not_before has not come */
 #define VERIFY_ID_IS_GIVEN 16 /* so others may have used it too */
 #define VERIFY_STREAM_IS_ASSUMED 32 /* version 1.0.0 has published it, and recorded no stream */
+#define VERIFY_IS_UNCHECKED 64 /* it gets no finding, but counts against its stream's limits */
+#define VERIFY_IS_REPLAYED 128 /* only a replayed copy was found */
+
+/* A replayed copy is so much larger than its event: by three headers, and by the batch id in its Nats-Msg-Id. */
+#define VERIFY_REPLAY_BYTES 169
 
 #define VERIFY_IS_STRUCTURED 1
 #define VERIFY_HAS_OUR_SOURCE 2
@@ -112,7 +119,10 @@ typedef struct VerifyEvent
 	int64 subject; /* the hash of the one that it would get now, if its id is given */
 	int64 ttl; /* in seconds; 0: none; INT64_MAX: "never" */
 	int64 size; /* of its payload */
+	int64 bytes; /* that its message counts against max_bytes, at least */
 	int64 sequence; /* of its first copy, once that is found */
+	OutboxAmount through; /* the stream's messages up to that copy, and with it */
+	int64 by_size; /* the VerifyReason that max_msgs and max_bytes surely give */
 } VerifyEvent;
 
 /* A message of a stream. */
@@ -126,7 +136,7 @@ typedef struct VerifyMessage
 	int64 flags;
 	int64 size;
 	int64 subject;
-	int64 removed;
+	OutboxAmount through;
 	int64 stored_at; /* by the server's clock */
 } VerifyMessage;
 
@@ -137,7 +147,31 @@ typedef struct VerifyFinding
 	int64 stream;
 	int64 sequence; /* 0: none */
 	VerifyId id;
+	int64 routed;
+	int64 bytes; /* that a repair would add to that stream */
 } VerifyFinding;
+
+typedef struct VerifyAttempt
+{
+	VerifyFinding finding; /* its reason changes if the event is not repaired */
+	char refusal[BROKER_TEXT_SIZE];
+} VerifyAttempt;
+
+typedef struct VerifyTally
+{
+	OutboxAmount stored; /* the stream's messages, from the end where the walk began */
+	OutboxAmount absent;
+} VerifyTally;
+
+/* A pass over a stream's events in the order of their batches, and within a batch of their aggregates and positions. */
+typedef struct VerifyWalk
+{
+	int64 latest; /* these two are of the last event */
+	int64 aggregate;
+	VerifyTally all;
+	VerifyTally earlier_batches;
+	VerifyTally sure; /* the earlier batches, and the last event's aggregate in this one */
+} VerifyWalk;
 
 typedef struct VerifyStream
 {
@@ -145,16 +179,25 @@ typedef struct VerifyStream
 	bool listed; /* it has a row in the result */
 	bool needed; /* a checked event may be in it */
 	int64 counts[VERIFY_COUNTS];
-	int64 largest_payload; /* of the checked events */
-	BrokerScanResult scan;
+	BrokerScanResult scan; /* an absent stream has the limits with which it would be created */
+	OutboxAmount held;
 	int64 read_at; /* when the scan had ended */
 	bool has_clock; /* the next two are known */
 	int64 clock_lag; /* our clock is ahead of the server's by this ... */
 	int64 clock_doubt; /* ... or by up to so much less */
-	VerifyEvent head; /* the checked event that is first in the stream; its sequence is 0 if there is none */
-	VerifyEvent tail; /* and the one that is last */
-	int64 removed_before_head; /* how many messages */
-	int64 removed_before_tail;
+
+	int64 newest_absent; /* when the last of its absent events was recorded; 0: there is none */
+	int64 head_recorded; /* the same for the event of its first message */
+	VerifyWalk from_newest;
+	VerifyWalk from_oldest;
+	int64 gone; /* the events whose own message was not found */
+	OutboxAmount absent; /* what the copies that it lacks would take, at most */
+	OutboxAmount outdated; /* its first messages, as far as it would have dropped them had it lost nothing */
+
+	OutboxAmount planned; /* the missing events whose routes lead here, from the current batch on */
+	OutboxAmount excess; /* so much of that does not fit */
+	int64 measured_in; /* the number of the batch */
+	int64 expected_sequence; /* while the stream ends here, nobody else has used its room */
 } VerifyStream;
 
 struct OutboxVerify
@@ -174,6 +217,12 @@ struct OutboxVerify
 	BufFile *messages;
 	BufFile *repairs; /* VerifyFinding, by position */
 	int64 repair_count;
+
+	VerifyAttempt batch[OUTBOX_RUN_BATCH]; /* of the repair, and not yet counted */
+	int batch_size;
+	int64 batch_number;
+	int64 attempted; /* the position up to which the repair is counted */
+	int64 unrepaired;
 
 	VerifyFinding *findings; /* that the view shows */
 	int finding_count;
@@ -201,6 +250,7 @@ extern bool outbox_verify_file_read(BufFile *file, void *record, size_t size);
 /* verify_gather.c: these return false if the job was cancelled. */
 extern bool outbox_verify_read_log(OutboxVerify *verify);
 extern bool outbox_verify_read_stream(OutboxVerify *verify, int index);
+extern void outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result);
 
 /* verify_identity.c */
 typedef enum VerifyLikeness
@@ -218,26 +268,38 @@ extern VerifyLikeness outbox_verify_likeness(const VerifyStream *stream, const V
 /* verify_compare.c */
 extern void outbox_verify_compare(OutboxVerify *verify);
 
-/* verify_absence.c: a stream's absent events are judged one after the other, the newest first. */
-typedef struct VerifyAbsence
-{
-	const VerifyStream *stream;
-	int64 head_time; /* the stream's first message was stored by then; INT64_MAX: unknown */
-	int64 head_doubt; /* ... or so much earlier */
-	int64 holes; /* between its messages, that no event accounts for yet */
-	int64 before; /* events so far that were stored before its first message */
-	int64 all_before; /* all of those, once a first pass has counted them */
-	int64 payloads; /* their bytes so far */
-	int64 between; /* events so far that were recorded between its head and its tail */
-	bool has_gaps; /* a first pass has found a hole for each of those */
-} VerifyAbsence;
+/* verify_absence.c: a stream's events are first weighed, the newest first, and then judged, the oldest first. */
+extern void outbox_verify_weigh(VerifyStream *stream, VerifyEvent *event);
+extern VerifyReason outbox_verify_judge(VerifyStream *stream, const VerifyEvent *event);
 
-extern void outbox_verify_absence_begin(VerifyAbsence *absence, const VerifyStream *stream);
-extern void outbox_verify_absence_again(VerifyAbsence *absence);
-extern VerifyReason outbox_verify_absence_judge(VerifyAbsence *absence, const VerifyEvent *event);
+static inline bool
+outbox_verify_has_size_limit(const VerifyStream *stream)
+{
+	return stream->scan.facts.max_messages != 0 || stream->scan.facts.max_bytes != 0;
+}
+
+static inline OutboxAmount
+amount_add(OutboxAmount a, OutboxAmount b)
+{
+	return (OutboxAmount) {a.messages + b.messages, a.bytes + b.bytes};
+}
+
+/* The result is never negative. */
+static inline OutboxAmount
+amount_less(OutboxAmount a, OutboxAmount b)
+{
+	return (OutboxAmount) {Max(a.messages - b.messages, 0), Max(a.bytes - b.bytes, 0)};
+}
+
+static inline OutboxAmount
+amount_max(OutboxAmount a, OutboxAmount b)
+{
+	return (OutboxAmount) {Max(a.messages, b.messages), Max(a.bytes, b.bytes)};
+}
 
 /* verify_record.c */
 extern void outbox_verify_record(OutboxVerify *verify);
+extern void outbox_verify_record_batch(OutboxVerify *verify, int64 reached);
 extern void outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done);
 
 /* The id's last bytes come first, because they differ most and the first key decides most comparisons. */

@@ -59,27 +59,24 @@ record_streams(OutboxVerify *verify)
 	}
 }
 
+/* A repair changes the details of the events that it leaves out, and adds those that the first list had no room for. */
 static void
-record_findings(OutboxVerify *verify)
+record_finding(OutboxVerify *verify, const VerifyFinding *finding, const char *addition)
 {
+	static SPIPlanPtr plan = NULL;
+	const VerifyMeaning *meaning = &outbox_verify_reasons[finding->reason];
+	int64 event_id[2] = {finding->id.halves[1], finding->id.halves[0]};
 	Oid types[] = {UUIDOID, INT8OID, TEXTOID, TEXTOID, UUIDOID, INT8OID, TEXTOID};
-	SPIPlanPtr plan = SPI_prepare("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)", lengthof(types), types);
+	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), Int64GetDatum(finding->position), CStringGetTextDatum(kind_names[meaning->kind]),
+					  CStringGetTextDatum(verify->streams[finding->stream].name), PointerGetDatum(event_id), Int64GetDatum(finding->sequence),
+					  CStringGetTextDatum(psprintf("%s%s", meaning->detail, addition))};
 
-	/* Without the lock, the findings of two runs that end together would both stay. */
-	execute("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
-	execute("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
-	for (int i = 0; i < verify->finding_count; i++)
-	{
-		const VerifyFinding *finding = &verify->findings[i];
-		const VerifyMeaning *meaning = &outbox_verify_reasons[finding->reason];
-		int64 event_id[2] = {finding->id.halves[1], finding->id.halves[0]};
-		Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), Int64GetDatum(finding->position), CStringGetTextDatum(kind_names[meaning->kind]),
-						  CStringGetTextDatum(verify->streams[finding->stream].name), PointerGetDatum(event_id), Int64GetDatum(finding->sequence),
-						  CStringGetTextDatum(meaning->detail)};
-
-		if (plan == NULL || SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_INSERT)
-			elog(ERROR, "could not record the findings of a verify");
-	}
+	if (plan == NULL)
+		plan = SPI_saveplan(SPI_prepare("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)"
+										" ON CONFLICT (batch_id, position, finding) DO UPDATE SET detail = $7",
+										lengthof(types), types));
+	if (SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_INSERT)
+		elog(ERROR, "could not record the findings of a verify");
 }
 
 /* Records the comparison. A stream without events has only zeros. */
@@ -90,7 +87,11 @@ outbox_verify_record(OutboxVerify *verify)
 	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id)};
 
 	outbox_replay_begin();
-	record_findings(verify);
+	/* Without the lock, the findings of two runs that end together would both stay. */
+	execute("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
+	execute("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
+	for (int i = 0; i < verify->finding_count; i++)
+		record_finding(verify, &verify->findings[i], "");
 	execute("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
 			" = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
 			lengthof(types), types, values);
@@ -99,22 +100,50 @@ outbox_verify_record(OutboxVerify *verify)
 	verify->recorded = true;
 }
 
-/* Records the repair. All that it was to send up to the position reached has been acknowledged. */
+/* Counts the repair's current batch up to a position, and forgets the rest of it. Call this outside a transaction. */
+void
+outbox_verify_record_batch(OutboxVerify *verify, int64 reached)
+{
+	int size = verify->batch_size;
+	bool has_begun = false;
+
+	verify->batch_size = 0;
+	verify->batch_number++;
+	for (const VerifyAttempt *attempt = verify->batch; attempt < verify->batch + size && attempt->finding.position <= reached; attempt++)
+	{
+		VerifyStream *target = &verify->streams[attempt->finding.routed];
+		bool is_repaired = attempt->finding.reason != VERIFY_NO_ROOM && attempt->finding.reason != VERIFY_REFUSED;
+
+		target->planned = amount_less(target->planned, (OutboxAmount) {1, attempt->finding.bytes});
+		verify->attempted = attempt->finding.position;
+		verify->streams[attempt->finding.stream].counts[VERIFY_REPAIRED] += is_repaired;
+		if (!is_repaired && verify->unrepaired++ < VERIFY_LISTED)
+		{
+			if (!has_begun)
+				outbox_replay_begin();
+			has_begun = true;
+			record_finding(verify, &attempt->finding, attempt->refusal);
+		}
+	}
+	if (has_begun)
+		outbox_replay_end();
+}
+
+/* Records the repair. Unless it is done, only the events up to the position reached were answered. */
 void
 outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 {
-	Oid types[] = {UUIDOID, INT8OID, TEXTOID};
-	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), Int64GetDatum(reached), (Datum) 0};
-	VerifyFinding finding;
+	Oid types[] = {UUIDOID, INT8OID, TEXTOID, TEXTOID};
+	Datum values[lengthof(types)] = {UUIDPGetDatum(&verify->job->batch_id)};
 
-	/* An error in here brings the worker back, and the events must not be counted twice. */
+	/* An error in here brings the worker back, which must not fail in the same way again. */
 	verify->recorded = false;
-	outbox_verify_file_rewind(verify->repairs);
-	while (outbox_verify_file_read(verify->repairs, &finding, sizeof(finding)) && finding.position <= reached)
-		verify->streams[finding.stream].counts[VERIFY_REPAIRED]++;
+	outbox_verify_record_batch(verify, done ? PG_INT64_MAX : reached);
 	outbox_replay_begin();
-	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_DUE].detail);
-	execute("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND finding = 'missing' AND position <= $2 AND detail <> $3",
+	values[1] = Int64GetDatum(verify->attempted);
+	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NO_STREAM].detail);
+	values[3] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_THERE].detail);
+	execute("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
 			lengthof(types), types, values);
 	record_streams(verify);
 	if (done)

@@ -17,6 +17,19 @@ typedef enum OutboxCopyKind
 	OUTBOX_COPY_RELEASED /* the stream has made it from such a message */
 } OutboxCopyKind;
 
+/* Messages, and the bytes that they count against a stream's max_bytes. */
+typedef struct OutboxAmount
+{
+	int64_t messages;
+	int64_t bytes;
+} OutboxAmount;
+
+/* A stream counts these bytes for each message with headers, beside its subject, headers and payload. */
+#define OUTBOX_RECORD_BYTES(in_memory) ((in_memory) ? 16 : 34)
+
+/* The headers begin with a line of their own, and end with an empty one. */
+#define OUTBOX_HEADER_FRAME_BYTES 12
+
 typedef struct OutboxSighting
 {
 	uint8_t event_id[16];
@@ -26,7 +39,7 @@ typedef struct OutboxSighting
 	uint64_t source; /* the hash of ce-source */
 	uint8_t batch_id[16]; /* of a replayed copy */
 	int64_t sequence; /* these four are for the caller to set */
-	int64_t removed; /* how many lower sequences have no message */
+	OutboxAmount through; /* the stream's messages up to this one, and with it */
 	int64_t stored_at; /* in microseconds, by the server's clock */
 	uint64_t subject; /* its hash */
 	OutboxCopyKind kind;

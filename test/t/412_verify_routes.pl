@@ -123,9 +123,9 @@ sub publish_to
 publish_to('SECOND', 4);
 counts_are($node, 'repair => true', 'SECOND checked=7 unverifiable=3', 'events of an earlier release may be in a former stream');
 delete_messages($nats, 'SECOND', 2);
-counts_are($node, 'repair => true', 'SECOND checked=7 missing=1 unverifiable=3 repaired=1', 'but not one that has left a gap between its neighbours');
+counts_are($node, 'repair => true', 'SECOND checked=7 unverifiable=4', 'even one that has left a gap between its neighbours');
 publish_to('OUTBOX', 1);
-counts_are($node, 'repair => true', 'OUTBOX checked=8 unverifiable=4', 'neighbours without a gap prove nothing');
+counts_are($node, 'repair => true', 'OUTBOX checked=8 unverifiable=4', 'those in the current stream are found');
 
 sql(q{SELECT outbox.enqueue('order', 'later', 'e', '{}', not_before => now() + interval '1 day')});
 like(($node->psql('postgres', 'SELECT outbox.verify()'))[2], qr/NOTICE: +events that are not published were not checked: 1/, 'a pending event is mentioned');

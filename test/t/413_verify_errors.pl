@@ -108,13 +108,16 @@ is(sql($last_run), '2|2|t', 'it is on record as complete');
 my $config = ask($nats, 'STREAM.INFO.OUTBOX')->{config};
 
 delete_messages($nats, 'OUTBOX', 5, 6, 7);
+make_stream($nats, 'OUTBOX', %$config, verb => 'UPDATE', no_ack => \1);
+fails('repair => true', qr/^38000 the repair has stopped: .*no_ack.*It has repaired 0 of 3 events/s, 'a stream that acknowledges nothing stops a repair');
+is(sql($last_run), '3|0|f', 'the run has its counts, and no end');
 make_stream($nats, 'OUTBOX', %$config, verb => 'UPDATE', discard => 'new', max_msgs => 23);
-fails('repair => true', qr/^38000 the repair has stopped: position 6: .*maximum messages.*It has repaired 1 of 3 events/s, 'a full stream stops a repair');
-is(sql($last_run), '3|1|f', 'only the stored event counts as repaired');
+counts_are($node, 'repair => true', 'OUTBOX checked=25 missing=3 repaired=1', 'a stream that discards new messages gets what fits');
+is(sql('SELECT array_agg(position) FROM outbox.verify_findings WHERE repaired'), '{7}', 'only the stored event counts as repaired');
 make_stream($nats, 'OUTBOX', %$config, verb => 'UPDATE');
 counts_are($node, '', 'OUTBOX checked=25 missing=2', 'the others are still missing');
 
-like(after_log(sub { sql(q{SELECT outbox.purge(older_than => '0')}) }), qr/P0002: the missing event at position 6 has left the log/,
+like(after_log(sub { sql(q{SELECT outbox.purge(older_than => '0')}) }), qr/P0002: the missing event at position 5 has left the log/,
 	'a repair says so if retention was faster');
 like(($node->psql($db, 'SELECT outbox.verify(from_position => 1)'))[2], qr/WARNING: +retention has removed events between positions 1 and 25/, 'as does a later verify of that range');
 
