@@ -16,18 +16,18 @@ FROM outbox.events WHERE aggregate_type = 'eid' GROUP BY 1 ORDER BY 1;
 SELECT id_given, count(*) FROM outbox.log WHERE aggregate_type = 'eid' GROUP BY 1 ORDER BY 1;
 SELECT outbox.position_of(gen_random_uuid()) IS NULL AS random, outbox.position_of(pg_temp.given(9)) IS NULL AS unknown, outbox.position_of(NULL) IS NULL AS null;
 
--- what is made by another key is found once that key is known, and no longer when it is gone; the session notices both
+-- an id tells its position once its key is known, and no longer when it is gone; the session notices both
 BEGIN;
 UPDATE outbox.id_key SET key = key + 1 RETURNING key - 1 AS key \gset
-SELECT outbox.position_of(:'made') IS NULL AS without_key;
+SELECT outbox.position_of(:'made') <> ALL (outbox.positions_in(:'made')) AS without_key;
 INSERT INTO outbox.id_key VALUES (:key);
-SELECT outbox.position_of(:'made') = (SELECT position FROM outbox.events WHERE event_id = :'made') AS with_both;
+SELECT outbox.position_of(:'made') = ANY (outbox.positions_in(:'made')) AS with_both;
 SELECT outbox.enqueue('eid', '3', 'again', '{}', event_id => :'made', on_conflict => 'return') = :'made' AS exists;
 SELECT outbox.enqueue('eid', '3', 'made', '{}') AS other \gset
 SELECT outbox.position_of(:'other') = (SELECT max(position) FROM outbox.events) AS with_any;
 DELETE FROM outbox.id_key;
 SELECT outbox.enqueue('eid', '3', 'made', '{}') AS other \gset
-SELECT outbox.position_of(:'made') IS NULL AS without_any, outbox.position_of(:'other') IS NOT NULL AS yet_made;
+SELECT outbox.position_of(:'made') <> ALL (outbox.positions_in(:'made')) AS without_any, outbox.position_of(:'other') IS NOT NULL AS yet_made;
 ROLLBACK;
 SELECT outbox.position_of(:'made') = (SELECT position FROM outbox.events WHERE event_id = :'made') AS as_before;
 

@@ -92,9 +92,136 @@ UPDATE outbox.identity SET version = '1.2.0' WHERE version = '1.1.0';
 
 -- ---- sql/install/15-identity.sql
 
+CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    reason text;
+    writer name;
+    item record;
+    highest bigint;
+BEGIN
+    -- Waits for those who are just loading something.
+    LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
+    reason := outbox.not_armed_because();
+    IF reason IS NULL THEN
+        RETURN false;
+    END IF;
+    SELECT s.subname INTO writer FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid JOIN pg_class c ON c.oid = r.srrelid
+    WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
+            DETAIL = 'What comes by it would be published by both sides, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other side publishes no more.', writer);
+    END IF;
+    -- Numbers that are in use: sequences aren't replicated.
+    FOR item IN
+        SELECT s.oid::regclass AS sequence, t.oid::regclass AS "table", a.attname AS "column"
+        FROM pg_class s JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'
+        JOIN pg_class t ON t.oid = d.refobjid JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
+        WHERE s.relkind = 'S' AND s.relnamespace = 'outbox'::regnamespace
+        UNION ALL SELECT 'outbox.position'::regclass, 'outbox.log'::regclass, 'position'
+    LOOP
+        EXECUTE format('SELECT max(%I) FROM %s', item."column", item."table") INTO highest;
+        CONTINUE WHEN highest <= coalesce(pg_sequence_last_value(item.sequence), 0) IS NOT FALSE;
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', item."table");
+        PERFORM setval(item.sequence, greatest(highest, pg_sequence_last_value(item.sequence)));
+    END LOOP;
+    -- A data-only restore disables all triggers, and then enables them in another way.
+    FOR item IN SELECT g.tgrelid::regclass AS "table", g.tgname FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE c.relnamespace = 'outbox'::regnamespace AND g.tgname IN ('outbox_loaded', 'outbox_replicated', 'outbox_changed', 'outbox_kept') AND g.tgenabled <> 'A'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', item."table", item.tgname);
+    END LOOP;
+    -- A dump of an earlier version has no grants on what is new.
+    PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
+    WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
+    WHERE state IN ('queued', 'running');
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.identify(), outbox.tell_armed();
+    RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
+        DETAIL = format('It was not, because %s.', reason);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.arm() IS
+'lets a copy of a database publish its pending events, run its subscriptions and remove old events. Call it only when the original no longer does so.
+Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() fail with SQLSTATE 55000.
+
+New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
+It is refused while an enabled subscription of logical replication writes into the log. See docs/upgrading.md';
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
+
+-- ---- sql/install/16-origin.sql
+
+CREATE FUNCTION outbox.current_origin() RETURNS bigint LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN timeline = '00000001' AND backup IS NULL AND copy IS NULL THEN 1
+                ELSE hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) END
+    FROM pg_control_system() s, substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) timeline,
+         encode(pg_read_binary_file('backup_label.old', 0, 1024, true), 'hex') backup,
+         (SELECT (SELECT d.oid FROM pg_database d
+                  WHERE d.datname = current_database() AND outbox.not_armed_because() IS NOT NULL)) c (copy)
+$$;
+COMMENT ON FUNCTION outbox.current_origin() IS
+'a number that changes when the server is promoted or restored from a base backup, and when the database becomes a copy';
+CREATE SEQUENCE outbox.origin AS bigint MINVALUE -9223372036854775808 START 1;
+COMMENT ON SEQUENCE outbox.origin IS
+'outbox.current_origin() at the last jump of outbox.position; if they differ, the next event lets it jump again';
+SELECT pg_catalog.setval('outbox.origin', outbox.current_origin());
+CREATE FUNCTION outbox.jump_target(used bigint) RETURNS bigint
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    clock numeric := 1e6 * extract(epoch FROM clock_timestamp() - timestamptz '2026-01-01 UTC');
+    target bigint;
+BEGIN
+    IF (SELECT o.last_value FROM outbox.origin o) = outbox.current_origin() THEN
+        RETURN NULL;
+    END IF;
+    IF clock NOT BETWEEN 1 AND 4e15 THEN
+        clock := NULL;
+    END IF;
+    IF clock > used - 1e6 THEN
+        -- outbox.position_gaps() finds no shorter jump.
+        target := greatest(clock, used + 100000);
+    ELSE
+        -- The milliseconds put a second restore of the same backup above the first.
+        target := used + 1e9 + coalesce(clock / 1000, 0);
+        RAISE WARNING USING MESSAGE = 'outbox cannot use the system''s clock to skip the positions of forgotten events',
+            DETAIL = 'The clock is wrong, or the sequence is ahead of it. At least a billion positions are skipped.',
+            HINT = 'Check the clock. See docs/ha.md, "Positions".';
+    END IF;
+    RAISE LOG USING MESSAGE = format('sequence outbox.position jumps from %s to %s', used, target),
+        DETAIL = 'The database was promoted, restored or copied, so the positions between may have been published.';
+    RETURN target;
+END $$;
+COMMENT ON FUNCTION outbox.jump_target(bigint) IS
+'the position to which the sequence must jump before the next event, or null if no jump is due';
+CREATE FUNCTION outbox.position_gaps(above bigint, highest bigint, OUT after bigint, OUT up_to bigint)
+RETURNS SETOF record LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    shortest CONSTANT bigint := 100000;
+BEGIN
+    after := greatest(above, 0);
+    WHILE after <= highest - shortest LOOP
+        up_to := least(highest, (SELECT min(l.position) - 1 FROM outbox.log l WHERE l.position > after));
+        IF up_to - after >= shortest THEN
+            RETURN NEXT;
+        END IF;
+        EXIT WHEN up_to > highest - shortest;
+        after := (SELECT max(l.position) FROM outbox.log l WHERE l.position <= up_to + shortest);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.position_gaps(bigint, bigint) IS
+'the stretches of at least 100,000 positions without an event, which estimates of the backlog leave out';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);
+
+-- ---- sql/update/17-origin.sql
+
+-- If the server was promoted since its start, or the database is a copy, the jump may still be due.
+SELECT pg_catalog.setval('outbox.origin', 1)
+WHERE pg_catalog.pg_last_wal_replay_lsn() IS NOT NULL OR outbox.not_armed_because() IS NOT NULL;
 
 -- ---- sql/install/18-snapshots.sql
 
@@ -135,6 +262,13 @@ SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]),
 
 -- ---- sql/install/20-events.sql
 
+CREATE OR REPLACE FUNCTION outbox.find_position(event_id uuid) RETURNS bigint
+LANGUAGE sql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT l.position FROM outbox.log l WHERE l.event_id = $1
+    UNION ALL
+    SELECT NULL WHERE NOT outbox.snapshot_is_complete()
+    LIMIT 1
+$$;
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes, enqueue_many}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
@@ -1710,6 +1844,7 @@ DECLARE
     behind bigint := coalesce((SELECT max(w.position) FROM outbox.watermark w), 0);
     last bigint := coalesce((SELECT max(l.position) FROM outbox.log l), 0);
     reached bigint;
+    stretches int8multirange;
     step bigint;
     rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
     counted bigint;
@@ -1735,13 +1870,16 @@ BEGIN
     IF reached IS NULL OR reached >= last THEN
         RETURN;
     END IF;
-    step := (last - reached + max_rows - 1) / max_rows;
+    SELECT int8multirange(int8range(reached, last, '(]')) - coalesce(range_agg(int8range(g.after, g.up_to, '(]')), '{}')
+    INTO stretches FROM outbox.position_gaps(reached, last) g;
+    step := ceil((SELECT sum(upper(s) - lower(s)) FROM unnest(stretches) s) / max_rows);
     rest := CASE WHEN rest > 0 THEN greatest(rest - counted, 0) END;
     RETURN QUERY
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before),
                coalesce(rest::double precision / count(*) OVER (), step)
         -- not at even distances: events may come in a rhythm of their own
-        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos FROM generate_series(reached + 1, last, step) g) p
+        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos
+              FROM unnest(stretches) s, generate_series(lower(s), upper(s) - 1, step) g) p
         CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
                             FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
         LEFT JOIN outbox.delivery d ON d.position = l.position

@@ -98,6 +98,8 @@ BEGIN
     WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
     UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
     WHERE state IN ('queued', 'running');
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
     PERFORM outbox.identify(), outbox.tell_armed();
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
         DETAIL = format('It was not, because %s.', reason);
@@ -107,7 +109,7 @@ COMMENT ON FUNCTION outbox.arm() IS
 'lets a copy of a database publish its pending events, run its subscriptions and remove old events. Call it only when the original no longer does so.
 Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() fail with SQLSTATE 55000.
 
-The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
+New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
 It is refused while an enabled subscription of logical replication writes into the log. See docs/upgrading.md';
 
 CREATE FUNCTION outbox.disarm(reason text DEFAULT NULL) RETURNS boolean

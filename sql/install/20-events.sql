@@ -81,9 +81,7 @@ COMMENT ON FUNCTION outbox.positions_in(uuid) IS 'the positions that an event_id
 -- A VOLATILE function takes its snapshot after its locks. With the caller's, it would miss an event that retention carried over meanwhile.
 CREATE FUNCTION outbox.find_position(event_id uuid) RETURNS bigint
 LANGUAGE sql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT l.position FROM outbox.log l WHERE l.position = ANY ((SELECT outbox.positions_in($1))::bigint[]) AND l.event_id = $1
-    UNION ALL
-    SELECT l.position FROM outbox.log l WHERE l.event_id = $1 AND l.id_given
+    SELECT l.position FROM outbox.log l WHERE l.event_id = $1
     UNION ALL
     SELECT NULL WHERE NOT outbox.snapshot_is_complete()
     LIMIT 1

@@ -11,6 +11,7 @@ DECLARE
     behind bigint := coalesce((SELECT max(w.position) FROM outbox.watermark w), 0);
     last bigint := coalesce((SELECT max(l.position) FROM outbox.log l), 0);
     reached bigint;
+    stretches int8multirange;
     step bigint;
     rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
     counted bigint;
@@ -36,13 +37,16 @@ BEGIN
     IF reached IS NULL OR reached >= last THEN
         RETURN;
     END IF;
-    step := (last - reached + max_rows - 1) / max_rows;
+    SELECT int8multirange(int8range(reached, last, '(]')) - coalesce(range_agg(int8range(g.after, g.up_to, '(]')), '{}')
+    INTO stretches FROM outbox.position_gaps(reached, last) g;
+    step := ceil((SELECT sum(upper(s) - lower(s)) FROM unnest(stretches) s) / max_rows);
     rest := CASE WHEN rest > 0 THEN greatest(rest - counted, 0) END;
     RETURN QUERY
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before),
                coalesce(rest::double precision / count(*) OVER (), step)
         -- not at even distances: events may come in a rhythm of their own
-        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos FROM generate_series(reached + 1, last, step) g) p
+        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos
+              FROM unnest(stretches) s, generate_series(lower(s), upper(s) - 1, step) g) p
         CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
                             FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
         LEFT JOIN outbox.delivery d ON d.position = l.position

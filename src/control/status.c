@@ -115,8 +115,8 @@ name_datum(const char *name)
 static int64
 backlog(OutboxDatabase *database, OutboxPlace *place)
 {
-	int64		unread = (int64) pg_atomic_read_u64(&database->max_assigned) -
-		(int64) pg_atomic_read_u64(&place->read_up_to);
+	int64		unread = outbox_backlog_rank(database, pg_atomic_read_u64(&database->max_assigned)) -
+		outbox_backlog_rank(database, pg_atomic_read_u64(&place->read_up_to));
 
 	return (int64) pg_atomic_read_u64(&place->known_pending) + Max(unread, 0);
 }

@@ -153,7 +153,8 @@ child_has_event_id(const OutboxCatalog *catalog, int child, const pg_uuid_t *eve
 	ScanKeyInit(&key, LOG_EVENT_ID, BTEqualStrategyNumber, F_UUID_EQ, UUIDPGetDatum(event_id));
 	if (finds_event_id(catalog->log[child], catalog->log_event[child], &key, event_id))
 		return true;
-	for (int i = 0; i < outbox_event_id_key_count(catalog); i++)
+	/* The tables of 1.0.0 have no index on generated ids. */
+	for (int i = 0; !OidIsValid(catalog->resets) && i < outbox_event_id_key_count(catalog); i++)
 	{
 		int64		position = outbox_event_id_position(catalog, event_id, i);
 

@@ -2,8 +2,8 @@
  * event_id.c
  *	  Ids of events that the caller gave none: version 7 UUIDs that tell the event's position.
  *
- * So the library needs no index on them, which the tables of 1.0.0 lack: who has such an id finds the
- * event by its position. The position is multiplied by a number that the database drew when the extension was created, and
+ * The tables of 1.0.0 have no index on them, so there an event is found by the 46 bits of its position that its
+ * id holds. The position is multiplied by a number that the database drew when the extension was created, and
  * 28 bits are random: two databases make the same id as seldom as with a UUID of random bits alone.
  *
  * These numbers are the rows of outbox.id_key, which go wherever the events go: into a dump, by logical replication. So a

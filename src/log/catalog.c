@@ -65,7 +65,7 @@ look_up_objects(void)
 	{
 		catalog.log[i] = relation_named(schema, "log_%d", i);
 		catalog.log_position[i] = relation_named(schema, "log_%d_position", i);
-		catalog.log_event[i] = relation_named(schema, "log_%d_event", i);
+		catalog.log_event[i] = relation_named(schema, OidIsValid(catalog.resets) ? "log_%d_id" : "log_%d_event", i);
 		catalog.log_aggregate[i] = relation_named(schema, "log_%d_aggregate", i);
 		catalog.ledger[i] = relation_named(schema, "ledger_%d", i);
 		catalog.ledger_bucket[i] = relation_named(schema, "ledger_%d_bucket", i);

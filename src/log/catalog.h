@@ -20,7 +20,7 @@ typedef struct OutboxCatalog
 	uint64		generation;		/* another one whenever anything of this, or a key, may have changed */
 	Oid			log[OUTBOX_CHILDREN];
 	Oid			log_position[OUTBOX_CHILDREN];	/* unique index on (position) */
-	Oid			log_event[OUTBOX_CHILDREN]; /* unique index on (event_id), of rows whose id was given */
+	Oid			log_event[OUTBOX_CHILDREN]; /* unique index on (event_id); in the tables of 1.0.0, only of given ids */
 	Oid			log_aggregate[OUTBOX_CHILDREN]; /* index on (agg_key, position) */
 	Oid			ledger[OUTBOX_CHILDREN];
 	Oid			ledger_bucket[OUTBOX_CHILDREN]; /* index on (bucket) */

@@ -129,7 +129,7 @@ prepare_slot(OutboxDatabase *database, bool anew)
 				 errmsg("sequence outbox.position has a cache"),
 				 errdetail("Positions drawn ahead would break the order of an aggregate's events."),
 				 errhint("Run ALTER SEQUENCE outbox.position CACHE 1.")));
-	assigned = outbox_database_query("SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END FROM outbox.position");
+	assigned = outbox_database_query(OUTBOX_LAST_DRAWN);
 	/* Another extension's life may have left a higher value: set, don't raise. */
 	if (anew)
 	{
@@ -139,6 +139,8 @@ prepare_slot(OutboxDatabase *database, bool anew)
 	outbox_feed_raise_max_assigned(database, Max(assigned, 0));
 	outbox_ring_load(database);
 	outbox_feed_raise_max_assigned(database, outbox_position_survey(database));
+	outbox_position_find_gap(database);
+	pg_atomic_fetch_add_u32(&database->origin_changes, 1);
 	/* Events that were here before a start, or that a restore has brought, may have been sent already. */
 	outbox_ownership_note_sent(database, (int64) pg_atomic_read_u64(&database->max_assigned));
 	for (int slot = 0; slot < OUTBOX_SLOTS; slot++)
@@ -309,9 +311,16 @@ outbox_database_next_position(OutboxDatabase *database, Oid sequence)
 		position = outbox_position_draw_unshared(sequence);
 	else
 	{
-		/* Read before the draw: max_assigned never leads, so only a sequence that went back gives no higher number. */
-		int64		used = pg_atomic_read_u64(&database->max_assigned);
+		uint32		changes = pg_atomic_read_u32(&database->origin_changes);
+		int64		used;
 
+		if (pg_atomic_read_u32(&database->origin_checked) != changes)
+		{
+			(void) outbox_position_check_origin(database, sequence);
+			pg_atomic_write_u32(&database->origin_checked, changes);
+		}
+		/* Read before the draw: only a sequence that went back, or is about to jump, gives no higher number. */
+		used = pg_atomic_read_u64(&database->max_assigned);
 		position = nextval_internal(sequence, false);
 		if (position <= used)
 			position = outbox_position_draw_unused(database, sequence);

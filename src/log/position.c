@@ -7,21 +7,61 @@
  * acknowledgement of the first event would count for the second. So enqueue
  * compares each position with the highest used one (feed.c) and comes here if
  * it isn't higher.
+ *
+ * After a promotion or a restore, the tables don't show all used positions. The
+ * sequence then jumps to the clock, which rises faster than positions are drawn.
+ * Enqueue does that before it draws, so the jump needs no worker and cannot come late.
  */
 #include "log/position.h"
 
+#include "catalog/namespace.h"
 #include "commands/sequence.h"
 #include "miscadmin.h"
 #include "storage/lock.h"
+#include "utils/lsyscache.h"
 
 #include "log/ring.h"
 #include "log/standing.h"
 #include "runtime/extension.h"
+#include "runtime/feed.h"
+#include "runtime/relays.h"
 #include "schedule/tracker.h"
 
 /* In pg_locks: locktype advisory, objid 1, objsubid 102. */
 #define LOCK_CLASS_PREPARE_DATABASE 102
 #define LOCK_OBJECT_SEQUENCE 1
+
+/*
+ * This stands in for outbox.jump_target() with the SQL objects of earlier versions. They keep no record,
+ * so only this run of the server counts, and the sequence itself shows whether it has jumped in it.
+ */
+#define JUMP_TARGET_WITHOUT_RECORD \
+	"SELECT least(1e6 * extract(epoch FROM clock_timestamp() - start), 4e15)::bigint FROM (SELECT timestamptz '2026-01-01 UTC') s (start)" \
+	" WHERE %lld < least(1e6 * extract(epoch FROM pg_postmaster_start_time() - start), 4e15) AND (outbox.not_armed_because() IS NOT NULL" \
+	" OR pg_last_wal_replay_lsn() IS NOT NULL AND pg_walfile_name(pg_current_wal_lsn()) !~ '^00000001')"
+
+/* The SQL objects of earlier versions lack that sequence, and the functions that came with it. */
+static bool
+records_origin(void)
+{
+	return OidIsValid(get_relname_relid("origin", get_namespace_oid(OUTBOX_SCHEMA, false)));
+}
+
+/* Waits for the lock under which the sequence is moved, and begins statements of our own. */
+static void
+begin_moving(LOCKTAG *tag, OutboxOwnWork *work)
+{
+	SET_LOCKTAG_ADVISORY(*tag, MyDatabaseId, 0, LOCK_OBJECT_SEQUENCE, LOCK_CLASS_PREPARE_DATABASE);
+	(void) LockAcquire(tag, ExclusiveLock, false, false);
+	outbox_database_begin_own(work);
+}
+
+static void
+end_moving(const LOCKTAG *tag, const OutboxOwnWork *work)
+{
+	outbox_database_end_own(work);
+	LockRelease(tag, ExclusiveLock, false);
+}
 
 int64
 outbox_position_survey(OutboxDatabase *database)
@@ -41,6 +81,12 @@ outbox_position_survey(OutboxDatabase *database)
 		highest = Max(highest, Max(logged, recorded));
 	}
 	return highest;
+}
+
+static int64
+highest_used(OutboxDatabase *database)
+{
+	return database != NULL ? (int64) pg_atomic_read_u64(&database->max_assigned) : outbox_position_survey(NULL);
 }
 
 static void
@@ -76,12 +122,8 @@ draw_above(Oid sequence, int64 used)
 	while ((position = nextval_internal(sequence, false)) <= used)
 	{
 		CHECK_FOR_INTERRUPTS();
-		if (position >= used - 2 * (int64) MaxBackends)
-			continue;
-		(void) outbox_database_query(psprintf("SELECT setval('outbox.position', %lld)", (long long) used));
-		ereport(LOG,
-				(errmsg("sequence outbox.position was set back, and is moved past the used positions"),
-				 errdetail("It gave %lld, and positions up to %lld are used.", (long long) position, (long long) used)));
+		if (position < used - 2 * (int64) MaxBackends)
+			(void) outbox_database_query(psprintf("SELECT setval('outbox.position', %lld)", (long long) used));
 	}
 	return position;
 }
@@ -91,35 +133,93 @@ outbox_position_draw_unused(OutboxDatabase *database, Oid sequence)
 {
 	OutboxOwnWork work;
 	LOCKTAG tag;
+	int64 used;
 	int64 position;
 
-	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, LOCK_OBJECT_SEQUENCE, LOCK_CLASS_PREPARE_DATABASE);
-	(void) LockAcquire(&tag, ExclusiveLock, false, false);
-	outbox_database_begin_own(&work);
-	require_movable();
-	position = draw_above(sequence, database != NULL ? (int64) pg_atomic_read_u64(&database->max_assigned) : outbox_position_survey(NULL));
-	outbox_database_end_own(&work);
-	LockRelease(&tag, ExclusiveLock, false);
+	begin_moving(&tag, &work);
+	used = highest_used(database);
+	/* Another backend may have moved the sequence during the wait. */
+	position = nextval_internal(sequence, false);
+	if (position <= used)
+	{
+		require_movable();
+		ereport(LOG,
+				(errmsg("sequence outbox.position was set back, and is moved past the used positions"),
+				 errdetail("It gave %lld, and positions up to %lld are used.", (long long) position, (long long) used)));
+		position = draw_above(sequence, used);
+	}
+	end_moving(&tag, &work);
 	return position;
 }
 
-/* Without shared memory, each session reads the tables once and then remembers what it has drawn itself. */
+/* Estimates of the backlog leave this stretch out. With several jumps above the watermark, they also miss the events between those. */
+static void
+note_gap(OutboxDatabase *database, int64 highest)
+{
+	char *gaps = psprintf("outbox.position_gaps((SELECT coalesce(max(position), 0) FROM outbox.watermark), %lld)", (long long) highest);
+
+	if (!records_origin())
+		return;
+	pg_atomic_write_u64(&database->relays->gap_after, outbox_database_query(psprintf("SELECT min(after) FROM %s", gaps)));
+	pg_atomic_write_u64(&database->relays->gap_up_to, outbox_database_query(psprintf("SELECT max(up_to) FROM %s", gaps)));
+}
+
+void
+outbox_position_find_gap(OutboxDatabase *database)
+{
+	OutboxOwnWork work;
+	LOCKTAG tag;
+
+	begin_moving(&tag, &work);
+	note_gap(database, highest_used(database));
+	end_moving(&tag, &work);
+}
+
+int64
+outbox_position_check_origin(OutboxDatabase *database, Oid sequence)
+{
+	OutboxOwnWork work;
+	LOCKTAG tag;
+	int64 used;
+	int64 last;
+	int64 target;
+
+	begin_moving(&tag, &work);
+	used = highest_used(database);
+	last = outbox_database_query(OUTBOX_LAST_DRAWN);
+	target = outbox_database_query(psprintf(records_origin() ? "SELECT outbox.jump_target(%lld)" : JUMP_TARGET_WITHOUT_RECORD, (long long) Max(last, used)));
+	if (target > used)
+	{
+		if (last < used)
+			require_movable();
+		if (database != NULL)
+			note_gap(database, target);
+		/* Once max_assigned is raised, other backends find their numbers used and wait. A cancel must not leave it at that. */
+		HOLD_INTERRUPTS();
+		if (database != NULL)
+			outbox_feed_raise_max_assigned(database, target);
+		used = draw_above(sequence, target);
+		RESUME_INTERRUPTS();
+		/* No rollback undoes this, and it follows the jump in the WAL. */
+		if (records_origin())
+			(void) outbox_database_query("SELECT setval('outbox.origin', outbox.current_origin())");
+	}
+	end_moving(&tag, &work);
+	return used;
+}
+
+/* Without shared memory, each session reads the tables when the catalog's cache has changed, and otherwise remembers what it has drawn itself. */
 int64
 outbox_position_draw_unshared(Oid sequence)
 {
-	static Oid surveyed = InvalidOid;
+	static uint64 checked = 0;
 	static int64 used;
+	uint64 generation = outbox_database_catalog(false)->generation;
 	int64 position;
 
-	if (surveyed != sequence)
-	{
-		OutboxOwnWork work;
-
-		outbox_database_begin_own(&work);
-		used = outbox_position_survey(NULL);
-		outbox_database_end_own(&work);
-		surveyed = sequence;
-	}
+	if (checked != generation)
+		used = outbox_position_check_origin(NULL, sequence);
+	checked = generation;
 	position = nextval_internal(sequence, false);
 	used = position > used ? position : outbox_position_draw_unused(NULL, sequence);
 	return used;

@@ -9,6 +9,8 @@
 
 #include "runtime/shmem.h"
 
+#define OUTBOX_LAST_DRAWN "SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END FROM outbox.position"
+
 /*
  * The highest position that any table mentions. Notes in database, unless that is
  * NULL, which children hold events that outbox.ring doesn't account for. Inside
@@ -18,6 +20,12 @@ extern int64 outbox_position_survey(OutboxDatabase *database);
 
 /* For a caller that has drawn a used position: moves the sequence past all used ones, and draws again. */
 extern int64 outbox_position_draw_unused(OutboxDatabase *database, Oid sequence);
+
+/* Lets the sequence jump if the database may have forgotten events, and returns the highest used position. database may be NULL. */
+extern int64 outbox_position_check_origin(OutboxDatabase *database, Oid sequence);
+
+/* Tells shared memory of the jumps above the watermark, so that they do not count as pending events. */
+extern void outbox_position_find_gap(OutboxDatabase *database);
 
 /* Draws a position in a server that hasn't preloaded the library. */
 extern int64 outbox_position_draw_unshared(Oid sequence);

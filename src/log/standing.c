@@ -34,6 +34,7 @@
 #include "miscadmin.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
+#include "utils/inval.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
@@ -296,6 +297,13 @@ outbox_require_armed(PG_FUNCTION_ARGS)
 Datum
 outbox_tell_armed(PG_FUNCTION_ARGS)
 {
+	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+
+	/* The next event checks the origin again, even in this transaction. Without shared memory, the invalidation says so. */
+	if (database != NULL)
+		pg_atomic_fetch_add_u32(&database->origin_changes, 1);
+	else
+		CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->sequence);
 	has_asked = has_changed = has_loaded = true;
 	PG_RETURN_VOID();
 }
@@ -427,5 +435,5 @@ outbox_standing_xact_callback(XactEvent event, void *arg)
 void
 outbox_standing_note_update(void)
 {
-	has_changed = has_updated = true;
+	has_loaded = has_changed = has_updated = true;
 }

@@ -99,7 +99,8 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 	int64		oldest = PG_INT64_MAX;
 
 	for (int i = 0; i < relay->late.count; i++)
-		pending += relay->late.ranges[i].hi - relay->late.ranges[i].lo + 1;
+		pending += outbox_backlog_rank(relay->database, relay->late.ranges[i].hi) -
+			outbox_backlog_rank(relay->database, relay->late.ranges[i].lo - 1);
 	pg_atomic_write_u64(&self->known_pending, pending);
 	if (counts.aggregates == 0)
 	{

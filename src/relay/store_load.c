@@ -247,7 +247,7 @@ outbox_store_load(OutboxRelay *relay)
 	relay->settle_at = PG_INT64_MAX;
 	relay->more_to_read = true;
 	relay->keys_left_behind = true;
-	outbox_backlog_note_reread(relay->database, watermark + published);
+	outbox_backlog_note_reread(relay->database, outbox_backlog_rank(relay->database, watermark) + published);
 	pg_atomic_write_u64(&relay->self->read_up_to, relay->read_up_to);
 }
 

@@ -46,6 +46,8 @@ outbox_relays_shmem_init(OutboxDatabase *database, void *memory)
 {
 	database->relays = memory;
 	pg_atomic_init_u64(&database->relays->sent_up_to, 0);
+	pg_atomic_init_u64(&database->relays->gap_after, 0);
+	pg_atomic_init_u64(&database->relays->gap_up_to, 0);
 	pg_atomic_init_u64(&database->relays->watermark, 0);
 	for (int i = 0; i < OUTBOX_SLOTS; i++)
 		pg_atomic_init_u64(&database->relays->audited[i], 0);
@@ -186,6 +188,16 @@ outbox_shmem_rouse_relays(OutboxDatabase *database)
 	wake_relays(database, true);
 }
 
+/* What a position would be without the sequence's jump. Only differences of such numbers estimate a number of events. */
+int64
+outbox_backlog_rank(OutboxDatabase *database, int64 position)
+{
+	int64		after = pg_atomic_read_u64(&database->relays->gap_after);
+	int64		up_to = pg_atomic_read_u64(&database->relays->gap_up_to);
+
+	return position - Max(Min(position, up_to) - after, 0);
+}
+
 /* Events pending in all relays together, an upper bound; -1: no relay has said anything yet. */
 static int64
 pending(OutboxDatabase *database)
@@ -193,7 +205,7 @@ pending(OutboxDatabase *database)
 	int64		known = 0;
 	int64		read = PG_INT64_MAX;
 	int64		last_read = 0;
-	int64		assigned = pg_atomic_read_u64(&database->max_assigned);
+	int64		assigned = outbox_backlog_rank(database, pg_atomic_read_u64(&database->max_assigned));
 	int64		count;
 
 	for (int i = 0; i < OUTBOX_MAX_RELAYS; i++)
@@ -211,7 +223,7 @@ pending(OutboxDatabase *database)
 		read = last_read;
 	if (read == 0)
 		return -1;
-	count = known + Max(assigned - read, 0);
+	count = known + Max(assigned - outbox_backlog_rank(database, read), 0);
 	if (read < (int64) pg_atomic_read_u64(&database->relays->reread_up_to))
 		count = Min(count, Max(assigned - (int64) pg_atomic_read_u64(&database->relays->reread_done), 0));
 	return count;
@@ -228,7 +240,7 @@ outbox_backlog_note_reread(OutboxDatabase *database, int64 done)
 	int64		assigned = pg_atomic_read_u64(&database->max_assigned);
 	int64		count = pending(database);
 
-	pg_atomic_write_u64(&database->relays->reread_done, count < 0 ? done : Max(done, assigned - count));
+	pg_atomic_write_u64(&database->relays->reread_done, count < 0 ? done : Max(done, outbox_backlog_rank(database, assigned) - count));
 	pg_atomic_write_u64(&database->relays->reread_up_to, assigned);
 }
 

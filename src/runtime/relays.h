@@ -80,6 +80,8 @@ typedef struct OutboxRelays
 	LWLock		slots_lock;
 	SlotTable	slots;
 	pg_atomic_uint64 sent_up_to; /* no position above it was ever handed to a broker: doubt.c */
+	pg_atomic_uint64 gap_after; /* the sequence has jumped from this position */
+	pg_atomic_uint64 gap_up_to; /* to this one: position.c */
 	pg_atomic_uint64 watermark;	/* highest one known to be in the table */
 	pg_atomic_uint64 audited[OUTBOX_SLOTS]; /* each event of the slot up to here has a record, see audit.c */
 	pg_atomic_uint32 requests;	/* raised when operators have asked for something: store_requests.c */
@@ -129,6 +131,7 @@ extern bool outbox_shmem_is_barred(OutboxDatabase *database);
 extern int64 outbox_shmem_begin_lease(OutboxDatabase *database, int place);
 
 /* Enqueueing side: ERROR when outbox.max_pending is reached. */
+extern int64 outbox_backlog_rank(OutboxDatabase *database, int64 position);
 extern void outbox_backlog_check(OutboxDatabase *database);
 extern void outbox_backlog_note_reread(OutboxDatabase *database, int64 done);
 

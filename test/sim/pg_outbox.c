@@ -327,6 +327,17 @@ outbox_position_survey(OutboxDatabase *database)
 }
 
 int64
+outbox_position_check_origin(OutboxDatabase *database, Oid sequence)
+{
+	return 0;
+}
+
+void
+outbox_position_find_gap(OutboxDatabase *database)
+{
+}
+
+int64
 outbox_position_draw_unused(OutboxDatabase *database, Oid sequence)
 {
 	sim_fail("a position is drawn that is not above max_assigned");

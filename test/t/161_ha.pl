@@ -60,6 +60,7 @@ foreach my $round (@rounds)
 	is_deeply([ splice(@contradictions, 0, 10) ], [], "$round->{name}: what was committed and replicated is there, published, in order");
 	cmp_ok($figures->{events}, '>', 50, "$round->{name}: events");
 	cmp_ok($figures->{promote_to_publish}, '<', slack(5000), "$round->{name}: publishing goes on within 5 s of the promotion");
+	is($figures->{positions_twice}, 0, "$round->{name}: no position is given twice");
 	if ($round->{lag})
 	{
 		cmp_ok($figures->{lost}, '>', 0, "$round->{name}: what the standby hadn't received is lost");
