@@ -16,7 +16,7 @@ use JSON::PP;
 use OutboxLife;
 use OutboxTest;
 
-our @EXPORT = qw(ask make_stream stream_config stored use_stream wait_stream findings $QUICK_RETRIES);
+our @EXPORT = qw(ask make_stream stream_config stored use_stream give_up_stream wait_stream findings $QUICK_RETRIES);
 
 our $QUICK_RETRIES = "outbox.retry_base_delay = 50ms\noutbox.retry_max_delay = 300ms\njit = off\n";
 
@@ -71,6 +71,15 @@ sub use_stream
 	my ($node, $name, @settings) = @_;
 
 	alter_system($node, "outbox.stream = '$name'", "outbox.subject_template = '\L$name\E.{aggregate_type}.{aggregate_id}'", @settings);
+	return;
+}
+
+# A former stream that had events is lost if the relay has moved to a server or an account without it.
+sub give_up_stream
+{
+	my ($node, $name) = @_;
+
+	wait_for_query($node, 'postgres', "SELECT outbox.forget_loss('$name')") or croak "stream $name is not missed";
 	return;
 }
 

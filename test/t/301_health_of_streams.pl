@@ -48,6 +48,7 @@ my $free = login('free');
 my @quiet = (subjects => ['quiet.>'], duplicate_window => 100e6);
 make_stream($nats, 'QUIET', @quiet, no_ack => \1);
 use_stream($node, 'QUIET', $free, q{outbox.stream_config = ''});
+give_up_stream($node, 'OUTBOX');
 reason('critical', 'stream_trouble', 'has "no_ack" set');
 like(remedy('stream_trouble'), qr/^Set "no_ack" to false/, 'the remedy names no_ack');
 burst($node, $db, 'quiet', 5);
@@ -81,6 +82,7 @@ healthy('events flow');
 sub fill { return $node->safe_psql($db, "SELECT count(outbox.enqueue_text('fill', i::text, 'e', repeat('x', 10000))) FROM generate_series(1, $_[0]) i") }
 
 use_stream($node, 'SMALL', login('small'));
+give_up_stream($node, 'QUIET');
 ok(wait_stream($node, 'SMALL', 'active'), 'an account with 200 kB');
 fill(10);
 ok(wait_for_query($node, $db, 'SELECT account_bytes > 100000 FROM outbox.stream_facts()'), 'half of it is used');

@@ -32,6 +32,7 @@ burst($node, $db, 'three', 10);
 ok(wait_published($node, $db, 10), '... events are published');
 
 use_stream($node, 'TWO', "outbox.nats_url = '" . $two[0]->url . "'");
+give_up_stream($node, 'OUTBOX');
 ok(replicas('TWO', 1), 'one replica on a cluster of two');
 ok(findings($node, 'TWO', 'warning: has one replica on a cluster', $subjects), '... and lint() says so');
 $_->kill9 foreach @three, @two;
