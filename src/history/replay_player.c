@@ -164,6 +164,19 @@ note_trouble(OutboxPlayer *player, OutboxPlayerTrouble trouble, int64_t position
 		snprintf(player->text, sizeof(player->text), "%s", text);
 }
 
+/* Returns whether the sending goes on without a message that was refused. */
+static bool
+pass_over(OutboxPlayer *player, int64_t position, int code, const char *text)
+{
+	char		reason[BROKER_TEXT_SIZE];
+
+	if (player->lenient == NULL)
+		return false;
+	snprintf(reason, sizeof(reason), "JetStream error %d: %.200s", code, text);
+	player->lenient->refused(player->lenient, position, code != 0 ? reason : text);
+	return true;
+}
+
 bool
 outbox_player_send_to(OutboxPlayer *player, Broker *broker, const BrokerMessage *message, int64_t position, int64_t created_at,
 					  uint64_t aggregate)
@@ -174,6 +187,8 @@ outbox_player_send_to(OutboxPlayer *player, Broker *broker, const BrokerMessage 
 	int			code;
 
 	result = broker_publish(broker, message, played, &code, text);
+	if (result == BROKER_PUBLISH_REFUSED && pass_over(player, position, code, text))
+		return true;
 	if (result == BROKER_PUBLISH_REFUSED)
 		note_trouble(player, OUTBOX_PLAYER_REFUSED, position, code, text);
 	if (result != BROKER_PUBLISH_OK)
@@ -249,6 +264,8 @@ take(OutboxPlayer *player, const BrokerOutcome *outcome, int64_t now_us, OutboxL
 		player->duplicates += outcome->duplicate;
 		adjust_window(player, outcome->round_trip_us, now_us, live);
 	}
+	else if (is_refusal(outcome) && pass_over(player, played->position, outcome->code, outcome->text))
+		played->acked = played->passed_over = true;
 	else
 		note_trouble(player, is_refusal(outcome) ? OUTBOX_PLAYER_REFUSED : OUTBOX_PLAYER_UNKNOWN, played->position,
 					 outcome->code, outcome->text);
@@ -256,7 +273,7 @@ take(OutboxPlayer *player, const BrokerOutcome *outcome, int64_t now_us, OutboxL
 	{
 		player->reached = player->flight[player->head % OUTBOX_PLAYER_WINDOW].position;
 		player->reached_time = player->flight[player->head % OUTBOX_PLAYER_WINDOW].created_at;
-		player->done++;
+		player->done += !player->flight[player->head % OUTBOX_PLAYER_WINDOW].passed_over;
 		player->head++;
 	}
 }

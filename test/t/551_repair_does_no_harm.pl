@@ -128,5 +128,25 @@ sql(q{SELECT outbox.route('former', 'SMALL', 'small.{aggregate_id}', stream_conf
 repair_gives('FORMER', 'checked=20 missing=20 repaired=3', 'and take only the room that is free');
 is(payloads('SMALL'), '1 2 3 4 5 6 7 18 19 20', 'the newest of them get it');
 
+# ---------------------------------------------------- events that are refused
+
+route('NARROW', '{"max_msg_size": 2000}');
+events('NARROW', 10);
+sql(q{SELECT outbox.enqueue_text('narrow', '0', 'happened', repeat('1', 1580))});
+events('NARROW', 300);
+create_again('NARROW');
+events('NARROW', 1);
+like(run_remedy('NARROW'), qr/^NARROW\|31\d\|311\|0\|0\|0\|0\|310$/, 'an event that is too large with the headers of a replay holds up no other');
+like(unsent(), qr/^1\|.*10054/, 'it is listed with the answer of the stream');
+is(alarms('NARROW'), 1, 'and keeps the alarm');
+
+publish($node, 'moved', 5, aggregates => 1);
+publish($node, 'moved', 1, aggregates => 1, more => q{subject => 'outbox.own'});
+publish($node, 'moved', 5, aggregates => 1);
+$nats->tool('purge', 'OUTBOX');
+route('MOVED', '{}');
+repair_gives('OUTBOX', 'checked=11 missing=11 repaired=10', 'nor does one whose own subject belongs to another stream than its route');
+like(unsent(), qr/^1\|.*refused/, 'it is listed too');
+
 check_no_crash($node);
 done_testing();
