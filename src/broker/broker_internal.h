@@ -133,8 +133,6 @@ typedef struct BrokerStream
 	bool		acks_unseen;	/* it has acknowledged a message while it was not seen */
 	bool		account_denied;
 	bool		message_denied;
-	bool		takes_batches;
-	bool		takes_ttl;
 	bool		takes_schedules;
 	OutboxSubjectList subjects; /* that no other stream takes */
 } BrokerStream;
@@ -197,6 +195,12 @@ broker_payload(const natsMsg *msg)
 	return data == NULL ? "" : data;
 }
 
+static inline int64_t
+earlier(int64_t a, int64_t b)
+{
+	return a < b ? a : b;
+}
+
 /* broker_headers.c */
 extern bool broker_find_headers(const natsMsg *msg, const char **block, size_t *size);
 
@@ -207,6 +211,7 @@ extern bool broker_create_stream(BrokerSide *side, const BrokerWish *wish, Broke
 extern int64_t broker_now_us(void);
 extern int64_t broker_wall_us(void);
 extern void broker_text(char *target, const char *format, ...) __attribute__((format(printf, 2, 3)));
+extern natsStatus broker_name_inbox(const char *prefix, const char *suffix, char subject[BROKER_REPLY_SUBJECT_SIZE]);
 extern bool broker_subject_valid(const char *subject);
 extern const char *broker_nats_error(natsStatus status);
 extern BrokerPost *broker_post_create(void);

@@ -81,17 +81,12 @@ broker_side_open(BrokerSide *side)
 
 /* Subscribes to the answer of one more question, and writes its subject. */
 static natsStatus
-expect_answer(BrokerSide *side, char *subject, size_t size)
+expect_answer(BrokerSide *side, char subject[BROKER_REPLY_SUBJECT_SIZE])
 {
-	const char *prefix = side->settings->config.inbox_prefix;
-	natsInbox *inbox = NULL;
-	natsStatus status = natsInbox_Create(&inbox);
+	natsStatus status = broker_name_inbox(side->settings->config.inbox_prefix, ".0", subject);
 
-	if (status != NATS_OK)
-		return status;
-	snprintf(subject, size, "%s.%s.0", prefix[0] != '\0' ? prefix : "_INBOX", inbox + strlen("_INBOX."));
-	natsInbox_Destroy(inbox);
-	status = natsConnection_SubscribeSync(&side->answers[side->questions], side->nc, subject);
+	if (status == NATS_OK)
+		status = natsConnection_SubscribeSync(&side->answers[side->questions], side->nc, subject);
 	return status == NATS_OK ? natsSubscription_AutoUnsubscribe(side->answers[side->questions++], 1) : status;
 }
 
@@ -100,7 +95,7 @@ exchange(BrokerSide *side, const BrokerQuestion *question, natsMsg **answer)
 {
 	char reply[BROKER_REPLY_SUBJECT_SIZE];
 	natsMsg *request = NULL;
-	natsStatus status = expect_answer(side, reply, sizeof(reply));
+	natsStatus status = expect_answer(side, reply);
 
 	if (status == NATS_OK)
 		status = natsMsg_Create(&request, question->subject, reply, question->json, (int) strlen(question->json));

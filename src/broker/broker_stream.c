@@ -83,9 +83,6 @@ look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *te
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
 	stream->few_peers_since_us = 0;
 	stream->single_interest_us = facts->interest_retention && facts->replicas <= 1 ? broker_now_us() : 0;
-	/* A republished message keeps the headers of its batch, and the stream that gets it would refuse it for them. */
-	stream->takes_batches = facts->allows_atomic && !facts->republishes;
-	stream->takes_ttl = facts->allows_ttl;
 	stream->takes_schedules = facts->allows_schedules && outbox_subject_list_covers(&stream->subjects, wish->schedule_subjects);
 	text[0] = '\0';
 	if (facts->no_ack)
@@ -121,7 +118,7 @@ forget(BrokerStream *stream)
 		stream->subjects.length = 0;
 	stream->facts = (OutboxStreamFacts) {0};
 	stream->single_interest_us = 0;
-	stream->hidden = stream->takes_batches = stream->takes_ttl = stream->takes_schedules = false;
+	stream->hidden = stream->takes_schedules = false;
 }
 
 /* The API has not shown the stream. Returns what is to be seen after the probe, and perhaps a creation. */

@@ -21,12 +21,6 @@
 /* For ten seconds after its start, a replica may answer in place of a leader that is at work. */
 #define REPLICA_START_US (15 * INT64_C(1000000))
 
-static int64_t
-earlier(int64_t a, int64_t b)
-{
-	return a < b ? a : b;
-}
-
 uint32_t
 broker_library_version(void)
 {
@@ -305,8 +299,9 @@ broker_get_status(const Broker *broker, BrokerStatus *status)
 		status->discards_unwanted = broker->stream.facts.interest_retention;
 		status->hidden = broker->stream.hidden;
 		status->facts = broker->stream.facts;
-		status->takes_batches = broker->stream.takes_batches;
-		status->takes_ttl = broker->stream.takes_ttl;
+		/* A republished message keeps the headers of its batch, and the stream that gets it would refuse it for them. */
+		status->takes_batches = status->facts.allows_atomic && !status->facts.republishes;
+		status->takes_ttl = status->facts.allows_ttl;
 		status->takes_schedules = broker->stream.takes_schedules;
 	}
 	else

@@ -20,12 +20,6 @@
 /* The back-off for a missing stream stops here during a pause, so that the stream is created soon after the pause ends. */
 #define PAUSED_RECHECK_US INT64_C(1000000)
 
-static int64_t
-earlier(int64_t a, int64_t b)
-{
-	return a < b ? a : b;
-}
-
 static void
 set_state(Broker *broker, BrokerState state)
 {

@@ -230,7 +230,7 @@ begin_added(AddedHeaders *added, const BrokerLink *link, const BrokerMessage *me
 		added->list[added->count++] = (BrokerHeader) {"Nats-Schedule", message->schedule};
 		added->list[added->count++] = (BrokerHeader) {"Nats-Schedule-Target", message->subject};
 	}
-	if (message->ttl != NULL && link->stream.takes_ttl)
+	if (message->ttl != NULL && link->stream.facts.allows_ttl)
 		added->list[added->count++] = (BrokerHeader) {scheduled ? "Nats-Schedule-TTL" : "Nats-TTL", message->ttl};
 }
 

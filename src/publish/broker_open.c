@@ -215,18 +215,12 @@ connect_link(BrokerLink *link, const BrokerServer *server, natsOptions *options)
 static natsStatus
 subscribe_link(BrokerLink *link)
 {
-	const char *prefix = link->settings->config.inbox_prefix;
-	natsInbox  *inbox = NULL;
 	char		subject[sizeof(link->reply_subject)];
-	natsStatus	status = natsInbox_Create(&inbox);
+	natsStatus	status = broker_name_inbox(link->settings->config.inbox_prefix, ".", link->reply_subject);
 
 	if (status != NATS_OK)
 		return status;
-	/* "_INBOX." and something unique, or that behind a prefix of our own. */
-	link->prefix_len = snprintf(link->reply_subject, sizeof(link->reply_subject), "%s%s%s.", prefix,
-								prefix[0] != '\0' ? "." : "",
-								prefix[0] != '\0' ? inbox + strlen("_INBOX.") : inbox);
-	natsInbox_Destroy(inbox);
+	link->prefix_len = (int) strlen(link->reply_subject);
 	if (link->prefix_len + BROKER_TOKEN_LEN >= (int) sizeof(link->reply_subject))
 		return NATS_INSUFFICIENT_BUFFER;
 

@@ -61,12 +61,6 @@ tell_progress(BrokerConsumer *consumer)
 	free(replies);
 }
 
-static int64_t
-earlier(int64_t a, int64_t b)
-{
-	return a < b ? a : b;
-}
-
 static bool
 is_over(BrokerConsumer *consumer)
 {

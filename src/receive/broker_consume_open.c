@@ -172,17 +172,24 @@ is_probe(const jsConsumerInfo *info)
 	return description != NULL && strcmp(description, PROBE) == 0;
 }
 
+/* Returns whether the consumer delivers what ours would; its ack wait and window can be changed in place. */
+static bool
+is_like_ours(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const jsConsumerConfig *found = info->Config;
+
+	return !is_probe(info) && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 && found->BackOffLen == 0 &&
+		found->OptStartTime == 0 && !found->HeadersOnly &&
+		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, consumer->config.filter) == 0;
+}
+
 /* Whether the consumer that is there is as it would be made, stands at the position, and nothing of it is under way. */
 static bool
 is_clean(const BrokerConsumer *consumer, const jsConsumerInfo *info)
 {
 	const BrokerConsumeConfig *config = &consumer->config;
-	const jsConsumerConfig *found = info->Config;
 
-	return !is_probe(info) && info->NumAckPending == 0 && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 &&
-		found->BackOffLen == 0 && found->OptStartTime == 0 && !found->HeadersOnly &&
-		found->AckWait == (int64_t) config->ack_wait_ms * 1000000 &&
-		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, config->filter) == 0 &&
+	return is_like_ours(consumer, info) && info->NumAckPending == 0 && info->Config->AckWait == (int64_t) config->ack_wait_ms * 1000000 &&
 		(!config->has_position || (info->Delivered.Stream == config->position && !consumer->status.stream_is_new));
 }
 
@@ -320,17 +327,6 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 	consumer->status.position = config->position;
 	pthread_mutex_unlock(&consumer->lock);
 	return true;
-}
-
-/* Returns whether the consumer delivers what ours would; its ack wait and window can be changed in place. */
-static bool
-is_like_ours(const BrokerConsumer *consumer, const jsConsumerInfo *info)
-{
-	const jsConsumerConfig *found = info->Config;
-
-	return !is_probe(info) && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 && found->BackOffLen == 0 &&
-		found->OptStartTime == 0 && !found->HeadersOnly &&
-		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, consumer->config.filter) == 0;
 }
 
 /* Returns whether the server has acknowledgements that the owner has lost, as after a failover or a restore of its database. */
@@ -544,15 +540,10 @@ prepare(BrokerConsumer *consumer, char *error)
 static bool
 subscribe(BrokerConsumer *consumer, char *error)
 {
-	const char *prefix = consumer->settings->config.inbox_prefix;
-	natsInbox  *inbox = NULL;
-	natsStatus	status = natsInbox_Create(&inbox);
+	natsStatus	status = broker_name_inbox(consumer->settings->config.inbox_prefix, "", consumer->inbox);
 
 	if (status == NATS_OK)
 	{
-		snprintf(consumer->inbox, sizeof(consumer->inbox), "%s%s%s", prefix, prefix[0] != '\0' ? "." : "",
-				 prefix[0] != '\0' ? inbox + strlen("_INBOX.") : inbox);
-		natsInbox_Destroy(inbox);
 		/* For take_complete(). */
 		atomic_fetch_add(&consumer->holders, 1);
 		status = natsConnection_Subscribe(&consumer->sub, consumer->nc, consumer->inbox, broker_consume_receive, consumer);

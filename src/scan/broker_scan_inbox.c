@@ -73,13 +73,10 @@ receive(natsConnection *nc, natsSubscription *sub, natsMsg *msg, void *closure)
 static natsStatus
 subscribe(BrokerInbox *inbox, const char *prefix)
 {
-	natsInbox *name = NULL;
-	natsStatus status = natsInbox_Create(&name);
+	natsStatus status = broker_name_inbox(prefix, "", inbox->subject);
 
 	if (status != NATS_OK)
 		return status;
-	snprintf(inbox->subject, sizeof(inbox->subject), "%s.%s", prefix[0] != '\0' ? prefix : "_INBOX", name + strlen("_INBOX."));
-	natsInbox_Destroy(name);
 	atomic_store(&inbox->holders, 2);
 	status = natsConnection_Subscribe(&inbox->sub, inbox->nc, inbox->subject, receive, inbox);
 	if (status == NATS_OK)

@@ -201,7 +201,7 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	max_payload += fuzz_take_byte(&input);
 	take_message(&input, &message);
 	link = fake_nats_link(&connection, NULL, max_payload);
-	link->stream.takes_ttl = message.takes_ttl;
+	link->stream.facts.allows_ttl = message.takes_ttl;
 	link->stream.takes_schedules = message.takes_schedules;
 	memset(text, 0x5a, sizeof(text));
 	result = broker_message_publish(link, &trash, &message.message, 1, 2, text);
