@@ -295,8 +295,6 @@ broker_get_status(const Broker *broker, BrokerStatus *status)
 	{
 		memcpy(status->server, broker->link->server, BROKER_TEXT_SIZE);
 		memcpy(status->text, broker->stream_text, BROKER_TEXT_SIZE);
-		status->duplicate_window_ms = broker->stream.facts.duplicate_window_ns / 1000000;
-		status->discards_unwanted = broker->stream.facts.interest_retention;
 		status->hidden = broker->stream.hidden;
 		status->facts = broker->stream.facts;
 		/* A republished message keeps the headers of its batch, and the stream that gets it would refuse it for them. */

@@ -38,8 +38,6 @@ typedef struct BrokerStatus
 	bool		takes_batches;	/* ONLINE: the stream does */
 	bool		takes_ttl;		/* ONLINE: the stream takes a time to live for each message */
 	bool		takes_schedules;	/* ONLINE: the stream keeps messages until their time */
-	int64_t		duplicate_window_ms;	/* ONLINE: the stream's; 0: unknown */
-	bool		discards_unwanted;	/* ONLINE: the stream keeps only what a consumer waits for */
 	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
 	uint64_t	looks;			/* changes whenever hidden or facts may have changed */
 	OutboxStreamFacts facts;	/* ONLINE. With no_ack, no message is taken */

@@ -27,10 +27,6 @@
 /* A line is refused only by a limit that was measured so recently. */
 #define LINE_FRESH_US (2 * SECOND_US)
 
-#define ERR_ACCOUNT_RESOURCES 10002
-#define ERR_UNAVAILABLE 10008
-#define ERR_STORE_FAILED 10077
-
 /* A leader that has just stepped down answers with this status, and without an err_code. */
 #define ERR_NOT_LEADER 503
 
@@ -130,12 +126,12 @@ void
 broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome)
 {
 	const OutboxStreamFacts *facts = &broker->stream.facts;
-	bool over_stream = outcome->code == ERR_STORE_FAILED && facts->max_bytes != 0 && size > facts->max_bytes;
-	bool over_account = outcome->code == ERR_ACCOUNT_RESOURCES && facts->account_max_bytes != 0 && size > facts->account_max_bytes;
+	bool over_stream = outcome->code == JSStreamStoreFailedErr && facts->max_bytes != 0 && size > facts->max_bytes;
+	bool over_account = outcome->code == JSAccountResourcesExceededErr && facts->account_max_bytes != 0 && size > facts->account_max_bytes;
 
 	broker_watch_glance_soon(broker);
-	outcome->may_pass = outcome->code == ERR_UNAVAILABLE || outcome->code == ERR_NOT_LEADER ||
-		(outcome->code == ERR_STORE_FAILED && strstr(outcome->text, "closed") != NULL);
+	outcome->may_pass = outcome->code == JSClusterNotAvailErr || outcome->code == ERR_NOT_LEADER ||
+		(outcome->code == JSStreamStoreFailedErr && strstr(outcome->text, "closed") != NULL);
 	if (outcome->count > 1)
 		return;
 	if (over_account || (over_stream && strstr(outcome->text, "maximum bytes") != NULL))
@@ -143,7 +139,7 @@ broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome)
 					over_stream ? "stream's max_bytes" : "account's limit", (long long) (over_stream ? facts->max_bytes : facts->account_max_bytes),
 					outcome->code, outcome->text);
 	/* Older servers spell it "message to large". */
-	else if (outcome->code == ERR_STORE_FAILED && strncmp(outcome->text, "message to", strlen("message to")) == 0 && strstr(outcome->text, " large") != NULL)
+	else if (outcome->code == JSStreamStoreFailedErr && strncmp(outcome->text, "message to", strlen("message to")) == 0 && strstr(outcome->text, " large") != NULL)
 		broker_text(outcome->text, "%lld bytes can never be stored (JetStream error %d: %s)", (long long) size, outcome->code, outcome->text);
 	else
 		return;

@@ -80,16 +80,16 @@ log_news(OutboxDestination *destination, const BrokerStatus *broker, OutboxRelay
 
 /* Another stream, or this one with other settings, is to be warned of anew. */
 static bool
-is_news_of_stream(OutboxWarned *warned, const BrokerStatus *broker, int64 gap)
+is_news_of_stream(OutboxWarned *warned, const BrokerStatus *broker, int64 window_ms, int64 gap)
 {
 	/* Offline or not permitted to look, nothing is known of it. */
-	if (broker->duplicate_window_ms == 0 && !broker->discards_unwanted)
+	if (window_ms == 0 && !broker->facts.interest_retention)
 		return false;
-	if (warned->window == broker->duplicate_window_ms && warned->gap == gap && warned->discards == broker->discards_unwanted)
+	if (warned->window == window_ms && warned->gap == gap && warned->discards == broker->facts.interest_retention)
 		return false;
-	warned->window = broker->duplicate_window_ms;
+	warned->window = window_ms;
 	warned->gap = gap;
-	warned->discards = broker->discards_unwanted;
+	warned->discards = broker->facts.interest_retention;
 	return true;
 }
 
@@ -97,19 +97,20 @@ is_news_of_stream(OutboxWarned *warned, const BrokerStatus *broker, int64 gap)
 static void
 warn_of_stream(OutboxDestination *destination, const BrokerStatus *broker)
 {
+	int64		window_ms = broker->facts.duplicate_window_ns / 1000000;
 	/* So much later than its first copy an event may be sent again. */
 	int64		gap = (int64) outbox_ack_timeout + outbox_retry_max_delay;
 
-	if (!is_news_of_stream(&destination->warned, broker, gap))
+	if (!is_news_of_stream(&destination->warned, broker, window_ms, gap))
 		return;
-	if (broker->duplicate_window_ms != 0 && broker->duplicate_window_ms < gap)
+	if (window_ms != 0 && window_ms < gap)
 		ereport(WARNING,
 				(errcode(ERRCODE_WARNING),
 				 errmsg("duplicate window of stream \"%s\" is shorter than the time between an event's repetitions", destination->stream),
 				 errdetail("The window is %lld ms; \"outbox.ack_timeout\" and \"outbox.retry_max_delay\" are %lld ms together.",
-						   (long long) broker->duplicate_window_ms, (long long) gap),
+						   (long long) window_ms, (long long) gap),
 				 errhint("Make the window longer or the delay shorter, lest the stream store an event twice. See docs/failures.md, \"Duplicate window too short\".")));
-	if (broker->discards_unwanted)
+	if (broker->facts.interest_retention)
 		ereport(WARNING,
 				(errcode(ERRCODE_WARNING),
 				 errmsg("stream \"%s\" discards what nobody waits for", destination->stream),
