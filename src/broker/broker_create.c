@@ -60,11 +60,11 @@ refuses_replicas(BrokerSide *side, const AckReply *refusal, BrokerStream *stream
 
 /* Gives up a default that may have caused the refusal. False if there is none. */
 static bool
-ask_for_less(BrokerSide *side, const BrokerWish *wish, const AckReply *refusal, OutboxStreamDefaults *defaults, BrokerStream *stream)
+ask_for_less(BrokerSide *side, const AckReply *refusal, OutboxStreamDefaults *defaults, BrokerStream *stream)
 {
 	bool invalid = refusal->error_code == ERR_INVALID_CONFIG;
 
-	if (defaults->replicas > 1 && !outbox_stream_config_has(wish->config, "num_replicas") &&
+	if (defaults->replicas > 1 && !outbox_stream_config_has(side->settings->config.stream_config, "num_replicas") &&
 		(refuses_replicas(side, refusal, stream) || (invalid && strstr(refusal->description, "replica") != NULL)))
 		defaults->replicas = 1;
 	else if (invalid && defaults->duplicate_window_ms != 0 && strstr(refusal->description, "duplicate") != NULL)
@@ -77,30 +77,30 @@ ask_for_less(BrokerSide *side, const BrokerWish *wish, const AckReply *refusal, 
 }
 
 static const char *
-advice(const BrokerWish *wish, int code)
+advice(const BrokerConfig *config, int code)
 {
 	if (code == ERR_MAX_BYTES_REQUIRED || code == ERR_MAX_STREAM_BYTES)
 		return "; set \"max_bytes\" in outbox.stream_config";
 	if (code == ERR_NO_PEERS || code == ERR_NOT_CLUSTERED)
 		return "; see \"num_replicas\" and \"placement\" in outbox.stream_config";
-	if (wish->config[0] != '\0' && (code == ERR_INVALID_CONFIG || code == ERR_INVALID_JSON || code == ERR_STORAGE_RESOURCES))
+	if (config->stream_config[0] != '\0' && (code == ERR_INVALID_CONFIG || code == ERR_INVALID_JSON || code == ERR_STORAGE_RESOURCES))
 		return "; see outbox.stream_config";
 	return "";
 }
 
 /* Without an answer from JetStream, refusal has the code 0 and the reason. */
 static bool
-request_stream(BrokerSide *side, const BrokerWish *wish, const OutboxStreamDefaults *defaults, AckReply *refusal)
+request_stream(BrokerSide *side, const OutboxStreamDefaults *defaults, AckReply *refusal)
 {
 	OutboxBuffer request = {0};
 	natsMsg *answer = NULL;
 	bool created;
 
-	outbox_stream_config_merge(wish->config, defaults, &request);
+	outbox_stream_config_merge(side->settings->config.stream_config, defaults, &request);
 	if (request.no_memory)
 		broker_text(side->error, "out of memory");
 	else
-		(void) broker_side_ask(side, "STREAM.CREATE.", wish->name, request.data, side->settings->config.connect_timeout_ms, &answer);
+		(void) broker_side_ask(side, "STREAM.CREATE.", defaults->name, request.data, side->settings->config.connect_timeout_ms, &answer);
 	free(request.data);
 	created = !broker_side_read_refusal(side, answer, refusal);
 	natsMsg_Destroy(answer);
@@ -109,22 +109,23 @@ request_stream(BrokerSide *side, const BrokerWish *wish, const OutboxStreamDefau
 
 /* True if the stream exists now, whoever created it. Otherwise text says why it doesn't. */
 bool
-broker_create_stream(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *text)
+broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text)
 {
+	const BrokerConfig *config = &side->settings->config;
 	OutboxStreamDefaults defaults = {
-		.name = wish->name,
-		.subjects = wish->subjects,
+		.name = config->stream,
+		.subjects = config->stream_subjects,
 		.replicas = REPLICAS,
-		.duplicate_window_ms = wish->duplicate_window_ms,
+		.duplicate_window_ms = config->duplicate_window_ms,
 		.abilities = true,
 	};
 	AckReply refusal;
 
 	do
 	{
-		if (request_stream(side, wish, &defaults, &refusal) || refusal.error_code == ERR_NAME_IN_USE)
+		if (request_stream(side, &defaults, &refusal) || refusal.error_code == ERR_NAME_IN_USE)
 			return true;
-	} while (ask_for_less(side, wish, &refusal, &defaults, stream));
-	broker_side_describe(text, "create", wish, &refusal, advice(wish, refusal.error_code));
+	} while (ask_for_less(side, &refusal, &defaults, stream));
+	broker_side_describe(side, text, "create", &refusal, advice(config, refusal.error_code));
 	return false;
 }

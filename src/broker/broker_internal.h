@@ -107,18 +107,6 @@ typedef struct BrokerSettings
 	bool		tls_wanted;		/* by the scheme of any */
 } BrokerSettings;
 
-/* The stream that is wanted. The strings belong to the settings. */
-typedef struct BrokerWish
-{
-	const char *name;
-	const char *subjects;
-	const char *schedule_subjects;
-	const char *config;
-	int			duplicate_window_ms;
-	bool		create;
-	bool		watch;
-} BrokerWish;
-
 /* What is known of a stream and of the way to it; all zero: nothing. */
 typedef struct BrokerStream
 {
@@ -177,14 +165,14 @@ extern void broker_side_close(BrokerSide *side);
 extern natsStatus broker_side_request(BrokerSide *side, const BrokerQuestion *question, natsMsg **answer);
 extern natsStatus broker_side_ask(BrokerSide *side, const char *what, const char *name, const char *json, int timeout_ms, natsMsg **answer);
 extern bool broker_side_read_refusal(const BrokerSide *side, natsMsg *answer, AckReply *refusal);
-extern void broker_side_describe(char *text, const char *action, const BrokerWish *wish, const AckReply *refusal, const char *advice);
+extern void broker_side_describe(const BrokerSide *side, char *text, const char *action, const AckReply *refusal, const char *advice);
 extern int	broker_side_known_servers(BrokerSide *side);
 extern int	broker_side_measure_line(BrokerSide *side, int suspect, int known);
 
 /* broker_stream.c */
 extern BrokerSight broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, char *text);
-extern BrokerSight broker_stream_look(BrokerSide *side, const BrokerWish *wish, bool glance, BrokerStream *stream, char *text);
-extern bool broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed *named, BrokerStream *stream);
+extern BrokerSight broker_stream_look(BrokerSide *side, bool glance, bool may_create, BrokerStream *stream, char *text);
+extern bool broker_stream_has_replaced(BrokerSide *side, const BrokerNamed *named, BrokerStream *stream);
 
 /* Never NULL, which libnats gives for an empty payload since 3.14. */
 static inline const char *
@@ -205,7 +193,7 @@ earlier(int64_t a, int64_t b)
 extern bool broker_find_headers(const natsMsg *msg, const char **block, size_t *size);
 
 /* broker_create.c */
-extern bool broker_create_stream(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *text);
+extern bool broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text);
 
 /* broker_text.c */
 extern int64_t broker_now_us(void);

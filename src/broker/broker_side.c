@@ -159,14 +159,16 @@ broker_side_read_refusal(const BrokerSide *side, natsMsg *answer, AckReply *refu
 }
 
 void
-broker_side_describe(char *text, const char *action, const BrokerWish *wish, const AckReply *refusal, const char *advice)
+broker_side_describe(const BrokerSide *side, char *text, const char *action, const AckReply *refusal, const char *advice)
 {
+	const char *name = side->settings->config.stream;
+
 	if (refusal->error_code == JSNotEnabledErr)
-		broker_text(text, "could not %s stream \"%s\": JetStream is not available", action, wish->name);
+		broker_text(text, "could not %s stream \"%s\": JetStream is not available", action, name);
 	else if (refusal->error_code != 0)
-		broker_text(text, "could not %s stream \"%s\": %s (%d)%s", action, wish->name, refusal->description, refusal->error_code, advice);
+		broker_text(text, "could not %s stream \"%s\": %s (%d)%s", action, name, refusal->description, refusal->error_code, advice);
 	else
-		broker_text(text, "could not %s stream \"%s\": %s", action, wish->name, refusal->description);
+		broker_text(text, "could not %s stream \"%s\": %s", action, name, refusal->description);
 }
 
 /* How many servers are known of: from the list of URLs, or from what the server says of its cluster. */

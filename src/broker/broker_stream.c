@@ -62,7 +62,7 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	}
 	if (reason != refusal.description)
 		snprintf(refusal.description, sizeof(refusal.description), "%s", reason);
-	broker_side_describe(text, "look up", &(BrokerWish) {.name = config->stream}, &refusal, "");
+	broker_side_describe(side, text, "look up", &refusal, "");
 	if (side->denied)
 		return BROKER_SIGHT_NO_API;
 	if (status != NATS_NO_RESPONDERS && refusal.error_code != JSNotEnabledErr && refusal.error_code != JSNotEnabledForAccountErr)
@@ -73,8 +73,9 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 
 /* Asks the stream, and concludes from the answer what may be published to it. */
 static BrokerSight
-look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *text)
+look_up(BrokerSide *side, BrokerStream *stream, char *text)
 {
+	const BrokerConfig *config = &side->settings->config;
 	const OutboxStreamFacts *facts = &stream->facts;
 	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
@@ -83,25 +84,26 @@ look_up(BrokerSide *side, const BrokerWish *wish, BrokerStream *stream, char *te
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
 	stream->few_peers_since_us = 0;
 	stream->single_interest_us = facts->interest_retention && facts->replicas <= 1 ? broker_now_us() : 0;
-	stream->takes_schedules = facts->allows_schedules && outbox_subject_list_covers(&stream->subjects, wish->schedule_subjects);
+	stream->takes_schedules = facts->allows_schedules && outbox_subject_list_covers(&stream->subjects, config->schedule_subjects);
 	text[0] = '\0';
 	if (facts->no_ack)
-		broker_text(text, "stream \"%s\" has \"no_ack\" set and acknowledges nothing, so publishing is paused", wish->name);
+		broker_text(text, "stream \"%s\" has \"no_ack\" set and acknowledges nothing, so publishing is paused", config->stream);
 	return sight;
 }
 
-/* Finds the stream that takes the wish's subjects; its name is empty if none answers. */
+/* Finds the stream that takes our subjects; its name is empty if none answers. */
 static void
-probe(BrokerSide *side, const BrokerWish *wish, char name[ACK_STREAM_SIZE])
+probe(BrokerSide *side, char name[ACK_STREAM_SIZE])
 {
-	size_t prefix_len = strcspn(wish->subjects, ">");
+	const BrokerConfig *config = &side->settings->config;
+	size_t prefix_len = strcspn(config->stream_subjects, ">");
 	char subject[4096];
-	BrokerQuestion question = {subject, "", IMPOSSIBLE_NAME, side->settings->config.connect_timeout_ms};
+	BrokerQuestion question = {subject, "", IMPOSSIBLE_NAME, config->connect_timeout_ms};
 	natsMsg *answer = NULL;
 	AckReply refusal;
 
 	name[0] = '\0';
-	snprintf(subject, sizeof(subject), "%.*s%s", (int) prefix_len, wish->subjects, wish->subjects[prefix_len] == '>' ? PROBE_TOKEN : "");
+	snprintf(subject, sizeof(subject), "%.*s%s", (int) prefix_len, config->stream_subjects, config->stream_subjects[prefix_len] == '>' ? PROBE_TOKEN : "");
 	if (!broker_subject_valid(subject))
 		return;
 	(void) broker_side_request(side, &question, &answer);
@@ -123,18 +125,19 @@ forget(BrokerStream *stream)
 
 /* The API has not shown the stream. Returns what is to be seen after the probe, and perhaps a creation. */
 static BrokerSight
-search(BrokerSide *side, const BrokerWish *wish, BrokerSight sight, BrokerStream *stream, char *text)
+search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *stream, char *text)
 {
+	const BrokerConfig *config = &side->settings->config;
 	char taker[ACK_STREAM_SIZE];
-	bool creates = sight == BROKER_SIGHT_ABSENT && wish->create;
+	bool creates = sight == BROKER_SIGHT_ABSENT && may_create;
 
-	probe(side, wish, taker);
+	probe(side, taker);
 	if (taker[0] != '\0')
 		stream->subjects.length = 0;
-	if (taker[0] != '\0' && strcmp(taker, wish->name) != 0)
+	if (taker[0] != '\0' && strcmp(taker, config->stream) != 0)
 	{
 		if (creates)
-			broker_text(text, "could not create stream \"%s\": its subjects overlap with those of stream \"%s\"", wish->name, taker);
+			broker_text(text, "could not create stream \"%s\": its subjects overlap with those of stream \"%s\"", config->stream, taker);
 		else if (sight != BROKER_SIGHT_NONE)
 			broker_text(text, "%s; stream \"%s\" takes its subjects", text, taker);
 		return sight;
@@ -142,17 +145,17 @@ search(BrokerSide *side, const BrokerWish *wish, BrokerSight sight, BrokerStream
 	/* The hub may only be out of reach. A stream created now would take its events from here on. */
 	if (taker[0] == '\0' && creates && stream->elsewhere)
 	{
-		broker_text(text, "stream \"%s\" is in another domain or account, and does not answer now", wish->name);
+		broker_text(text, "stream \"%s\" is in another domain or account, and does not answer now", config->stream);
 		return sight;
 	}
 	if (taker[0] == '\0')
-		return creates && broker_create_stream(side, wish, stream, text) ? look_up(side, wish, stream, text) : sight;
+		return creates && broker_create_stream(side, stream, text) ? look_up(side, stream, text) : sight;
 
 	/* Only this answer shows that the subjects are the stream's. After silence, another stream may take some of them. */
-	outbox_subject_list_add(&stream->subjects, wish->subjects);
+	outbox_subject_list_add(&stream->subjects, config->stream_subjects);
 	/* Another relay may have created it since we looked. */
 	if (sight == BROKER_SIGHT_ABSENT)
-		sight = look_up(side, wish, stream, text);
+		sight = look_up(side, stream, text);
 	if (sight == BROKER_SIGHT_ABSENT || sight == BROKER_SIGHT_NO_API)
 	{
 		stream->hidden = true;
@@ -180,25 +183,25 @@ look_at_account(BrokerSide *side, BrokerStream *stream)
  * API: it sends no probe and creates nothing.
  */
 BrokerSight
-broker_stream_look(BrokerSide *side, const BrokerWish *wish, bool glance, BrokerStream *stream, char *text)
+broker_stream_look(BrokerSide *side, bool glance, bool may_create, BrokerStream *stream, char *text)
 {
-	BrokerSight sight = look_up(side, wish, stream, text);
+	BrokerSight sight = look_up(side, stream, text);
 
 	if (sight != BROKER_SIGHT_SEEN && !glance)
 	{
 		if (sight != BROKER_SIGHT_NONE)
 			forget(stream);
 		if (sight != BROKER_SIGHT_NONE || stream->subjects.length == 0)
-			sight = search(side, wish, sight, stream, text);
+			sight = search(side, sight, may_create, stream, text);
 	}
-	if (sight == BROKER_SIGHT_SEEN && wish->watch && !stream->account_denied)
+	if (sight == BROKER_SIGHT_SEEN && side->settings->config.stream_watch && !stream->account_denied)
 		look_at_account(side, stream);
 	return sight;
 }
 
 /* Whether the stream, which was just seen, has another message in the place of this one. A denied user is not made to ask again. */
 bool
-broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed *named, BrokerStream *stream)
+broker_stream_has_replaced(BrokerSide *side, const BrokerNamed *named, BrokerStream *stream)
 {
 	const OutboxStreamExtent *extent = &stream->extent;
 	char json[48];
@@ -209,7 +212,7 @@ broker_stream_has_replaced(BrokerSide *side, const char *name, const BrokerNamed
 		named->sequence < (uint64_t) extent->first_sequence || named->sequence > (uint64_t) extent->last_sequence)
 		return false;
 	snprintf(json, sizeof(json), "{\"seq\":%llu}", (unsigned long long) named->sequence);
-	stream->message_denied = broker_side_ask(side, "STREAM.MSG.GET.", name, json, side->settings->config.connect_timeout_ms, &answer) == NATS_NOT_PERMITTED;
+	stream->message_denied = broker_side_ask(side, "STREAM.MSG.GET.", side->settings->config.stream, json, side->settings->config.connect_timeout_ms, &answer) == NATS_NOT_PERMITTED;
 	replaced = answer != NULL && outbox_stored_message_lacks(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), named->id);
 	natsMsg_Destroy(answer);
 	return replaced;

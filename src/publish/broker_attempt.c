@@ -28,18 +28,9 @@
 static bool
 visit_stream(BrokerAttempt *attempt, const BrokerServer *server)
 {
-	const BrokerConfig *config = &attempt->settings->config;
 	BrokerSide	side = {.settings = attempt->settings, .server = server, .limit_us = &attempt->limit_us};
 	BrokerStream *stream = &attempt->stream;
-	BrokerWish	wish = {
-		.name = config->stream,
-		.subjects = config->stream_subjects,
-		.schedule_subjects = config->schedule_subjects,
-		.config = config->stream_config,
-		.duplicate_window_ms = config->duplicate_window_ms,
-		.create = config->stream_create && !attempt->errand.paused,
-		.watch = config->stream_watch,
-	};
+	bool		may_create = attempt->settings->config.stream_create && !attempt->errand.paused;
 
 	if (!broker_side_open(&side))
 	{
@@ -48,8 +39,8 @@ visit_stream(BrokerAttempt *attempt, const BrokerServer *server)
 	}
 	if (attempt->errand.suspect_line != 0)
 		stream->too_long_line = broker_side_measure_line(&side, attempt->errand.suspect_line, stream->too_long_line);
-	attempt->sight = broker_stream_look(&side, &wish, attempt->errand.glance, stream, attempt->stream_text);
-	attempt->named_is_replaced = attempt->sight == BROKER_SIGHT_SEEN && broker_stream_has_replaced(&side, wish.name, &attempt->errand.named, stream);
+	attempt->sight = broker_stream_look(&side, attempt->errand.glance, may_create, stream, attempt->stream_text);
+	attempt->named_is_replaced = attempt->sight == BROKER_SIGHT_SEEN && broker_stream_has_replaced(&side, &attempt->errand.named, stream);
 	broker_side_close(&side);
 	return true;
 }

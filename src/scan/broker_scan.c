@@ -63,10 +63,9 @@ static void
 confirm_absence(BrokerScan *scan)
 {
 	const BrokerConfig *config = &scan->settings->config;
-	BrokerWish wish = {.name = config->stream, .subjects = config->stream_subjects, .schedule_subjects = ""};
 	BrokerStream stream = {0};
 
-	if (broker_stream_look(&scan->side, &wish, false, &stream, scan->result.text) == BROKER_SIGHT_ABSENT && !stream.hidden)
+	if (broker_stream_look(&scan->side, false, false, &stream, scan->result.text) == BROKER_SIGHT_ABSENT && !stream.hidden)
 		scan->result.end = BROKER_SCAN_NO_STREAM;
 	else if (stream.hidden)
 	{

@@ -27,9 +27,7 @@
 void
 broker_scan_refused(BrokerScan *scan, const char *action, natsStatus status, const AckReply *refusal)
 {
-	BrokerWish wish = {.name = scan->settings->config.stream};
-
-	broker_side_describe(scan->result.text, action, &wish, refusal, "");
+	broker_side_describe(&scan->side, scan->result.text, action, refusal, "");
 	scan->result.end = status == NATS_NOT_PERMITTED ? BROKER_SCAN_DENIED : BROKER_SCAN_FAILED;
 }
 
