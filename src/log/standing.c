@@ -302,7 +302,7 @@ outbox_tell_armed(PG_FUNCTION_ARGS)
 	/* The next event checks the origin again, even in this transaction. Without shared memory, the invalidation says so. */
 	if (database != NULL)
 		pg_atomic_fetch_add_u32(&database->origin_changes, 1);
-	else
+	else if (!RecoveryInProgress())
 		CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->sequence);
 	has_asked = has_changed = has_loaded = true;
 	PG_RETURN_VOID();
