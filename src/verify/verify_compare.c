@@ -66,19 +66,19 @@ compare_ids(VerifyId a, VerifyId b)
 	return (a.halves[half] > b.halves[half]) - (a.halves[half] < b.halves[half]);
 }
 
-/* A repair follows the current route, so a replayed copy counts in that stream too. */
+/* A repair follows the current route, so any copy in that stream, such as a promoted mirror, counts as a replayed one. */
 static void
 note_message(Copies *copies, const VerifyStream *streams, const VerifyMessage *message, const VerifyEvent *event)
 {
-	bool replayed = message->kind == OUTBOX_COPY_REPLAYED;
+	bool replayed = message->kind == OUTBOX_COPY_REPLAYED || message->stream != event->stream;
 	VerifyLikeness likeness = outbox_verify_likeness(&streams[message->stream], message, event);
 
-	if (likeness == VERIFY_OTHER || (message->stream != event->stream && !(replayed && message->stream == event->routed)))
+	if (likeness == VERIFY_OTHER || (message->stream != event->stream && message->stream != event->routed))
 		return;
 	if (likeness != VERIFY_COPY)
 	{
 		copies->doubtful = true;
-		if (likeness == VERIFY_LIKELY && message->kind == OUTBOX_COPY_PUBLISHED)
+		if (likeness == VERIFY_LIKELY && !replayed && message->kind == OUTBOX_COPY_PUBLISHED)
 			copies->likely = message->sequence;
 	}
 	else if (replayed)

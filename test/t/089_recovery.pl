@@ -76,7 +76,7 @@ ok(events($node, 300), 'events');
 $node->safe_psql($db, "SELECT outbox.purge(older_than => '0')");
 ok(events($node, 300), 'half of them are in the archive');
 $nats->tool('delete', 'OUTBOX');
-my ($recipe) = grep { $_->{language} eq 'sql' } blocks('docs/recovery.md');
+my ($recipe) = grep { $_->{text} =~ /archive =>/ } blocks('docs/recovery.md');
 $node->safe_psql($db, $recipe->{text} =~ s{/var/lib/outbox-archive}{$directory}r);
 is_complete('the stream was deleted', $nats->dump('OUTBOX'));
 ok(events($node, 100), 'and life goes on');

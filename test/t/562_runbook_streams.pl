@@ -1,0 +1,123 @@
+# The steps of docs/recovery.md for a stream that is lost, restored or replaced by its mirror, as they are printed.
+
+use strict;
+use warnings;
+
+use OutboxArchive;
+use OutboxLoss;
+use OutboxRunbook;
+use OutboxStreams;
+use OutboxTest;
+use Test::More;
+
+my $directory = archive_directory();
+my $nats = start_nats($ENV{NEWER_NATS_SERVER} || undef, qw(OUTBOX OUTBOX_MIRROR));
+my $node = open_shop($nats, extra => "outbox.archive_directory = '$directory'");
+my $of_streams = '^(paused|stream_)';
+
+# Returns the number of messages and of different events.
+sub contents
+{
+	my ($stream) = @_;
+	my @ids = map { $_->{headers}{'ce-id'} } $nats->dump($stream);
+	my %ids = map { $_ => 1 } @ids;
+
+	return @ids . ' ' . keys %ids;
+}
+
+# ---------------------------------------------------------------- the stream is lost
+
+my ($repair, $end_doubts) = steps('The stream is lost');
+
+events(10);
+has_handled(10, 'at first');
+marked($nats, 'OUTBOX');
+wipe($nats);
+reports('messages_in_doubt stream_lost_events', 'lost: health() says so');
+events(2);
+operate($repair);
+is(contents('OUTBOX'), '13 13', 'lost: the stream has each event once');
+has_handled(13, 'lost');
+operate($end_doubts);
+reports('ok', 'lost: all is well again');
+
+# ------------------------------------------------- it is restored from its backup
+
+my ($pause, $resume) = steps('The stream is restored from its backup');
+my $backup = snapshot($nats, 'OUTBOX');
+
+events(4);
+has_handled(18, 'after the backup');
+marked($nats, 'OUTBOX');
+operate($pause);
+ok(wait_state($node, 'shop', 'paused'), 'restored: the relay pauses');
+wipe($nats);
+reports('paused stream_trouble', 'restored: health() misses the stream', $of_streams);
+sql(q{SELECT outbox.enqueue('order', '1', 'shipped', '{}')});
+is(restore_snapshot($nats, $backup), '', 'restored: no stream is in the way of the backup');
+reports('paused stream_lost_events', 'restored: health() says that it lacks events', $of_streams);
+operate($resume);
+has_handled(20, 'restored');
+is(contents('OUTBOX'), '21 21', 'restored: the stream has each event once');
+operate($end_doubts);
+reports('ok', 'restored: all is well again');
+
+# The relay was quicker than the operator, and has published to a new stream.
+marked($nats, 'OUTBOX');
+wipe($nats);
+events(2);
+operate($pause);
+ok(wait_state($node, 'shop', 'paused'), 'restored late: the relay pauses');
+$nats->tool('delete', 'OUTBOX');
+$node->reload;
+reports('paused stream_lost_events stream_trouble', 'restored late: the new stream is gone', $of_streams);
+is(restore_snapshot($nats, $backup), '', 'restored late: the backup replaces it');
+reports('paused stream_lost_events', 'restored late: the relay sees the stream', $of_streams);
+operate($resume);
+is(contents('OUTBOX'), '23 23', 'restored late: the stream has each event once');
+
+# ------------------------------------------------ events that the log no longer has
+
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'billing')});
+ok(wait_until(30, sub { operate(q{SELECT count(*) FROM outbox.purge(older_than => '0') WHERE action = 'kept'}) == 0 }), 'retention archives all events');
+events(3);
+marked($nats, 'OUTBOX');
+wipe($nats);
+
+my $archived = 'removed 23 events between positions 1 and 23, .*archive_files';
+alarmed('OUTBOX', $archived, 'archived: the alarm names these events and their archive');
+my (undef, $result, $warning) = $node->psql('shop', "SET ROLE ops;\n" . sql(q{SELECT remedy FROM outbox.stream_losses}), on_error_die => 1);
+is($result, 'OUTBOX|3|3|0|0|0|0|3', 'archived: the remedy repairs the others');
+like($warning, qr/WARNING: .*$archived/, 'archived: and names them too');
+sql((steps('Events that the log no longer has'))[0] =~ s{/var/lib/outbox-archive}{$directory}r);
+is(contents('OUTBOX'), '26 26', 'archived: the recipe sends them');
+
+# ------------------------------------------------------------- a mirror is promoted
+
+SKIP:
+{
+	skip('this nats-server cannot promote a mirror', 1) if $nats->minor_version < 12;
+	my ($name_it, $go_on) = steps('A mirror is promoted');
+
+	make_stream($nats, 'OUTBOX_MIRROR', mirror => { name => 'OUTBOX' });
+	ok(wait_until(30, sub { stored($nats, 'OUTBOX_MIRROR') == 26 }), 'a mirror');
+	events(2);
+	ok(wait_until(30, sub { stored($nats, 'OUTBOX_MIRROR') == 28 }), 'follows');
+	# From here on it copies nothing, so it lacks the last events.
+	make_stream($nats, 'OUTBOX_MIRROR', verb => 'UPDATE', subjects => ['nothing']);
+	events(3);
+	operate('SELECT outbox.pause()');
+	ok(wait_state($node, 'shop', 'paused'), 'promoted: the relay pauses');
+	$nats->tool('delete', 'OUTBOX');
+	make_stream($nats, 'OUTBOX_MIRROR', verb => 'UPDATE', subjects => ['outbox.>']);
+	sql($name_it);
+	reports('paused stream_lost_events', 'promoted: health() reports the old stream');
+	operate($go_on);
+	events(1);
+	is(contents('OUTBOX_MIRROR'), '32 32', 'promoted: the mirror has each event once');
+	reports('ok', 'promoted: all is well again');
+}
+
+unlike($nats->log_content, qr/Violation/, "the manual's permissions cover everything");
+check_no_crash($node);
+done_testing();
