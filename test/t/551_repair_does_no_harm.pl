@@ -130,7 +130,7 @@ is(payloads('SMALL'), '1 2 3 4 5 6 7 18 19 20', 'the newest of them get it');
 
 # ---------------------------------------------------- events that are refused
 
-route('NARROW', '{"max_msg_size": 2000}');
+route('NARROW', '{"max_msg_size": 2000, "max_msgs": 312}');
 events('NARROW', 10);
 sql(q{SELECT outbox.enqueue_text('narrow', '0', 'happened', repeat('1', 1580))});
 events('NARROW', 300);
