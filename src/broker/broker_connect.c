@@ -1,6 +1,6 @@
 /*
  * broker_connect.c
- *	  The one call that makes a connection, for publishers and consumers alike.
+ *	  The one call that makes a connection, for publishers and consumers alike, and the subjects for its replies.
  *
  * Before 3.11 libnats does the TLS handshake on a blocking socket without a time
  * limit, so a peer that falls silent would keep the thread for ever. Before 3.9 it
@@ -10,6 +10,7 @@
  * library's. All others are left alone.
  */
 #include <arpa/inet.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/time.h>
@@ -114,5 +115,18 @@ broker_connect(natsConnection **nc, natsOptions *options, const BrokerSettings *
 	/* Blanks around a login are nearly always an editor's, but a password may have them. */
 	if (status == NATS_CONNECTION_AUTH_FAILED && broker_options_keep_blanks(options, settings))
 		status = connect_in_time(nc, options, settings, server);
+	return status;
+}
+
+/* Writes a unique subject for replies. An empty prefix is "_INBOX". */
+natsStatus
+broker_name_inbox(const char *prefix, const char *suffix, char subject[BROKER_REPLY_SUBJECT_SIZE])
+{
+	natsInbox  *inbox = NULL;
+	natsStatus	status = natsInbox_Create(&inbox);
+
+	if (status == NATS_OK)
+		snprintf(subject, BROKER_REPLY_SUBJECT_SIZE, "%s.%s%s", prefix[0] != '\0' ? prefix : "_INBOX", inbox + strlen("_INBOX."), suffix);
+	natsInbox_Destroy(inbox);
 	return status;
 }

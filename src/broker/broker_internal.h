@@ -199,7 +199,6 @@ extern bool broker_create_stream(BrokerSide *side, BrokerStream *stream, char *t
 extern int64_t broker_now_us(void);
 extern int64_t broker_wall_us(void);
 extern void broker_text(char *target, const char *format, ...) __attribute__((format(printf, 2, 3)));
-extern natsStatus broker_name_inbox(const char *prefix, const char *suffix, char subject[BROKER_REPLY_SUBJECT_SIZE]);
 extern bool broker_subject_valid(const char *subject);
 extern const char *broker_nats_error(natsStatus status);
 extern BrokerPost *broker_post_create(void);
@@ -231,6 +230,7 @@ extern void broker_file_free(char *text);
 extern const char *broker_file_find(const char *text, const char *beginning, size_t *len);
 
 /* broker_connect.c */
+extern natsStatus broker_name_inbox(const char *prefix, const char *suffix, char subject[BROKER_REPLY_SUBJECT_SIZE]);
 extern natsStatus broker_connect(natsConnection **nc, natsOptions *options, const BrokerSettings *settings, const BrokerServer *server);
 
 /* broker_hang_up.c */

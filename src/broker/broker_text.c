@@ -184,19 +184,6 @@ broker_post_wait(BrokerPost *post, int grace_ms)
 	return alone;
 }
 
-/* Writes a unique subject for replies. An empty prefix is "_INBOX". */
-natsStatus
-broker_name_inbox(const char *prefix, const char *suffix, char subject[BROKER_REPLY_SUBJECT_SIZE])
-{
-	natsInbox  *inbox = NULL;
-	natsStatus	status = natsInbox_Create(&inbox);
-
-	if (status == NATS_OK)
-		snprintf(subject, BROKER_REPLY_SUBJECT_SIZE, "%s.%s%s", prefix[0] != '\0' ? prefix : "_INBOX", inbox + strlen("_INBOX."), suffix);
-	natsInbox_Destroy(inbox);
-	return status;
-}
-
 /* Makes an eventfd readable; it never blocks, and a full counter is readable anyway. */
 void
 broker_wake(int event_fd)
