@@ -136,7 +136,7 @@ SELECT pg_temp.attempt($$SELECT outbox.capture('capture_test.sale', insert_event
 CREATE TABLE mine (id int);
 SELECT id AS rule FROM outbox.captures WHERE captured = 'sale'::regclass \gset
 CREATE TRIGGER forged AFTER INSERT ON mine FOR EACH ROW EXECUTE FUNCTION outbox.capture_row(:'rule');
-INSERT INTO mine VALUES (1);
+SELECT left(pg_temp.attempt('INSERT INTO mine VALUES (1)'), 5) AS sqlstate;
 RESET ROLE;
 SELECT rolsuper FROM pg_roles WHERE rolname = 'regress_capture_owner';
 SELECT * FROM pg_temp.news();

@@ -1149,23 +1149,425 @@ SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, 
 
 -- ---- sql/install/60-capture.sql
 
+COMMENT ON TABLE outbox.capture_settings IS
+'definitions of captures that are not in their triggers yet; read outbox.captures instead';
+COMMENT ON TABLE outbox.guard_settings IS
+'definitions of guards that are not in their triggers yet; read outbox.guards instead';
+CREATE FUNCTION outbox.rule_definition(arguments bytea)
+RETURNS jsonb LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    zero       CONSTANT bytea := decode('00', 'hex');
+    flags      CONSTANT text[] := '{old_values, unchanged_updates, split_key_changes, replicated, fail_on_drift,
+                                    any_event, warns, partitioned}';
+    definition jsonb;
+BEGIN
+    definition := jsonb_strip_nulls(convert_from(rtrim(substr(arguments, position(zero IN arguments) + 1), zero),
+                                                 getdatabaseencoding())::jsonb) - '{id, target}'::text[];
+    PERFORM jsonb_object(ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_names')),
+                         ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_columns')));
+    IF definition ?& '{name, aggregate_type, key_columns}' AND NOT EXISTS (
+        SELECT FROM jsonb_each(definition) e
+        WHERE jsonb_typeof(e.value) <> CASE WHEN e.key ~ '(columns|names|roles)$' THEN 'array'
+                                            WHEN e.key = ANY (flags) THEN 'boolean' ELSE 'string' END
+           OR e.value @? 'strict $[*] ? (@.type() != "string" && @.type() != "null")') THEN
+        RETURN definition;
+    END IF;
+    RETURN NULL;
+EXCEPTION WHEN data_exception OR program_limit_exceeded OR statement_too_complex THEN
+    RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.rule_definition(bytea) IS
+'the definition of a capture or a guard in the arguments of a trigger; null if it is not valid';
+CREATE VIEW outbox.rule_triggers AS
+SELECT t.oid, t.tgrelid::pg_catalog.regclass AS target, f.kind,
+       pg_catalog.substring(pg_catalog.encode(t.tgargs, 'escape'), E'^(\\d{1,18})\\\\000')::bigint AS id,
+       t.tgtype & 1 = 1 AS for_each_row,
+       CASE WHEN t.tgnargs = 2 AND t.tgtype & 32 = 32 THEN outbox.rule_definition(t.tgargs) END AS definition
+FROM pg_catalog.pg_trigger t
+JOIN (VALUES ('outbox.capture_row'::pg_catalog.regproc, 'capture'), ('outbox.capture_cross', 'capture'),
+             ('outbox.capture_truncate', 'capture'), ('outbox.guard_row', 'guard'), ('outbox.guard_truncate', 'guard'))
+     f (function, kind) ON f.function = t.tgfoid
+WHERE t.tgparentid = 0;
+COMMENT ON VIEW outbox.rule_triggers IS
+'part of outbox.captures and outbox.guards: their triggers, without the clones that partitions get from PostgreSQL';
+CREATE VIEW outbox.rules AS
+WITH carried AS (SELECT * FROM outbox.rule_triggers t WHERE t.definition IS NOT NULL AND t.id IS NOT NULL)
+SELECT t.kind, t.id, t.target, t.definition ->> 'name' AS name, t.definition, t.oid AS carrier FROM carried t
+UNION ALL
+SELECT s.kind, s.id, s.target, s.name, pg_catalog.jsonb_strip_nulls(s.row) - '{id, target}'::text[], NULL
+FROM (SELECT 'capture', c.id, c.target, c.name, pg_catalog.to_jsonb(c) FROM outbox.capture_settings c
+      UNION ALL
+      SELECT 'guard', g.id, g.target, g.name, pg_catalog.to_jsonb(g) FROM outbox.guard_settings g)
+     s (kind, id, target, name, row)
+WHERE EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = s.target)
+  AND NOT EXISTS (SELECT FROM carried t WHERE t.kind = s.kind AND t.target = s.target
+                                          AND (t.id = s.id OR t.definition ->> 'name' = s.name));
+COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the definitions of both';
+CREATE FUNCTION outbox.rule_orphans(OUT kind text, OUT id bigint, OUT target regclass)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    WITH RECURSIVE lineage (kind, id, target, ancestor) AS (
+        SELECT t.kind, t.id, t.target, t.target::oid FROM outbox.rule_triggers t WHERE t.for_each_row
+        UNION
+        SELECT l.kind, l.id, l.target, i.inhparent
+        FROM lineage l JOIN pg_inherits i ON i.inhrelid = l.ancestor AND i.inhseqno = 1)
+    SELECT l.kind, l.id, l.target
+    FROM lineage l LEFT JOIN outbox.rules r ON r.kind = l.kind AND r.id = l.id AND r.target::oid = l.ancestor
+    GROUP BY l.kind, l.id, l.target HAVING count(r.id) = 0;
+END $$;
+COMMENT ON FUNCTION outbox.rule_orphans() IS 'the tables that have row triggers of a capture or a guard without its definition';
+CREATE FUNCTION outbox.rule_enable(trigger oid, state "char")
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t pg_trigger := (SELECT g FROM pg_trigger g WHERE g.oid = trigger);
+BEGIN
+    IF t.tgenabled <> state THEN
+        EXECUTE format('ALTER TABLE ONLY %s %s TRIGGER %I', t.tgrelid::regclass,
+                       CASE state WHEN 'O' THEN 'ENABLE' WHEN 'A' THEN 'ENABLE ALWAYS' WHEN 'R' THEN 'ENABLE REPLICA'
+                                  WHEN 'D' THEN 'DISABLE' END, t.tgname);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.rule_enable(oid, "char") IS 'gives a trigger one of the states of pg_trigger.tgenabled';
+CREATE FUNCTION outbox.rule_write(trigger oid, rule_id bigint, definition jsonb)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t record;
+BEGIN
+    FOR t IN SELECT g.*, c.relkind FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+             WHERE g.oid = trigger AND g.oid IN (SELECT r.oid FROM outbox.rule_triggers r WHERE NOT r.for_each_row)
+    LOOP
+        EXECUTE format('CREATE OR REPLACE TRIGGER %I %s TRUNCATE ON %s EXECUTE FUNCTION %s(%L, %L)', t.tgname,
+                       CASE WHEN t.tgtype & 2 = 2 THEN 'BEFORE' ELSE 'AFTER' END, t.tgrelid::regclass,
+                       t.tgfoid::regproc, rule_id, definition || jsonb_build_object('partitioned', t.relkind = 'p'));
+        PERFORM outbox.rule_enable(t.oid, t.tgenabled);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_write(oid, bigint, jsonb) IS 'writes a definition into the TRUNCATE trigger of a capture or a guard';
+CREATE FUNCTION outbox.rule_carry(target regclass)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    waiting record;
+BEGIN
+    IF NOT outbox.library_fits() OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+        RETURN;
+    END IF;
+    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
+    EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
+    FOR waiting IN
+        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
+        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
+        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
+    LOOP
+        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
+        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_carry(regclass) IS
+'moves the definitions of a table''s captures and guards into their triggers, if outbox.lint() reports that they are not there';
+CREATE OR REPLACE FUNCTION outbox.rule_complete()
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wanted record;
+    made   bigint := 0;
+BEGIN
+    FOR wanted IN
+        SELECT t.relid, r.kind, r.id, r.definition, outbox.rule_trigger_prefix(r.kind, r.id) || 'truncate' AS tgname
+        FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+        WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relid AND c.relkind IN ('r', 'p'))
+          AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                          WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id AND NOT g.for_each_row)
+    LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = wanted.relid AND g.tgname = wanted.tgname);
+        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)', wanted.tgname,
+                       CASE WHEN wanted.kind = 'guard' OR wanted.definition ? 'truncate_event' THEN 'AFTER' ELSE 'BEFORE' END,
+                       wanted.relid, wanted.kind || '_truncate', wanted.id);
+        IF wanted.definition @> '{"replicated": true}' THEN
+            EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', wanted.relid, wanted.tgname);
+        END IF;
+        made := made + 1;
+    END LOOP;
+    RETURN made;
+END $$;
+CREATE FUNCTION outbox.rule_follow_trigger()
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    made   record;
+    rule   outbox.rules;
+    tgname name;
+BEGIN
+    SELECT t.kind, t.id, t.target, c.relkind INTO made
+    FROM pg_event_trigger_ddl_commands() d JOIN outbox.rule_triggers t ON t.oid = d.objid JOIN pg_class c ON c.oid = t.target
+    WHERE d.classid = 'pg_trigger'::regclass;
+    SELECT * INTO rule FROM outbox.rules r WHERE r.kind = made.kind AND r.id = made.id AND r.target = made.target;
+    IF rule.carrier IS NULL THEN
+        PERFORM outbox.rule_carry(rule.target);
+    ELSIF made.relkind = 'p' AND NOT rule.definition @> '{"partitioned": true}' THEN
+        -- The original is a plain table, so it has none of the triggers that partitions need.
+        PERFORM outbox.rule_write(rule.carrier, rule.id, rule.definition);
+        PERFORM outbox.rule_complete();
+        IF rule.kind = 'capture' THEN
+            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER INSERT OR DELETE ON %s FOR EACH ROW '
+                           'EXECUTE FUNCTION outbox.capture_cross(%L)',
+                           outbox.rule_trigger_prefix(rule.kind, rule.id) || 'cross', rule.target, rule.id);
+        END IF;
+    END IF;
+    -- pg_get_triggerdef() does not tell that a trigger also fires for replicated rows.
+    FOR tgname IN
+        SELECT g.tgname FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid AND g.tgenabled = 'O'
+        WHERE t.kind = rule.kind AND t.id = rule.id AND t.target = rule.target AND rule.definition @> '{"replicated": true}'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', rule.target, tgname);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_follow_trigger() IS 'completes a capture or a guard whose triggers are restored or copied';
+CREATE OR REPLACE FUNCTION outbox.rule_drop_triggers(kind text, rule_id bigint, target regclass)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t record;
+BEGIN
+    FOR t IN SELECT g.tgname, r.target FROM outbox.rule_triggers r JOIN pg_trigger g ON g.oid = r.oid
+             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2 AND r.target IN (SELECT outbox.rule_tables($3))
+    LOOP
+        EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.target);
+    END LOOP;
+END $$;
+CREATE FUNCTION outbox.rule_remove(kind text, target regclass, name text)
+RETURNS bigint LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    old     record;
+    removed bigint;
+BEGIN
+    FOR old IN
+        SELECT r.id, false AS is_orphan FROM outbox.rules r WHERE r.kind = $1 AND r.target = $2 AND r.name = $3
+        UNION ALL
+        SELECT o.id, true FROM outbox.rule_orphans() o WHERE o.kind = $1 AND o.target = $2
+    LOOP
+        PERFORM outbox.rule_drop_triggers(kind, old.id, target);
+        IF old.is_orphan THEN
+            RAISE WARNING 'dropped the triggers of a % of table % that had no definition', kind, target
+                USING HINT = 'If the table had several captures, call outbox.capture() for each of them.';
+        END IF;
+        removed := old.id;
+    END LOOP;
+    EXECUTE format('DELETE FROM outbox.%I s WHERE s.target = $1 AND s.name = $2
+                    OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings') USING target, name;
+    RETURN removed;
+END $$;
+COMMENT ON FUNCTION outbox.rule_remove(text, regclass, text) IS 'ends a capture or a guard; returns its id, or null if there was none';
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
+    END IF;
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
+
+    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    RETURN rule_id;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule    outbox.rules;
+    renamed jsonb;
+BEGIN
+    -- A column is renamed in all descendants, so a captured one may be further down.
+    FOR rule IN
+        WITH RECURSIVE d (oid) AS (SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT r.* FROM outbox.rules r JOIN d ON d.oid = r.target
+    LOOP
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
+    RETURN 0;
+END $$;
+COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS 'lets the definitions of captures and guards follow the new name of a column';
+CREATE FUNCTION outbox.is_unconfined(condition pg_node_tree)
+RETURNS boolean LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_is_unconfined'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'is_unconfined' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.is_unconfined(pg_node_tree) IS 'whether a trigger''s condition may run code of users as the writer';
+CREATE FUNCTION outbox.confine_condition(target regclass, name name)
+RETURNS void LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_confine_condition'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'confine_condition' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.confine_condition(regclass, name) IS 'makes the condition of one trigger run as its table''s owner';
+CREATE OR REPLACE FUNCTION outbox.unconfined_conditions()
+RETURNS oid[] LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ARRAY(SELECT t.oid FROM pg_trigger t
+                 WHERE CASE WHEN t.tgfoid = 'outbox.capture_row'::regproc THEN outbox.is_unconfined(t.tgqual) END);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.confine_conditions()
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers pg_trigger[] := ARRAY(SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
+BEGIN
+    PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
+    RETURN cardinality(triggers);
+END $$;
+CREATE FUNCTION outbox.money_locale()
+RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lc_monetary = 'C' AS $$
+BEGIN
+    SET LOCAL lc_monetary TO DEFAULT;
+    RETURN CASE WHEN scale(1::money::numeric) = 2 THEN 'C' ELSE current_setting('lc_monetary') END;
+END $$;
+COMMENT ON FUNCTION outbox.money_locale() IS 'the lc_monetary under which captures and adoptions read and write money';
+CREATE OR REPLACE FUNCTION outbox.capture(
+    target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
+    insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
+    condition text DEFAULT NULL, changed text[] DEFAULT NULL,
+    columns text[] DEFAULT NULL, except_columns text[] DEFAULT NULL, projection text DEFAULT NULL,
+    old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
+    subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
+    on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
+DECLARE
+    type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
+    all_events  boolean := insert_event IS NULL AND update_event IS NULL AND delete_event IS NULL;
+    partitioned boolean;
+    key         pg_catalog.text[];
+    function    pg_catalog.oid;
+    settings    pg_catalog.jsonb;
+    rule_id     bigint;
+    op          pg_catalog.record;
+BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
+    key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
+        pg_catalog.array_cat(changed, columns), except_columns),
+        pg_catalog.array_cat(ARRAY[subject_column, version_column],
+                             ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
+                                                                                THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF projection IS NOT NULL THEN
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, target))::pg_catalog.oid;
+        IF function IS NULL THEN
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, target, target USING ERRCODE = 'undefined_function',
+                HINT = 'A projection takes the operation, the old row and the new row.';
+        END IF;
+    END IF;
+    IF on_truncate IS NULL THEN
+        on_truncate := CASE WHEN truncate_event IS NOT NULL OR outbox.capture_has_truncate_event(target, name) THEN 'event' ELSE 'error' END;
+    END IF;
+    settings := pg_catalog.jsonb_build_object(
+        'target', target::pg_catalog.oid, 'aggregate_type', type, 'key_columns', key,
+        'insert_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.created') ELSE insert_event END,
+        'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
+        'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
+        'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
+        'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
+        'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
+        'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
+        'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+    PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
+    IF header_columns IS NOT NULL THEN
+        settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
+            (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
+            (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
+    END IF;
+    rule_id := outbox.rule_save('capture', target, name, settings);
+
+    partitioned := (SELECT c.relkind OPERATOR(pg_catalog.=) 'p' FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target);
+    FOR op IN SELECT o.name, o.events, o.condition
+              FROM (VALUES ('insert', 'INSERT', condition), ('update', 'UPDATE', condition), ('delete', 'DELETE', condition),
+                           ('cross', 'INSERT OR DELETE', NULL)) o (name, events, condition)
+              WHERE CASE WHEN o.name OPERATOR(pg_catalog.=) 'cross' THEN partitioned
+                    ELSE settings OPERATOR(pg_catalog.->>) pg_catalog.concat(o.name, '_event') IS NOT NULL END
+    LOOP
+        EXECUTE pg_catalog.format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION outbox.%I(%L)',
+            pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name), op.events, target,
+            CASE WHEN op.condition IS NOT NULL THEN pg_catalog.concat('WHEN (', op.condition, ')') END,
+            CASE WHEN op.name OPERATOR(pg_catalog.=) 'cross' THEN 'capture_cross' ELSE 'capture_row' END, rule_id);
+        IF replicated THEN
+            EXECUTE pg_catalog.format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target,
+                                      pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
+        END IF;
+    END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.capture_has_truncate_event(target regclass, name text)
+RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+    SELECT EXISTS (SELECT FROM outbox.rules r
+                   WHERE r.kind = 'capture' AND r.target = $1 AND r.name <> $2 AND r.definition ? 'truncate_event')
+$$;
+CREATE OR REPLACE FUNCTION outbox.rule_state(kind text, rule_id bigint, target regclass, wanted integer)
+RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+AS $$
+    SELECT CASE WHEN count(*) < $4 THEN 'triggers missing'
+                WHEN bool_or(t.tgenabled = 'D') THEN 'disabled'
+                WHEN bool_and(t.tgenabled = 'A') THEN 'enabled always'
+                WHEN bool_or(t.tgenabled = 'R') THEN 'replica only'
+                ELSE 'enabled' END
+    FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid JOIN pg_namespace n ON n.oid = p.pronamespace
+    WHERE t.tgrelid = $3 AND n.nspname = 'outbox' AND starts_with(p.proname, $1)
+      AND position(convert_to($2::text, 'UTF8') || decode('00', 'hex') IN t.tgargs) = 1
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
 CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS
-SELECT s.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
+SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
        s.insert_event, s.update_event, s.delete_event, s.truncate_event,
        (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
                                          '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
-        FROM pg_catalog.pg_trigger t
-        WHERE t.tgrelid = s.target AND t.tgqual IS NOT NULL AND pg_catalog.starts_with(t.tgname, outbox.rule_trigger_prefix('capture', s.id)) LIMIT 1) AS condition,
+        FROM outbox.rule_triggers t JOIN pg_catalog.pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
+        WHERE t.kind = r.kind AND t.id = r.id AND g.tgrelid = r.target LIMIT 1) AS condition,
        s.changed_columns AS changed, s.columns, s.except_columns, s.projection, s.old_values, s.unchanged_updates,
        s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
        CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
        CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
        CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
-       outbox.rule_state('capture', s.id, s.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
-                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, s.id
-FROM outbox.capture_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
-WHERE (SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+       outbox.rule_state('capture', r.id, r.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
+                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
+WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON VIEW outbox.captures IS
 'the captures, with the arguments of outbox.capture() and the state of their triggers.
 A producer sees those of its own tables';
@@ -1182,9 +1584,15 @@ INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL,
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{rule_definition, money_locale}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, guard_settings, capture_truncate, guard_truncate, rule_tables,
-             rule_complete, rule_drop_triggers, rule_save_for, rule_rename_column, follow_ddl, unconfined_conditions, confine_conditions}'::name[]);
+    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_orphans, rule_tables, rule_enable, rule_write,
+             rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove, rule_save_for,
+             rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
+             confine_conditions}'::name[]);
 
 -- ---- sql/update/61-conditions.sql
 
@@ -1200,12 +1608,14 @@ END $$;
 -- ---- sql/install/61-guard.sql
 
 CREATE OR REPLACE VIEW outbox.guards WITH (security_barrier) AS
-SELECT s.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
+SELECT r.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
        CASE WHEN s.any_event THEN 'any' ELSE 'aggregate' END AS event,
        CASE WHEN s.warns THEN 'warning' ELSE 'error' END AS on_missing, s.exempt_roles,
-       outbox.rule_state('guard', s.id, s.target, 2) AS state, s.id
-FROM outbox.guard_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
-WHERE (SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+       outbox.rule_state('guard', r.id, r.target, 2) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.guard_settings, r.definition) s
+WHERE r.kind = 'guard' AND ((SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON VIEW outbox.guards IS
 'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
 A producer sees its own tables';
@@ -1296,6 +1706,145 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats
 
 -- ---- sql/install/62-lint.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (SELECT * FROM outbox.captures), guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state FROM guards g),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
+                ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+    FROM outbox.rule_orphans() o
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT t.relid::text, 'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, call outbox.' || r.kind || '() again.', 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           'Call outbox.' || r.kind || '() for the child, too.', 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        AND p.proargtypes::oid[] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           'Call outbox.guard() again.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ..., for each trigger outbox_*.', 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+        SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+               'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+        FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
+    tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
+           'If a trigger is disabled or passes a change over, the change is committed without an event.',
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) * FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.condition, w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
+      AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
+    UNION ALL
+    SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',
+           'The row is then not written, and there is no event, without an error.',
+           'Raise an error in ' || f.name || ' instead, if the writer should know.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgtype & 3 = 3
+         JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
+    UNION ALL
+    SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
+           'What the table doesn''t see makes no event.', 'Use a trigger instead of the rule.', 'warning'
+    FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
+    UNION ALL
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'What it did for the row, it doesn''t do any more; events tell what is stored.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
+    UNION ALL
+    SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
+           'The log of one server means nothing to another, which publishes nothing any more once rows of it come: see outbox.arm().',
+           'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
+    FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
+    UNION ALL
+    SELECT 'event trigger outbox_follow_ddl', 'is disabled', 'Captures don''t follow renamed columns, and TRUNCATE of new partitions goes unnoticed.',
+           'ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_ddl' AND e.evtenabled <> 'A'
+    UNION ALL
+    SELECT 'event trigger outbox_follow_triggers', 'is disabled', 'Conditions of new captures run with the rights of the writer.',
+           'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
+$$;
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
 
@@ -1468,9 +2017,196 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/67-adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    key text;
+    copied_key text;
+    marking text;
+    function_name text;
+    forwarding text;
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+    FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+    WHERE i.indrelid = "table" AND i.indisprimary;
+    marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
+    IF marking IS NOT NULL AND key IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+    END IF;
+    SELECT format('%I.%I', n.nspname, ('outbox_adopted_' || c.relname)::name) INTO function_name
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", call || ' ' || condition), condition);
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
+                   format($body$DECLARE
+    outbox_table text := coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass);
+BEGIN
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, coalesce(pg_partition_root("table"), "table"), forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, coalesce(pg_partition_root("table"), "table"), marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END || ' WHERE ' || copied_key) END));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taken bigint;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    condition := coalesce(condition, 'true');
+
+    -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until the commit,
+    -- readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+    EXECUTE format('LOCK TABLE %s IN EXCLUSIVE MODE', "table");
+    IF backlog IS NULL AND NOT coalesce(known.sure, condition <> 'true') THEN
+        EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+        IF taken > 0 THEN
+            RAISE invalid_parameter_value USING MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
+                HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+        END IF;
+    END IF;
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+    EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e', call, "table", backlog,
+                   coalesce(sort, 'ctid')) INTO taken;
+    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
+        EXECUTE outbox.adoption_marking("table", mark, backlog);
+    END IF;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    RETURN taken;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    function_name text;
+BEGIN
+    SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+    END IF;
+    EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
+    -- A copy of the trigger on another table still needs the function.
+    IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN
+        EXECUTE format('DROP FUNCTION %s', function_name);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_column, adoption_preset, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
+
+-- ---- sql/update/68-definitions.sql
+
+-- Definitions move into their triggers. A writer of such a table may be waiting for this update, so waiting for the
+-- table could be a deadlock. outbox.lint() reports the tables that are left out.
+DO $$
+DECLARE
+    target pg_catalog.regclass;
+BEGIN
+    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r WHERE outbox.library_fits() LOOP
+        BEGIN
+            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
+            PERFORM outbox.rule_carry(target);
+        EXCEPTION WHEN lock_not_available THEN
+            RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
+                USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
+        END;
+    END LOOP;
+END $$;
+
+-- Under the locale C, an adoption takes the units of every currency for cents.
+DO $$
+DECLARE
+    forwarder pg_catalog.regprocedure;
+BEGIN
+    FOR forwarder IN SELECT DISTINCT a.function FROM outbox.adoptions a WHERE outbox.money_locale() <> 'C' LOOP
+        EXECUTE pg_catalog.format('ALTER FUNCTION %s SET lc_monetary = %L', forwarder, outbox.money_locale());
+    END LOOP;
+END $$;
 
 -- ---- sql/install/68-rights.sql
 
@@ -1735,7 +2471,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 #variable_conflict use_column
 BEGIN
     RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
-    IF EXISTS (SELECT FROM outbox.capture_settings) OR EXISTS (SELECT FROM outbox.guard_settings) THEN
+    IF EXISTS (SELECT FROM outbox.rule_triggers) OR EXISTS (SELECT FROM outbox.rules) THEN
         RETURN QUERY
             SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
             FROM outbox.lint_rules() l WHERE l.severity = 'error';
@@ -1980,6 +2716,22 @@ BEGIN
         EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
     END LOOP;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.lint_adoptions(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a."table"::text, 'was adopted by version 1.0.0', 'Its events depend on settings of the writer, such as extra_float_digits and bytea_output.',
+           format('ALTER FUNCTION %s %s;', a.function, translate(outbox.fixed_settings(), E'\n', ' ')), 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE ('bytea_output=hex' = ANY (p.proconfig)) IS NOT TRUE
+    UNION ALL
+    SELECT a."table"::text, 'shares the function of an adoption that marks the rows of one table only',
+           'Rows of the other table are forwarded but not marked.',
+           'Call outbox.unadopt() for both tables, and then outbox.adopt() for each.', 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
+      AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
+      AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
+$$;
+COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{fixed_settings, lint_adoptions}'::name[]), '1.1.0';
 
 -- ---- sql/install/98-columns.sql
@@ -2133,8 +2885,20 @@ sha256 :: the checksum of the compressed file'),
             ('event', 'which event satisfies the guard: aggregate (one of the row''s aggregate) or any'),
             ('on_missing', 'what a change without an event raises: error or warning'),
             ('exempt_roles', 'roles whose changes need no event'),
-            ('captures.id', 'the number by which the triggers refer to the capture'),
-            ('guards.id', 'the number by which the triggers refer to the guard'),
+            ('captures.id', 'the number by which the triggers refer to the capture; a copy on another table has the same'),
+            ('guards.id', 'the number by which the triggers refer to the guard; a copy on another table has the same'),
+            ('rule_triggers.oid', 'the trigger''s OID'),
+            ('rule_triggers.target', 'the table that has the trigger'),
+            ('rule_triggers.kind', 'capture or guard'),
+            ('rule_triggers.id', 'the id of the capture or guard'),
+            ('rule_triggers.for_each_row', 'whether it is a row trigger'),
+            ('rule_triggers.definition', 'the definition in its arguments; null if it has no valid one'),
+            ('rules.kind', 'capture or guard'),
+            ('rules.id', 'the number by which the triggers refer to it'),
+            ('rules.target', 'the captured or guarded table'),
+            ('rules.name', 'its name'),
+            ('rules.definition', 'what outbox.capture() or outbox.guard() was told'),
+            ('rules.carrier', 'the trigger that has the definition; null if it is still in a table'),
             ('lint_functions.oid', 'the function''s OID'),
             ('lint_functions.name', 'its signature'),
             ('lint_functions.source', 'its text without comments'),

@@ -1,7 +1,10 @@
 -- --------------------------------------------------------------- capture
 
--- What outbox.capture() was told. The triggers name their row by its id; columns are kept by name, so that a dump
--- carries them, and follow renames by the event trigger below.
+-- A rule is a capture or a guard. Its definition is an argument of its table's TRUNCATE trigger: src/capture/rule.c
+-- says why. Columns are kept by name, and follow renames by the event trigger below.
+--
+-- Earlier releases kept definitions in these two tables, and their dumps and libraries still need them. A row stays
+-- only until outbox.rule_carry() moves it into the trigger, where the names of its columns are the keys of an object.
 CREATE TABLE outbox.capture_settings (
     id                bigint   GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     target            regclass NOT NULL,
@@ -28,7 +31,8 @@ CREATE TABLE outbox.capture_settings (
     fail_on_drift     boolean  NOT NULL,
     UNIQUE (target, name)
 );
-COMMENT ON TABLE outbox.capture_settings IS 'what outbox.capture() was told, a row for each capture; read it through outbox.captures';
+COMMENT ON TABLE outbox.capture_settings IS
+'definitions of captures that are not in their triggers yet; read outbox.captures instead';
 COMMENT ON SEQUENCE outbox.capture_settings_id_seq IS 'ids of captures, by which their triggers name them';
 SELECT pg_catalog.pg_extension_config_dump('outbox.capture_settings', 'WHERE target IN (SELECT oid FROM pg_catalog.pg_class)');
 SELECT pg_catalog.pg_extension_config_dump('outbox.capture_settings_id_seq', '');
@@ -45,7 +49,8 @@ CREATE TABLE outbox.guard_settings (
     exempt_roles   text[],
     UNIQUE (target, name)
 );
-COMMENT ON TABLE outbox.guard_settings IS 'what outbox.guard() was told, a row for each guarded table; read it through outbox.guards';
+COMMENT ON TABLE outbox.guard_settings IS
+'definitions of guards that are not in their triggers yet; read outbox.guards instead';
 COMMENT ON SEQUENCE outbox.guard_settings_id_seq IS 'ids of guards, by which their triggers name them';
 SELECT pg_catalog.pg_extension_config_dump('outbox.guard_settings', 'WHERE target IN (SELECT oid FROM pg_catalog.pg_class)');
 SELECT pg_catalog.pg_extension_config_dump('outbox.guard_settings_id_seq', '');
@@ -60,6 +65,77 @@ COMMENT ON FUNCTION outbox.capture_cross() IS 'trigger that outbox.capture() mak
 COMMENT ON FUNCTION outbox.capture_truncate() IS 'trigger that outbox.capture() makes: TRUNCATE is refused, or one event';
 COMMENT ON FUNCTION outbox.guard_row() IS 'trigger that outbox.guard() makes: notes changed rows for the check at commit';
 COMMENT ON FUNCTION outbox.guard_truncate() IS 'trigger that outbox.guard() makes: notes a TRUNCATE for the check at commit';
+
+-- Producers can write these arguments by hand, and no mistake of theirs may break a view for everybody.
+CREATE FUNCTION outbox.rule_definition(arguments bytea)
+RETURNS jsonb LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    zero       CONSTANT bytea := decode('00', 'hex');
+    flags      CONSTANT text[] := '{old_values, unchanged_updates, split_key_changes, replicated, fail_on_drift,
+                                    any_event, warns, partitioned}';
+    definition jsonb;
+BEGIN
+    definition := jsonb_strip_nulls(convert_from(rtrim(substr(arguments, position(zero IN arguments) + 1), zero),
+                                                 getdatabaseencoding())::jsonb) - '{id, target}'::text[];
+    PERFORM jsonb_object(ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_names')),
+                         ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_columns')));
+    IF definition ?& '{name, aggregate_type, key_columns}' AND NOT EXISTS (
+        SELECT FROM jsonb_each(definition) e
+        WHERE jsonb_typeof(e.value) <> CASE WHEN e.key ~ '(columns|names|roles)$' THEN 'array'
+                                            WHEN e.key = ANY (flags) THEN 'boolean' ELSE 'string' END
+           OR e.value @? 'strict $[*] ? (@.type() != "string" && @.type() != "null")') THEN
+        RETURN definition;
+    END IF;
+    RETURN NULL;
+EXCEPTION WHEN data_exception OR program_limit_exceeded OR statement_too_complex THEN
+    RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.rule_definition(bytea) IS
+'the definition of a capture or a guard in the arguments of a trigger; null if it is not valid';
+
+CREATE VIEW outbox.rule_triggers AS
+SELECT t.oid, t.tgrelid::pg_catalog.regclass AS target, f.kind,
+       pg_catalog.substring(pg_catalog.encode(t.tgargs, 'escape'), E'^(\\d{1,18})\\\\000')::bigint AS id,
+       t.tgtype & 1 = 1 AS for_each_row,
+       CASE WHEN t.tgnargs = 2 AND t.tgtype & 32 = 32 THEN outbox.rule_definition(t.tgargs) END AS definition
+FROM pg_catalog.pg_trigger t
+JOIN (VALUES ('outbox.capture_row'::pg_catalog.regproc, 'capture'), ('outbox.capture_cross', 'capture'),
+             ('outbox.capture_truncate', 'capture'), ('outbox.guard_row', 'guard'), ('outbox.guard_truncate', 'guard'))
+     f (function, kind) ON f.function = t.tgfoid
+WHERE t.tgparentid = 0;
+COMMENT ON VIEW outbox.rule_triggers IS
+'part of outbox.captures and outbox.guards: their triggers, without the clones that partitions get from PostgreSQL';
+
+-- A restore of data alone can bring back the row of a rule that its trigger has by now.
+CREATE VIEW outbox.rules AS
+WITH carried AS (SELECT * FROM outbox.rule_triggers t WHERE t.definition IS NOT NULL AND t.id IS NOT NULL)
+SELECT t.kind, t.id, t.target, t.definition ->> 'name' AS name, t.definition, t.oid AS carrier FROM carried t
+UNION ALL
+SELECT s.kind, s.id, s.target, s.name, pg_catalog.jsonb_strip_nulls(s.row) - '{id, target}'::text[], NULL
+FROM (SELECT 'capture', c.id, c.target, c.name, pg_catalog.to_jsonb(c) FROM outbox.capture_settings c
+      UNION ALL
+      SELECT 'guard', g.id, g.target, g.name, pg_catalog.to_jsonb(g) FROM outbox.guard_settings g)
+     s (kind, id, target, name, row)
+WHERE EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = s.target)
+  AND NOT EXISTS (SELECT FROM carried t WHERE t.kind = s.kind AND t.target = s.target
+                                          AND (t.id = s.id OR t.definition ->> 'name' = s.name));
+COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the definitions of both';
+
+-- The row triggers of an inheritance child may belong to a rule of its parent, as in a chunk of TimescaleDB.
+CREATE FUNCTION outbox.rule_orphans(OUT kind text, OUT id bigint, OUT target regclass)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    WITH RECURSIVE lineage (kind, id, target, ancestor) AS (
+        SELECT t.kind, t.id, t.target, t.target::oid FROM outbox.rule_triggers t WHERE t.for_each_row
+        UNION
+        SELECT l.kind, l.id, l.target, i.inhparent
+        FROM lineage l JOIN pg_inherits i ON i.inhrelid = l.ancestor AND i.inhseqno = 1)
+    SELECT l.kind, l.id, l.target
+    FROM lineage l LEFT JOIN outbox.rules r ON r.kind = l.kind AND r.id = l.id AND r.target::oid = l.ancestor
+    GROUP BY l.kind, l.id, l.target HAVING count(r.id) = 0;
+END $$;
+COMMENT ON FUNCTION outbox.rule_orphans() IS 'the tables that have row triggers of a capture or a guard without its definition';
 
 -- It asks whether its caller owns the table, and may call outbox.<kind>().
 CREATE FUNCTION outbox.rule_save(kind text, target regclass, name text, settings jsonb)
@@ -85,6 +161,61 @@ AS $$
 $$;
 COMMENT ON FUNCTION outbox.rule_tables(regclass) IS 'a table, and its partitions of all levels';
 
+-- CREATE OR REPLACE TRIGGER enables a trigger, so its callers put the state back.
+CREATE FUNCTION outbox.rule_enable(trigger oid, state "char")
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t pg_trigger := (SELECT g FROM pg_trigger g WHERE g.oid = trigger);
+BEGIN
+    IF t.tgenabled <> state THEN
+        EXECUTE format('ALTER TABLE ONLY %s %s TRIGGER %I', t.tgrelid::regclass,
+                       CASE state WHEN 'O' THEN 'ENABLE' WHEN 'A' THEN 'ENABLE ALWAYS' WHEN 'R' THEN 'ENABLE REPLICA'
+                                  WHEN 'D' THEN 'DISABLE' END, t.tgname);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.rule_enable(oid, "char") IS 'gives a trigger one of the states of pg_trigger.tgenabled';
+
+-- The key "partitioned" lets outbox.rule_follow_trigger() recognize the copy of a plain table's triggers.
+CREATE FUNCTION outbox.rule_write(trigger oid, rule_id bigint, definition jsonb)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t record;
+BEGIN
+    FOR t IN SELECT g.*, c.relkind FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+             WHERE g.oid = trigger AND g.oid IN (SELECT r.oid FROM outbox.rule_triggers r WHERE NOT r.for_each_row)
+    LOOP
+        EXECUTE format('CREATE OR REPLACE TRIGGER %I %s TRUNCATE ON %s EXECUTE FUNCTION %s(%L, %L)', t.tgname,
+                       CASE WHEN t.tgtype & 2 = 2 THEN 'BEFORE' ELSE 'AFTER' END, t.tgrelid::regclass,
+                       t.tgfoid::regproc, rule_id, definition || jsonb_build_object('partitioned', t.relkind = 'p'));
+        PERFORM outbox.rule_enable(t.oid, t.tgenabled);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_write(oid, bigint, jsonb) IS 'writes a definition into the TRUNCATE trigger of a capture or a guard';
+
+-- The library of an earlier release can't read a definition in a trigger. A rule without its TRUNCATE trigger is left
+-- alone, because a restore may be about to create that.
+CREATE FUNCTION outbox.rule_carry(target regclass)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    waiting record;
+BEGIN
+    IF NOT outbox.library_fits() OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+        RETURN;
+    END IF;
+    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
+    EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
+    FOR waiting IN
+        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
+        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
+        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
+    LOOP
+        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
+        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_carry(regclass) IS
+'moves the definitions of a table''s captures and guards into their triggers, if outbox.lint() reports that they are not there';
+
 -- TRUNCATE triggers aren't cloned to partitions, and a partition may be truncated by itself.
 CREATE FUNCTION outbox.rule_complete()
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -93,18 +224,17 @@ DECLARE
     made   bigint := 0;
 BEGIN
     FOR wanted IN
-        SELECT t.relid, r.kind, r.id, r.timing, r.replicated, outbox.rule_trigger_prefix(r.kind, r.id) || 'truncate' AS tgname
-        FROM (SELECT 'capture' AS kind, s.id, s.target, s.replicated,
-                     CASE WHEN s.truncate_event IS NULL THEN 'BEFORE' ELSE 'AFTER' END AS timing
-              FROM outbox.capture_settings s
-              UNION ALL SELECT 'guard', g.id, g.target, false, 'AFTER' FROM outbox.guard_settings g) r
-             CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+        SELECT t.relid, r.kind, r.id, r.definition, outbox.rule_trigger_prefix(r.kind, r.id) || 'truncate' AS tgname
+        FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
         WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relid AND c.relkind IN ('r', 'p'))
+          AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                          WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id AND NOT g.for_each_row)
     LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = wanted.relid AND g.tgname = wanted.tgname);
-        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)',
-                       wanted.tgname, wanted.timing, wanted.relid, wanted.kind || '_truncate', wanted.id);
-        IF wanted.replicated THEN
+        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)', wanted.tgname,
+                       CASE WHEN wanted.kind = 'guard' OR wanted.definition ? 'truncate_event' THEN 'AFTER' ELSE 'BEFORE' END,
+                       wanted.relid, wanted.kind || '_truncate', wanted.id);
+        IF wanted.definition @> '{"replicated": true}' THEN
             EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', wanted.relid, wanted.tgname);
         END IF;
         made := made + 1;
@@ -113,24 +243,83 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.rule_complete() IS 'makes the TRUNCATE triggers that captured and guarded tables and their partitions lack';
 
+-- The event trigger calls this for each new trigger of ours, and those of one rule may come in any order.
+CREATE FUNCTION outbox.rule_follow_trigger()
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    made   record;
+    rule   outbox.rules;
+    tgname name;
+BEGIN
+    SELECT t.kind, t.id, t.target, c.relkind INTO made
+    FROM pg_event_trigger_ddl_commands() d JOIN outbox.rule_triggers t ON t.oid = d.objid JOIN pg_class c ON c.oid = t.target
+    WHERE d.classid = 'pg_trigger'::regclass;
+    SELECT * INTO rule FROM outbox.rules r WHERE r.kind = made.kind AND r.id = made.id AND r.target = made.target;
+    IF rule.carrier IS NULL THEN
+        PERFORM outbox.rule_carry(rule.target);
+    ELSIF made.relkind = 'p' AND NOT rule.definition @> '{"partitioned": true}' THEN
+        -- The original is a plain table, so it has none of the triggers that partitions need.
+        PERFORM outbox.rule_write(rule.carrier, rule.id, rule.definition);
+        PERFORM outbox.rule_complete();
+        IF rule.kind = 'capture' THEN
+            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER INSERT OR DELETE ON %s FOR EACH ROW '
+                           'EXECUTE FUNCTION outbox.capture_cross(%L)',
+                           outbox.rule_trigger_prefix(rule.kind, rule.id) || 'cross', rule.target, rule.id);
+        END IF;
+    END IF;
+    -- pg_get_triggerdef() does not tell that a trigger also fires for replicated rows.
+    FOR tgname IN
+        SELECT g.tgname FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid AND g.tgenabled = 'O'
+        WHERE t.kind = rule.kind AND t.id = rule.id AND t.target = rule.target AND rule.definition @> '{"replicated": true}'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', rule.target, tgname);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.rule_follow_trigger() IS 'completes a capture or a guard whose triggers are restored or copied';
+
 CREATE FUNCTION outbox.rule_drop_triggers(kind text, rule_id bigint, target regclass)
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     t record;
 BEGIN
-    FOR t IN SELECT g.tgname, g.tgrelid::regclass AS relid FROM pg_trigger g
-             WHERE g.tgrelid IN (SELECT outbox.rule_tables(target)) AND g.tgparentid = 0
-               AND starts_with(g.tgname, outbox.rule_trigger_prefix(kind, rule_id))
+    FOR t IN SELECT g.tgname, r.target FROM outbox.rule_triggers r JOIN pg_trigger g ON g.oid = r.oid
+             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2 AND r.target IN (SELECT outbox.rule_tables($3))
     LOOP
-        EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.relid);
+        EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.target);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.rule_drop_triggers(text, bigint, regclass) IS 'drops the triggers of a capture or a guard';
+
+-- Triggers without a definition go too, because they make every write fail. Nothing tells which name they had.
+CREATE FUNCTION outbox.rule_remove(kind text, target regclass, name text)
+RETURNS bigint LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    old     record;
+    removed bigint;
+BEGIN
+    FOR old IN
+        SELECT r.id, false AS is_orphan FROM outbox.rules r WHERE r.kind = $1 AND r.target = $2 AND r.name = $3
+        UNION ALL
+        SELECT o.id, true FROM outbox.rule_orphans() o WHERE o.kind = $1 AND o.target = $2
+    LOOP
+        PERFORM outbox.rule_drop_triggers(kind, old.id, target);
+        IF old.is_orphan THEN
+            RAISE WARNING 'dropped the triggers of a % of table % that had no definition', kind, target
+                USING HINT = 'If the table had several captures, call outbox.capture() for each of them.';
+        END IF;
+        removed := old.id;
+    END LOOP;
+    EXECUTE format('DELETE FROM outbox.%I s WHERE s.target = $1 AND s.name = $2
+                    OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings') USING target, name;
+    RETURN removed;
+END $$;
+COMMENT ON FUNCTION outbox.rule_remove(text, regclass, text) IS 'ends a capture or a guard; returns its id, or null if there was none';
 
 CREATE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
+    removed bigint;
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
         RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
@@ -145,47 +334,60 @@ BEGIN
         RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
     END IF;
 
-    -- of tables that were dropped
-    EXECUTE format('DELETE FROM outbox.%I s WHERE NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings');
-    EXECUTE format('SELECT s.id FROM outbox.%I s WHERE s.target = $1 AND s.name = $2', kind || '_settings')
-        INTO rule_id USING target, name;
-    IF rule_id IS NOT NULL THEN
-        PERFORM outbox.rule_drop_triggers(kind, rule_id, target);
-        EXECUTE format('DELETE FROM outbox.%I s WHERE s.id = $1', kind || '_settings') USING rule_id;
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
     END IF;
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
     IF settings IS NULL THEN
-        RETURN rule_id;
+        RETURN removed;
     END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
 
-    -- A new id each time: a dump restored over it can't mix up two lives.
-    rule_id := outbox.unused_id(kind || '_settings');
+    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
     EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
         USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
     PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
     RETURN rule_id;
 END $$;
 COMMENT ON FUNCTION outbox.rule_save_for(oid, text, regclass, text, jsonb) IS 'what outbox.rule_save() does, as superuser, for a caller whose rights it checks';
 
 CREATE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule    outbox.rules;
+    renamed jsonb;
 BEGIN
     -- A column is renamed in all descendants, so a captured one may be further down.
-    UPDATE outbox.capture_settings s SET
-        key_columns = array_replace(s.key_columns, old_name, new_name),
-        changed_columns = array_replace(s.changed_columns, old_name, new_name),
-        columns = array_replace(s.columns, old_name, new_name),
-        except_columns = array_replace(s.except_columns, old_name, new_name),
-        header_columns = array_replace(s.header_columns, old_name, new_name),
-        subject_column = CASE WHEN s.subject_column = old_name THEN new_name ELSE s.subject_column END,
-        version_column = CASE WHEN s.version_column = old_name THEN new_name ELSE s.version_column END
-    WHERE s.target IN (WITH RECURSIVE d (oid) AS (SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
-                       SELECT d.oid FROM d);
-    UPDATE outbox.guard_settings s SET key_columns = array_replace(s.key_columns, old_name, new_name)
-    WHERE s.target IN (WITH RECURSIVE d (oid) AS (SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
-                       SELECT d.oid FROM d);
+    FOR rule IN
+        WITH RECURSIVE d (oid) AS (SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT r.* FROM outbox.rules r JOIN d ON d.oid = r.target
+    LOOP
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
     RETURN 0;
 END $$;
-COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS 'lets the settings of captures and guards follow the new name of a column';
+COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS 'lets the definitions of captures and guards follow the new name of a column';
 
 CREATE FUNCTION outbox.follow_ddl() RETURNS event_trigger LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_follow_ddl';
 COMMENT ON FUNCTION outbox.follow_ddl() IS 'event trigger: settings follow renamed columns, and new partitions get their TRUNCATE triggers';
@@ -197,9 +399,29 @@ CREATE EVENT TRIGGER outbox_follow_triggers ON ddl_command_end WHEN TAG IN ('CRE
 ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_triggers IS 'makes the condition of a new or restored capture run as the table''s owner';
 
-CREATE FUNCTION outbox.unconfined_conditions() RETURNS oid[] LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_unconfined_conditions';
+CREATE FUNCTION outbox.is_unconfined(condition pg_node_tree)
+RETURNS boolean LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'outbox_is_unconfined';
+COMMENT ON FUNCTION outbox.is_unconfined(pg_node_tree) IS 'whether a trigger''s condition may run code of users as the writer';
+CREATE FUNCTION outbox.confine_condition(target regclass, name name)
+RETURNS void LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_confine_condition';
+COMMENT ON FUNCTION outbox.confine_condition(regclass, name) IS 'makes the condition of one trigger run as its table''s owner';
+
+CREATE FUNCTION outbox.unconfined_conditions()
+RETURNS oid[] LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ARRAY(SELECT t.oid FROM pg_trigger t
+                 WHERE CASE WHEN t.tgfoid = 'outbox.capture_row'::regproc THEN outbox.is_unconfined(t.tgqual) END);
+END $$;
 COMMENT ON FUNCTION outbox.unconfined_conditions() IS 'part of outbox.lint(): the triggers of captures whose condition runs with the rights of the writer';
-CREATE FUNCTION outbox.confine_conditions() RETURNS integer LANGUAGE c VOLATILE AS 'MODULE_PATHNAME', 'outbox_confine_conditions';
+CREATE FUNCTION outbox.confine_conditions()
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers pg_trigger[] := ARRAY(SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
+BEGIN
+    PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
+    RETURN cardinality(triggers);
+END $$;
 COMMENT ON FUNCTION outbox.confine_conditions() IS
 'makes the conditions of all captures run as their table''s owner, if outbox.lint() reports one that does not; returns the number of triggers changed';
 
@@ -302,6 +524,15 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.capture_check(jsonb, text, text, text, jsonb) IS 'part of outbox.capture(): refuses arguments that make no sense';
 
+-- outbox_settings_money_locale() is the same for triggers, and says why.
+CREATE FUNCTION outbox.money_locale()
+RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lc_monetary = 'C' AS $$
+BEGIN
+    SET LOCAL lc_monetary TO DEFAULT;
+    RETURN CASE WHEN scale(1::money::numeric) = 2 THEN 'C' ELSE current_setting('lc_monetary') END;
+END $$;
+COMMENT ON FUNCTION outbox.money_locale() IS 'the lc_monetary under which captures and adoptions read and write money';
+
 -- Runs as its caller, whose search_path finds what a condition names. So every other name is qualified, and CASE x WHEN,
 -- which looks for "=" in that path, is not used.
 CREATE FUNCTION outbox.capture(
@@ -324,6 +555,7 @@ DECLARE
     rule_id     bigint;
     op          pg_catalog.record;
 BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
     key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
         pg_catalog.array_cat(changed, columns), except_columns),
         pg_catalog.array_cat(ARRAY[subject_column, version_column],
@@ -401,7 +633,10 @@ COMMENT ON FUNCTION outbox.capture IS
 
 CREATE FUNCTION outbox.capture_has_truncate_event(target regclass, name text)
 RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-AS $$SELECT EXISTS (SELECT FROM outbox.capture_settings s WHERE s.target = $1 AND s.name <> $2 AND s.truncate_event IS NOT NULL)$$;
+AS $$
+    SELECT EXISTS (SELECT FROM outbox.rules r
+                   WHERE r.kind = 'capture' AND r.target = $1 AND r.name <> $2 AND r.definition ? 'truncate_event')
+$$;
 COMMENT ON FUNCTION outbox.capture_has_truncate_event(regclass, text) IS 'whether another capture of the table makes an event of a TRUNCATE';
 
 CREATE FUNCTION outbox.uncapture(target regclass, name text DEFAULT 'main')
@@ -419,8 +654,9 @@ AS $$
                 WHEN bool_and(t.tgenabled = 'A') THEN 'enabled always'
                 WHEN bool_or(t.tgenabled = 'R') THEN 'replica only'
                 ELSE 'enabled' END
-    FROM pg_trigger t
-    WHERE t.tgrelid = $3 AND starts_with(t.tgname, outbox.rule_trigger_prefix($1, $2))
+    FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid JOIN pg_namespace n ON n.oid = p.pronamespace
+    WHERE t.tgrelid = $3 AND n.nspname = 'outbox' AND starts_with(p.proname, $1)
+      AND position(convert_to($2::text, 'UTF8') || decode('00', 'hex') IN t.tgargs) = 1
 $$;
 COMMENT ON FUNCTION outbox.rule_state(text, bigint, regclass, integer) IS
 'state of the triggers of a capture or a guard: enabled, enabled always (also for replicated rows), replica only, disabled, triggers missing';
@@ -433,21 +669,23 @@ COMMENT ON FUNCTION outbox.trigger_definition(oid) IS 'pg_get_triggerdef() under
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
 
 CREATE VIEW outbox.captures WITH (security_barrier) AS
-SELECT s.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
+SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
        s.insert_event, s.update_event, s.delete_event, s.truncate_event,
        (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
                                          '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
-        FROM pg_catalog.pg_trigger t
-        WHERE t.tgrelid = s.target AND t.tgqual IS NOT NULL AND pg_catalog.starts_with(t.tgname, outbox.rule_trigger_prefix('capture', s.id)) LIMIT 1) AS condition,
+        FROM outbox.rule_triggers t JOIN pg_catalog.pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
+        WHERE t.kind = r.kind AND t.id = r.id AND g.tgrelid = r.target LIMIT 1) AS condition,
        s.changed_columns AS changed, s.columns, s.except_columns, s.projection, s.old_values, s.unchanged_updates,
        s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
        CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
        CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
        CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
-       outbox.rule_state('capture', s.id, s.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
-                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, s.id
-FROM outbox.capture_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
-WHERE (SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+       outbox.rule_state('capture', r.id, r.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
+                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
+WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON VIEW outbox.captures IS
 'the captures, with the arguments of outbox.capture() and the state of their triggers.
 A producer sees those of its own tables';
@@ -456,7 +694,7 @@ A producer sees those of its own tables';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{capture, uncapture, rule_save, rule_check, rule_primary_key, rule_trigger_prefix, capture_projection, capture_check,
              capture_has_truncate_event}'::name[]);
--- Who makes a partition of a captured table needs them; they do nothing for a table that isn't their rule's.
+-- Who makes a partition of a captured table needs them; they do nothing but fail without a definition.
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
 -- The functions are called from within the views with the rights of whoever reads them.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state'), ('monitor', 'EXECUTE', 'rule_trigger_prefix');
@@ -468,6 +706,13 @@ INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL,
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
+-- Who may execute these two may create a trigger with a definition.
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{rule_definition, money_locale}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, guard_settings, capture_truncate, guard_truncate, rule_tables,
-             rule_complete, rule_drop_triggers, rule_save_for, rule_rename_column, follow_ddl, unconfined_conditions, confine_conditions}'::name[]);
+    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_orphans, rule_tables, rule_enable, rule_write,
+             rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove, rule_save_for,
+             rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
+             confine_conditions}'::name[]);

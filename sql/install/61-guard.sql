@@ -41,12 +41,14 @@ AS $$SELECT outbox.rule_save('guard', $1, 'main', NULL) OPERATOR(pg_catalog.>) 0
 COMMENT ON FUNCTION outbox.unguard(regclass) IS 'ends a guard and drops its triggers. Returns false if there was none. The table''s owner calls it';
 
 CREATE VIEW outbox.guards WITH (security_barrier) AS
-SELECT s.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
+SELECT r.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
        CASE WHEN s.any_event THEN 'any' ELSE 'aggregate' END AS event,
        CASE WHEN s.warns THEN 'warning' ELSE 'error' END AS on_missing, s.exempt_roles,
-       outbox.rule_state('guard', s.id, s.target, 2) AS state, s.id
-FROM outbox.guard_settings s JOIN pg_catalog.pg_class c ON c.oid = s.target
-WHERE (SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE') OFFSET 0;
+       outbox.rule_state('guard', r.id, r.target, 2) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.guard_settings, r.definition) s
+WHERE r.kind = 'guard' AND ((SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON VIEW outbox.guards IS
 'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
 A producer sees its own tables';

@@ -23,19 +23,40 @@ RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_te
 BEGIN
     -- outbox.health() calls it often: planning takes ten times as long as running it
     RETURN QUERY
-    WITH rules AS (
-        SELECT 'capture' AS kind, s.id, s.target, s.name, s.key_columns,
-               s.key_columns || s.changed_columns || s.columns || s.except_columns || s.header_columns || s.subject_column || s.version_column AS columns, c.state
-        FROM outbox.capture_settings s JOIN outbox.captures c ON c.id = s.id
+    WITH captures AS (SELECT * FROM outbox.captures), guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state
+        FROM captures c
         UNION ALL
-        SELECT 'guard', s.id, s.target, s.name, s.key_columns, s.key_columns, g.state
-        FROM outbox.guard_settings s JOIN outbox.guards g ON g.id = s.id),
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state FROM guards g),
     attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
     SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
            CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
            CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
                 ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+    FROM outbox.rule_orphans() o
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT t.relid::text, 'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
     UNION ALL
     SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
            CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
@@ -63,24 +84,27 @@ BEGIN
            'Call outbox.' || r.kind || '() for the child, too.', 'warning'
     FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
     WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
     UNION ALL
-    SELECT s.target::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
            'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
-    FROM outbox.capture_settings s JOIN pg_class c ON c.oid = s.target
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
     WHERE s.projection IS NOT NULL
       AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
                       WHERE format('%I.%I', n.nspname, p.proname) = s.projection
                         AND p.proargtypes::oid[] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
     UNION ALL
-    SELECT s.target::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
            'Call outbox.guard() again.', 'info'
-    FROM outbox.guard_settings s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
     UNION ALL
     -- of a partition only: of the table itself outbox.captures tells
-    SELECT DISTINCT t.relid::text, 'triggers of ' || s.target || ' are disabled in this partition', 'Its changes make no events.',
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
            'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ..., for each trigger outbox_*.', 'error'
-    FROM outbox.capture_settings s JOIN pg_class c ON c.oid = s.target AND c.relkind = 'p' CROSS JOIN LATERAL outbox.rule_tables(s.target) t (relid)
-    WHERE t.relid <> s.target
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
       AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
     IF outbox.library_fits() THEN
         RETURN QUERY
@@ -110,13 +134,18 @@ COMMENT ON FUNCTION outbox.lint_log() IS 'part of outbox.lint() and outbox.healt
 -- What keeps a change from becoming an event.
 CREATE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH targets AS (SELECT DISTINCT s.target FROM outbox.capture_settings s JOIN pg_class c ON c.oid = s.target),
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
     tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
-    SELECT t.target::text, 'captured, but not guarded, and others than its owner may write it',
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
            'If a trigger is disabled or passes a change over, the change is committed without an event.',
-           'Call outbox.guard(''' || t.target || ''') with the aggregate type of the capture.', 'info'
-    FROM targets t JOIN pg_class c ON c.oid = t.target
-    WHERE NOT EXISTS (SELECT FROM outbox.guard_settings g WHERE g.target = t.target)
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) * FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.condition, w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
       AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
     UNION ALL
     SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',

@@ -174,13 +174,17 @@ RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS 
 #variable_conflict use_variable
 DECLARE
     key text;
+    copied_key text;
     marking text;
     function_name text;
+    forwarding text;
     -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
 BEGIN
-    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND ') INTO key
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
     FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
     WHERE i.indrelid = "table" AND i.indisprimary;
     marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
@@ -190,10 +194,30 @@ BEGIN
     END IF;
     SELECT format('%I.%I', n.nspname, ('outbox_adopted_' || c.relname)::name) INTO function_name
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", call || ' ' || condition), condition);
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
-                   format(E'BEGIN\n    PERFORM %s FROM (SELECT %s) r WHERE %s;\n%s    RETURN NULL;\nEND', call,
-                          outbox.adoption_columns("table", call || ' ' || condition), condition,
-                          CASE WHEN marking IS NULL THEN '' ELSE format(E'    IF FOUND THEN\n        %s;\n    END IF;\n', marking) END));
+                   format($body$DECLARE
+    outbox_table text := coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass);
+BEGIN
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, coalesce(pg_partition_root("table"), "table"), forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, coalesce(pg_partition_root("table"), "table"), marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END || ' WHERE ' || copied_key) END));
     EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
     -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
     EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
@@ -218,6 +242,7 @@ DECLARE
     call text;
     taken bigint;
 BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
             HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
@@ -315,7 +340,10 @@ BEGIN
         RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
     END IF;
     EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
-    EXECUTE format('DROP FUNCTION %s', function_name);
+    -- A copy of the trigger on another table still needs the function.
+    IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN
+        EXECUTE format('DROP FUNCTION %s', function_name);
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.unadopt(regclass) IS 'stops forwarding the rows of an adopted table. Events that were already enqueued stay';
 

@@ -247,7 +247,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 #variable_conflict use_column
 BEGIN
     RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
-    IF EXISTS (SELECT FROM outbox.capture_settings) OR EXISTS (SELECT FROM outbox.guard_settings) THEN
+    IF EXISTS (SELECT FROM outbox.rule_triggers) OR EXISTS (SELECT FROM outbox.rules) THEN
         RETURN QUERY
             SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
             FROM outbox.lint_rules() l WHERE l.severity = 'error';

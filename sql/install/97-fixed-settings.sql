@@ -31,7 +31,15 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            format('ALTER FUNCTION %s %s;', a.function, translate(outbox.fixed_settings(), E'\n', ' ')), 'warning'
     FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
     WHERE ('bytea_output=hex' = ANY (p.proconfig)) IS NOT TRUE
+    UNION ALL
+    SELECT a."table"::text, 'shares the function of an adoption that marks the rows of one table only',
+           'Rows of the other table are forwarded but not marked.',
+           'Call outbox.unadopt() for both tables, and then outbox.adopt() for each.', 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
+      AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
+      AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
 $$;
-COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions from a dump of version 1.0.0, which no update has changed';
+COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{fixed_settings, lint_adoptions}'::name[]), '1.1.0';

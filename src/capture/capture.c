@@ -9,39 +9,21 @@
  */
 #include "capture/capture.h"
 
-#include "access/transam.h"
 #include "access/xact.h"
-#include "catalog/pg_type.h"
-#include "fmgr.h"
-#include "utils/builtins.h"
 #include "utils/lsyscache.h"
-#include "utils/rel.h"
 
 #include "log/log.h"
 
 PG_FUNCTION_INFO_V1(outbox_capture_row);
+PG_FUNCTION_INFO_V1(outbox_capture_cross);
 PG_FUNCTION_INFO_V1(outbox_capture_truncate);
 
-static TriggerData *
-check_trigger(FunctionCallInfo fcinfo, bool for_row)
-{
-	TriggerData *trigger = (TriggerData *) fcinfo->context;
-
-	if (!CALLED_AS_TRIGGER(fcinfo) || (TRIGGER_FIRED_FOR_ROW(trigger->tg_event) != 0) != for_row ||
-		(for_row && !TRIGGER_FIRED_AFTER(trigger->tg_event)))
-		ereport(ERROR,
-				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
-				 errmsg("function serves the triggers of outbox.capture() only")));
-	return trigger;
-}
-
 static void
-capture_if_wanted(const OutboxRule *rule, const TriggerData *trigger, OutboxOperation operation,
-				  const OutboxRowData *old, const OutboxRowData *new)
+capture_if_wanted(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
 
-	if (!capture->confined || outbox_condition_holds(rule, trigger->tg_trigger->tgname, false, old, new))
+	if (!capture->confined || outbox_condition_holds(rule, operation, false, old, new))
 		outbox_capture_change(rule, operation, old, new);
 }
 
@@ -49,25 +31,34 @@ capture_if_wanted(const OutboxRule *rule, const TriggerData *trigger, OutboxOper
 Datum
 outbox_capture_row(PG_FUNCTION_ARGS)
 {
-	TriggerData *trigger = check_trigger(fcinfo, true);
+	const TriggerData *trigger = outbox_rule_fired(fcinfo, "capture", true);
 	const OutboxRule *rule = outbox_capture_rule(trigger);
 	OutboxRowData first;
 	OutboxRowData second;
 
 	/* A move may be flushed just before the commit, too late for the guard to register if its projection writes. */
 	outbox_guard_start();
-	if (rule == NULL || outbox_capture_is_move(rule, trigger))
+	if (outbox_capture_is_move(rule, trigger))
 		return PointerGetDatum(NULL);
 	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &first);
 	if (TRIGGER_FIRED_BY_INSERT(trigger->tg_event))
-		capture_if_wanted(rule, trigger, OUTBOX_OP_INSERT, NULL, &first);
+		capture_if_wanted(rule, OUTBOX_OP_INSERT, NULL, &first);
 	else if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
-		capture_if_wanted(rule, trigger, OUTBOX_OP_DELETE, &first, NULL);
+		capture_if_wanted(rule, OUTBOX_OP_DELETE, &first, NULL);
 	else
 	{
 		outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_newtuple, &second);
-		capture_if_wanted(rule, trigger, OUTBOX_OP_UPDATE, &first, &second);
+		capture_if_wanted(rule, OUTBOX_OP_UPDATE, &first, &second);
 	}
+	return PointerGetDatum(NULL);
+}
+
+/* AFTER INSERT OR DELETE, FOR EACH ROW, of a captured partitioned table. */
+Datum
+outbox_capture_cross(PG_FUNCTION_ARGS)
+{
+	outbox_guard_start();
+	outbox_capture_follow_move(outbox_rule_fired(fcinfo, "capture", true));
 	return PointerGetDatum(NULL);
 }
 
@@ -92,9 +83,10 @@ Datum
 outbox_capture_truncate(PG_FUNCTION_ARGS)
 {
 	static int64 last_id = 0;
+	static Oid	last_root = InvalidOid;
 	static CommandId last_command = InvalidCommandId;
 	static TransactionId last_xid = InvalidTransactionId;
-	TriggerData *trigger = check_trigger(fcinfo, false);
+	const TriggerData *trigger = outbox_rule_fired(fcinfo, "capture", false);
 	const OutboxRule *rule = outbox_capture_rule(trigger);
 	const OutboxCapture *capture;
 	OutboxNewEvent event;
@@ -106,7 +98,7 @@ outbox_capture_truncate(PG_FUNCTION_ARGS)
 	capture = rule->detail;
 	if (TRIGGER_FIRED_BEFORE(trigger->tg_event))
 		refuse_truncate(rule);
-	if (last_id == rule->id && last_command == command && last_xid == xid)
+	if (last_id == rule->id && last_root == rule->root && last_command == command && last_xid == xid)
 		return PointerGetDatum(NULL);
 
 	event = (OutboxNewEvent) {.aggregate_type = capture->aggregate_type,
@@ -118,6 +110,7 @@ outbox_capture_truncate(PG_FUNCTION_ARGS)
 	outbox_event_check(&event);
 	outbox_append_events(&event, 1, OUTBOX_CONFLICT_ERROR);
 	last_id = rule->id;
+	last_root = rule->root;
 	last_command = command;
 	last_xid = xid;
 	return PointerGetDatum(NULL);

@@ -45,7 +45,7 @@ typedef struct OutboxCapture
 	bool		split_key_changes;
 	bool		fail_on_drift;
 
-	Oid			owner;			/* of the table, with whose rights the user's code runs */
+	const char *money_locale;	/* NULL: money is written as in the locale C */
 	bool		confined;		/* the trigger's WHEN is left to the trigger function */
 
 	const char *projection;		/* qualified and quoted; NULL: none */
@@ -89,14 +89,15 @@ extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operat
 								  const OutboxRowData *old, const OutboxRowData *new);
 
 /* capture_owner.c */
-extern void outbox_capture_become_owner(const OutboxCapture *capture, const char *search_path, OutboxCaptureWriter *writer);
+extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxCaptureWriter *writer);
 extern void outbox_capture_become_writer(const OutboxCaptureWriter *writer);
+extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 
 /* capture_condition.c */
 extern bool outbox_condition_is_confined(const char *when);
-extern int outbox_condition_confine(const char *name);
-extern bool outbox_condition_holds(const OutboxRule *rule, const char *name, bool heed_disabled,
+extern void outbox_condition_confine(Oid table, const char *name);
+extern bool outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool heed_disabled,
 								   const OutboxRowData *old, const OutboxRowData *new);
 extern int outbox_capture_trigger_depth(void);
 
@@ -107,7 +108,9 @@ extern OutboxNewEvent *outbox_capture_add(OutboxCaptured *out);
 
 /* capture_move.c */
 extern bool outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger);
+extern void outbox_capture_follow_move(const TriggerData *trigger);
 extern void outbox_capture_flush_moves(void);
+extern void outbox_capture_forget_moves(SubTransactionId first);
 
 /* guard.c */
 extern void outbox_guard_start(void);

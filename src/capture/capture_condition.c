@@ -10,20 +10,17 @@
  *	WHEN ('MARK' IS NOT NULL OR (condition))
  *
  * The executor folds this to true without looking at the second part, and the
- * trigger function evaluates that part as the table's owner. The expression is
- * changed in pg_trigger, because parsing it again could run the owner's code, too.
+ * trigger function evaluates that part as the table's owner. The trigger is replaced
+ * with the expression as it is stored, because parsing it again could run the
+ * owner's code, too.
  */
 #include "capture/capture.h"
 
-#include "access/genam.h"
-#include "access/htup_details.h"
 #include "access/table.h"
 #include "access/transam.h"
 #include "access/xact.h"
-#include "catalog/indexing.h"
-#include "catalog/namespace.h"
+#include "catalog/dependency.h"
 #include "catalog/pg_collation.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
@@ -31,30 +28,19 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "parser/parser.h"
 #include "rewrite/rewriteManip.h"
-#include "storage/lmgr.h"
-#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/fmgrprotos.h"
-#include "utils/inval.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
-#include "runtime/extension.h"
-
+PG_FUNCTION_INFO_V1(outbox_is_unconfined);
+PG_FUNCTION_INFO_V1(outbox_confine_condition);
 PG_FUNCTION_INFO_V1(outbox_unconfined_conditions);
 PG_FUNCTION_INFO_V1(outbox_confine_conditions);
 
 /* Dumps and the view outbox.captures have this text, too. */
 #define MARK "outbox evaluates this as the owner of the table"
-
-static Oid
-trigger_function(void)
-{
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("capture_row"),
-						   PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(get_namespace_oid(OUTBOX_SCHEMA, false)));
-}
 
 static Node *
 make_mark(void)
@@ -67,10 +53,11 @@ make_mark(void)
 	return (Node *) test;
 }
 
+/* A pretty-printed "MARK OR (a OR b)" comes back as one OR with three parts. */
 static bool
 has_mark(Node *when)
 {
-	return is_orclause(when) && list_length(((BoolExpr *) when)->args) == 2 && equal(linitial(((BoolExpr *) when)->args), make_mark());
+	return is_orclause(when) && equal(linitial(((BoolExpr *) when)->args), make_mark());
 }
 
 /* Whether the executor leaves this tgqual, which may be NULL, to the trigger function. */
@@ -97,111 +84,78 @@ calls_user_code(Node *node, void *context)
 		expression_tree_walker(node, calls_user_code, NULL);
 }
 
-/* The WHEN in a row of pg_trigger if it needs to be confined, else NULL. Built-in functions that run queries or casts are not immutable. */
-static Node *
-unconfined_when(HeapTuple trigger, TupleDesc desc)
+/* Built-in functions that run queries or casts are not immutable. */
+static bool
+is_unconfined(Node *when)
 {
-	bool isnull;
-	Datum datum = heap_getattr(trigger, Anum_pg_trigger_tgqual, desc, &isnull);
-	Node *when = isnull ? NULL : stringToNode(TextDatumGetCString(datum));
-
-	if (when == NULL || has_mark(when))
-		return NULL;
-	return calls_user_code(when, NULL) || contain_mutable_functions(when) ? when : NULL;
+	return !has_mark(when) && (calls_user_code(when, NULL) || contain_mutable_functions(when));
 }
 
-/* Copies of the rows of pg_trigger whose WHEN needs to be confined: those of that name, or all if it is NULL. */
-static List *
-find_unconfined(Relation catalog, const char *name)
-{
-	List *found = NIL;
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple tuple;
-
-	ScanKeyInit(&key, Anum_pg_trigger_tgfoid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(trigger_function()));
-	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
-	while ((tuple = systable_getnext(scan)) != NULL)
-	{
-		if ((name == NULL || namestrcmp(&((Form_pg_trigger) GETSTRUCT(tuple))->tgname, name) == 0) &&
-			unconfined_when(tuple, RelationGetDescr(catalog)) != NULL)
-			found = lappend(found, heap_copytuple(tuple));
-	}
-	systable_endscan(scan);
-	return found;
-}
-
-/* Takes the lock of CREATE TRIGGER, and reads the row again under it. */
+/* Does what CREATE OR REPLACE TRIGGER does, in the way in which PostgreSQL gives a partition its parent's trigger. */
 static void
-confine(Relation catalog, Oid trigger, Oid table)
+replace_condition(Oid table, Oid trigger, char enabled, Node *when)
 {
-	TupleDesc desc = RelationGetDescr(catalog);
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple tuple;
-	Node *when;
+	char *definition = TextDatumGetCString(DirectFunctionCall1(pg_get_triggerdef, ObjectIdGetDatum(trigger)));
+	CreateTrigStmt *statement = castNode(CreateTrigStmt, linitial_node(RawStmt, raw_parser(definition, RAW_PARSE_DEFAULT))->stmt);
+	RangeTblEntry row = {.type = T_RangeTblEntry, .rtekind = RTE_RELATION, .relid = table};
+	ObjectAddress address;
 
-	LockRelationOid(table, ShareRowExclusiveLock);
-	ScanKeyInit(&key, Anum_pg_trigger_oid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(trigger));
-	scan = systable_beginscan(catalog, TriggerOidIndexId, true, NULL, 1, &key);
-	tuple = systable_getnext(scan);
-	when = tuple == NULL ? NULL : unconfined_when(tuple, desc);
-	if (when != NULL)
-	{
-		int column = Anum_pg_trigger_tgqual;
-		Datum value = CStringGetTextDatum(nodeToString(makeBoolExpr(OR_EXPR, list_make2(make_mark(), when), -1)));
-		bool isnull = false;
-
-		CatalogTupleUpdate(catalog, &tuple->t_self, heap_modify_tuple_by_cols(tuple, desc, 1, &column, &value, &isnull));
-		CacheInvalidateRelcacheByRelid(table);
-	}
-	systable_endscan(scan);
-}
-
-/* Confines the triggers of that name, which a table shares with its partitions, or all if it is NULL. Returns their number. */
-int
-outbox_condition_confine(const char *name)
-{
-	Relation catalog = table_open(TriggerRelationId, RowExclusiveLock);
-	List *triggers = find_unconfined(catalog, name);
-	ListCell *cell;
-
-	foreach(cell, triggers)
-	{
-		Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT((HeapTuple) lfirst(cell));
-
-		confine(catalog, trigger->oid, trigger->tgrelid);
-	}
-	table_close(catalog, RowExclusiveLock);
+	statement->replace = true;
+	address = CreateTriggerFiringOn(statement, definition, table, InvalidOid, InvalidOid, InvalidOid,
+									outbox_rule_function("capture_row"), InvalidOid, when, false, false, enabled);
+	/* It records what a condition uses only if it has parsed the condition itself. */
+	recordDependencyOnExpr(&address, when, list_make2(&row, &row), DEPENDENCY_NORMAL);
 	CommandCounterIncrement();
-	return list_length(triggers);
 }
 
-/* outbox.confine_conditions() */
+/* Confines a capture's trigger and its clones in partitions, if its condition needs it. */
+void
+outbox_condition_confine(Oid table, const char *name)
+{
+	Relation relation = table_open(table, ShareRowExclusiveLock);
+	TriggerDesc *triggers = CopyTriggerDesc(relation->trigdesc);
+
+	table_close(relation, NoLock);
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		const Trigger *trigger = &triggers->triggers[i];
+		Node *when = trigger->tgqual == NULL ? NULL : stringToNode(trigger->tgqual);
+
+		if (when != NULL && strcmp(trigger->tgname, name) == 0 && trigger->tgfoid == outbox_rule_function("capture_row") && is_unconfined(when))
+			replace_condition(table, trigger->tgoid, trigger->tgenabled, (Node *) make_orclause(list_make2(make_mark(), when)));
+	}
+}
+
+/* outbox.is_unconfined(condition pg_node_tree) */
+Datum
+outbox_is_unconfined(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(is_unconfined(stringToNode(text_to_cstring(PG_GETARG_TEXT_PP(0)))));
+}
+
+/* outbox.confine_condition(target regclass, name name) */
+Datum
+outbox_confine_condition(PG_FUNCTION_ARGS)
+{
+	PreventCommandIfReadOnly("outbox.confine_condition()");
+	outbox_condition_confine(PG_GETARG_OID(0), NameStr(*PG_GETARG_NAME(1)));
+	PG_RETURN_VOID();
+}
+
+/* The SQL objects of version 1.1.0 name these two symbols. They call them only under their own library. */
 Datum
 outbox_confine_conditions(PG_FUNCTION_ARGS)
 {
-	PreventCommandIfReadOnly("outbox.confine_conditions()");
-	PG_RETURN_INT32(outbox_condition_confine(NULL));
+	ereport(ERROR,
+			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+			 errmsg("library and extension are of different versions"),
+			 errhint("Run ALTER EXTENSION outbox UPDATE, which also confines the conditions.")));
 }
 
-/* outbox.unconfined_conditions() */
 Datum
 outbox_unconfined_conditions(PG_FUNCTION_ARGS)
 {
-	Relation catalog = table_open(TriggerRelationId, AccessShareLock);
-	ArrayBuildState *oids = initArrayResult(OIDOID, CurrentMemoryContext, false);
-	List *triggers = find_unconfined(catalog, NULL);
-	ListCell *cell;
-
-	foreach(cell, triggers)
-	{
-		Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT((HeapTuple) lfirst(cell));
-
-		(void) accumArrayResult(oids, ObjectIdGetDatum(trigger->oid), false, OIDOID, CurrentMemoryContext);
-	}
-	table_close(catalog, AccessShareLock);
-	PG_RETURN_DATUM(makeArrayResult(oids, CurrentMemoryContext));
+	return outbox_confine_conditions(fcinfo);
 }
 
 /* -------------------------------------------------------------- evaluating */
@@ -215,12 +169,17 @@ outbox_capture_trigger_depth(void)
 	return DatumGetInt32(pg_trigger_depth(fcinfo));
 }
 
-/* Gives current_user and pg_trigger_depth() the values that they have in any other WHEN. It is called as the writer. */
+/*
+ * Takes out the mark, and gives current_user and pg_trigger_depth() the values
+ * that they have in any other WHEN. It is called as the writer.
+ */
 static Node *
 as_the_writer_sees(Node *node, void *context)
 {
 	if (node == NULL)
 		return NULL;
+	if (IsA(node, NullTest) && equal(node, make_mark()))
+		return makeBoolConst(false, false);
 	if (IsA(node, SQLValueFunction))
 	{
 		SQLValueFunctionOp op = ((SQLValueFunction *) node)->op;
@@ -260,18 +219,17 @@ evaluate(const OutboxRule *rule, const char *when, const OutboxRowData *old, con
 	ExprContext *context = GetPerTupleExprContext(estate);
 	const char *search_path = outbox_capture_search_path(rule);
 	ErrorContextCallback callback = {error_context_stack, tell_context, (void *) search_path};
-	Node *node = stringToNode(when);
+	Node *node = as_the_writer_sees(stringToNode(when), NULL);
 	OutboxCaptureWriter writer;
 	bool result;
 
-	node = as_the_writer_sees(has_mark(node) ? lsecond(((BoolExpr *) node)->args) : node, NULL);
 	ChangeVarNodes(node, PRS2_OLD_VARNO, INNER_VAR, 0);
 	ChangeVarNodes(node, PRS2_NEW_VARNO, OUTER_VAR, 0);
 	context->ecxt_innertuple = make_slot(rule, old);
 	context->ecxt_outertuple = make_slot(rule, new);
 
 	/* Preparing it already calls the immutable functions. */
-	outbox_capture_become_owner(rule->detail, search_path, &writer);
+	outbox_capture_become_owner(rule, search_path, &writer);
 	error_context_stack = &callback;
 	result = ExecQual(ExecPrepareQual(make_ands_implicit((Expr *) node), estate), context);
 	error_context_stack = callback.previous;
@@ -284,26 +242,19 @@ evaluate(const OutboxRule *rule, const char *when, const OutboxRowData *old, con
 }
 
 /*
- * Whether the condition of the trigger of that name holds; false if there is no
+ * Whether the condition of the trigger for that operation holds; false if there is no
  * such trigger. It is taken from the captured table itself, because a partition's
  * owner may be another role. heed_disabled: a disabled trigger counts as missing.
  */
 bool
-outbox_condition_holds(const OutboxRule *rule, const char *name, bool heed_disabled, const OutboxRowData *old, const OutboxRowData *new)
+outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool heed_disabled, const OutboxRowData *old, const OutboxRowData *new)
 {
+	static const int events[OUTBOX_OP_COUNT] = {TRIGGER_TYPE_INSERT, TRIGGER_TYPE_UPDATE, TRIGGER_TYPE_DELETE};
 	Relation root = table_open(rule->root, AccessShareLock);
-	Oid function = trigger_function();
-	char *when = NULL;
-	bool found = false;
+	const Trigger *trigger = outbox_rule_trigger(root, outbox_rule_function("capture_row"), rule->id, 1, events[operation]);
+	bool found = trigger != NULL && !(heed_disabled && trigger->tgenabled == TRIGGER_DISABLED);
+	char *when = found && trigger->tgqual != NULL ? pstrdup(trigger->tgqual) : NULL;
 
-	for (int i = 0; root->trigdesc != NULL && i < root->trigdesc->numtriggers && !found; i++)
-	{
-		const Trigger *trigger = &root->trigdesc->triggers[i];
-
-		found = trigger->tgfoid == function && strcmp(trigger->tgname, name) == 0 && !(heed_disabled && trigger->tgenabled == TRIGGER_DISABLED);
-		if (found && trigger->tgqual != NULL)
-			when = pstrdup(trigger->tgqual);
-	}
 	table_close(root, NoLock);
 	return found && (when == NULL || evaluate(rule, when, old, new));
 }

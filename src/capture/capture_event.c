@@ -164,7 +164,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	event.aggregate_id = outbox_key_text(&rule->key, row);
 	/* to_json() calls the casts that users have given their types. */
 	if (may_cast)
-		outbox_capture_become_owner(capture, NULL, &writer);
+		outbox_capture_become_owner(rule, NULL, &writer);
 	event.headers = make_headers(capture, row);
 	set_subject(capture, row, &event);
 	set_version(capture, row, &event);
@@ -190,22 +190,15 @@ tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 {
 	static Oid	told = InvalidOid;
 	static TimestampTz told_in = 0;
-	const char *message = "table \"%s\" is not what outbox.capture() was told";
 
-	if (capture->fail_on_drift)
-		ereport(ERROR,
-				(errcode(ERRCODE_UNDEFINED_COLUMN),
-				 errmsg(message, get_rel_name(rule->root)),
-				 errdetail("Its %s.", capture->drift),
-				 errhint("Call outbox.capture() again with what the table is now. See docs/failures.md, \"Captured table changed\".")));
-	if (told == rule->root && told_in == GetCurrentStatementStartTimestamp())
+	if (!capture->fail_on_drift && told == rule->root && told_in == GetCurrentStatementStartTimestamp())
 		return;
 	told = rule->root;
 	told_in = GetCurrentStatementStartTimestamp();
-	ereport(WARNING,
+	ereport(capture->fail_on_drift ? ERROR : WARNING,
 			(errcode(ERRCODE_UNDEFINED_COLUMN),
-			 errmsg(message, get_rel_name(rule->root)),
-			 errdetail("Its %s. Events carry the header \"outbox-drift\".", capture->drift),
+			 errmsg("table \"%s\" is not what outbox.capture() was told", get_rel_name(rule->root)),
+			 errdetail("Its %s.%s", capture->drift, capture->fail_on_drift ? "" : " Events carry the header \"outbox-drift\"."),
 			 errhint("Call outbox.capture() again with what the table is now. See docs/failures.md, \"Captured table changed\".")));
 }
 

@@ -24,10 +24,7 @@
 #include "access/htup_details.h"
 #include "access/xact.h"
 #include "utils/memutils.h"
-#include "utils/rel.h"
 #include "utils/snapmgr.h"
-
-PG_FUNCTION_INFO_V1(outbox_capture_cross);
 
 /* A row that left its partition. */
 typedef struct Move
@@ -49,52 +46,52 @@ static struct
 	ItemPointerData tid;
 } arrived;
 
-/* Whether the capture's trigger for that operation, on the root, would fire. */
-static bool
-would_fire(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
-{
-	char	   *name = psprintf("outbox_capture_%06lld_%s", (long long) rule->id, outbox_capture_operation_name(operation));
-
-	return outbox_condition_holds(rule, name, true, old, new);
-}
-
 /* -------------------------------------------------------------------- moves */
+
+static void
+free_move(Move *move)
+{
+	heap_freetuple(move->old);
+	pfree(move);
+}
 
 /* The row went nowhere. */
 static void
-end_as_delete(const Move *move)
+end_as_delete(Move *move)
 {
 	OutboxRowData old;
 
 	outbox_rule_read_row(move->rule, NULL, move->old, &old);
-	if (would_fire(move->rule, OUTBOX_OP_DELETE, &old, NULL))
+	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &old, NULL))
 		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &old, NULL);
+	free_move(move);
+}
+
+/* Takes the oldest move off the list that is of this capture and at that depth, or deeper if asked. The rule may be NULL. */
+static Move *
+take(const OutboxRule *rule, int depth, bool or_deeper)
+{
+	for (int i = 0; i < list_length(moves); i++)
+	{
+		Move	   *move = list_nth(moves, i);
+
+		if (move->depth == depth ? rule != NULL && move->rule->id == rule->id && move->rule->root == rule->root : or_deeper && move->depth > depth)
+		{
+			moves = list_delete_nth_cell(moves, i);
+			return move;
+		}
+	}
+	return NULL;
 }
 
 /* Ends as deletes what can't find its INSERT any more when a trigger of this capture fires at that depth. */
 static void
-flush(int64 id, int depth)
+flush(const OutboxRule *rule, int depth)
 {
-	List	   *rest = moves;
-	ListCell   *cell;
+	Move	   *move;
 
-	if (moves == NIL)
-		return;
-	moves = NIL;
-	foreach(cell, rest)
-	{
-		Move	   *move = lfirst(cell);
-
-		if (move->depth > depth || (move->depth == depth && move->rule->id == id))
-			end_as_delete(move);
-		else
-		{
-			MemoryContext caller = MemoryContextSwitchTo(TopTransactionContext);
-
-			moves = lappend(moves, move);
-			MemoryContextSwitchTo(caller);
-		}
-	}
+	while ((move = take(rule, depth, true)) != NULL)
+		end_as_delete(move);
 }
 
 /* Before the transaction commits or is prepared. */
@@ -104,84 +101,35 @@ outbox_capture_flush_moves(void)
 	if (moves == NIL)
 		return;
 	PushActiveSnapshot(GetTransactionSnapshot());
-	flush(0, -1);
+	flush(NULL, -1);
 	PopActiveSnapshot();
 }
 
-static void
-xact_callback(XactEvent event, void *arg)
+/* Forgets the moves of a subtransaction and of those that began later, which are parts of it. */
+void
+outbox_capture_forget_moves(SubTransactionId first)
 {
-	switch (event)
-	{
-		case XACT_EVENT_PRE_COMMIT:
-		case XACT_EVENT_PRE_PREPARE:
-			outbox_capture_flush_moves();
-			break;
-		case XACT_EVENT_COMMIT:
-		case XACT_EVENT_ABORT:
-		case XACT_EVENT_PREPARE:
-			moves = NIL;
-			arrived.id = 0;
-			break;
-		default:
-			break;
-	}
-}
-
-static void
-subxact_callback(SubXactEvent event, SubTransactionId id, SubTransactionId parent, void *arg)
-{
-	ListCell   *cell;
-
-	if (event != SUBXACT_EVENT_ABORT_SUB)
-		return;
 	arrived.id = 0;
-	/* Subtransactions that began later are parts of it. */
-	foreach(cell, moves)
+	while (moves != NIL && ((Move *) llast(moves))->subid >= first)
 	{
-		if (((Move *) lfirst(cell))->subid >= id)
-			moves = foreach_delete_current(moves, cell);
+		free_move(llast(moves));
+		moves = list_delete_last(moves);
 	}
 }
 
 static void
 keep(const OutboxRule *rule, const TriggerData *trigger, int depth)
 {
-	static bool	registered = false;
-	MemoryContext caller = MemoryContextSwitchTo(TopTransactionContext);
+	MemoryContext caller;
 	OutboxRowData row;
-	Move	   *move = palloc(sizeof(Move));
+	Move	   *move;
 
-	/* After the feed's callbacks, and so called before them. */
-	if (!registered)
-	{
-		RegisterXactCallback(xact_callback, NULL);
-		RegisterSubXactCallback(subxact_callback, NULL);
-		registered = true;
-	}
 	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &row);
+	caller = MemoryContextSwitchTo(TopTransactionContext);
+	move = palloc(sizeof(Move));
 	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), heap_form_tuple(rule->desc, row.values, row.nulls)};
 	moves = lappend(moves, move);
 	MemoryContextSwitchTo(caller);
-}
-
-/* The row that this INSERT is the other half of, or NULL. */
-static Move *
-take(const OutboxRule *rule, int depth)
-{
-	ListCell   *cell;
-
-	foreach(cell, moves)
-	{
-		Move	   *move = lfirst(cell);
-
-		if (move->rule->id == rule->id && move->depth == depth)
-		{
-			moves = foreach_delete_current(moves, cell);
-			return move;
-		}
-	}
-	return NULL;
 }
 
 static bool
@@ -191,7 +139,7 @@ is_marked(const TriggerData *trigger)
 }
 
 static void
-arrive(const OutboxRule *rule, const TriggerData *trigger, const Move *move)
+arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 {
 	OutboxRowData old;
 	OutboxRowData new;
@@ -201,8 +149,9 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, const Move *move)
 	arrived.tid = trigger->tg_trigtuple->t_self;
 	outbox_rule_read_row(rule, NULL, move->old, &old);
 	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &new);
-	if (would_fire(rule, OUTBOX_OP_UPDATE, &old, &new))
+	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &old, &new))
 		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &old, &new);
+	free_move(move);
 }
 
 /*
@@ -219,41 +168,29 @@ outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger)
 	if (TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
 	{
 		if (moves != NIL)
-			flush(rule->id, outbox_capture_trigger_depth());
+			flush(rule, outbox_capture_trigger_depth());
 		return false;
 	}
 	return arrived.id == rule->id && arrived.relid == rule->relid &&
 		ItemPointerEquals(&arrived.tid, &trigger->tg_trigtuple->t_self);
 }
 
-/* AFTER INSERT OR DELETE, FOR EACH ROW, of a captured partitioned table. */
-Datum
-outbox_capture_cross(PG_FUNCTION_ARGS)
+/* Keeps the first half of a move, or ends it with the second. The caller has called outbox_guard_start(). */
+void
+outbox_capture_follow_move(const TriggerData *trigger)
 {
-	TriggerData *trigger = (TriggerData *) fcinfo->context;
 	const OutboxRule *rule;
 	Move	   *move;
 
-	if (!CALLED_AS_TRIGGER(fcinfo) || !TRIGGER_FIRED_AFTER(trigger->tg_event) ||
-		!TRIGGER_FIRED_FOR_ROW(trigger->tg_event) || TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
-		ereport(ERROR,
-				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
-				 errmsg("function serves the triggers of outbox.capture() only")));
-	/* Most rows are neither: nothing is looked up for them. */
-	if (TRIGGER_FIRED_BY_INSERT(trigger->tg_event) ? moves == NIL : moves == NIL && !is_marked(trigger))
-	{
-		arrived.id = 0;
-		return PointerGetDatum(NULL);
-	}
-	rule = outbox_capture_rule(trigger);
-	if (rule == NULL)
-		return PointerGetDatum(NULL);
 	arrived.id = 0;
-	move = TRIGGER_FIRED_BY_INSERT(trigger->tg_event) ? take(rule, outbox_capture_trigger_depth()) : NULL;
-	flush(rule->id, outbox_capture_trigger_depth());
+	/* Most rows are neither: nothing is looked up for them. */
+	if (moves == NIL && (TRIGGER_FIRED_BY_INSERT(trigger->tg_event) || !is_marked(trigger)))
+		return;
+	rule = outbox_capture_rule(trigger);
+	move = TRIGGER_FIRED_BY_INSERT(trigger->tg_event) ? take(rule, outbox_capture_trigger_depth(), false) : NULL;
+	flush(rule, outbox_capture_trigger_depth());
 	if (move != NULL)
 		arrive(rule, trigger, move);
 	else if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event) && is_marked(trigger))
 		keep(rule, trigger, outbox_capture_trigger_depth());
-	return PointerGetDatum(NULL);
 }

@@ -9,14 +9,19 @@
  */
 #include "capture/capture.h"
 
+#include "access/genam.h"
 #include "access/htup_details.h"
+#include "access/table.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_database.h"
+#include "catalog/pg_depend.h"
 #include "catalog/pg_namespace.h"
+#include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
@@ -26,12 +31,14 @@
  * outbox_capture_become_writer() restores everything with the transaction.
  */
 void
-outbox_capture_become_owner(const OutboxCapture *capture, const char *search_path, OutboxCaptureWriter *writer)
+outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxCaptureWriter *writer)
 {
+	const OutboxCapture *capture = rule->detail;
+
 	GetUserIdAndSecContext(&writer->user, &writer->security);
-	SetUserIdAndSecContext(capture->owner, writer->security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
+	SetUserIdAndSecContext(rule->owner, writer->security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
 	writer->settings = NewGUCNestLevel();
-	(void) outbox_settings_fix();
+	(void) outbox_settings_fix(capture->money_locale);
 	if (search_path != NULL)
 		(void) set_config_option("search_path", search_path, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 }
@@ -82,27 +89,75 @@ only_trusted_create(Oid schema, Oid owner)
 	return trusted;
 }
 
+/* Every table and view has a row type of its name, so this check covers them, too. */
+static void
+refuse_shadow(Oid temporary_type, Oid schema, Oid owner)
+{
+	HeapTuple tuple = SearchSysCacheCopy1(TYPEOID, ObjectIdGetDatum(temporary_type));
+	Form_pg_type type = tuple == NULL ? NULL : (Form_pg_type) GETSTRUCT(tuple);
+
+	if (type != NULL && !is_trusted(type->typowner, owner) &&
+		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("temporary object \"%s\" hides the one in schema \"%s\"", NameStr(type->typname), get_namespace_name(schema)),
+				 errdetail("The code of a capture could use it with the rights of the table's owner."),
+				 errhint("Give the temporary object another name.")));
+}
+
+/*
+ * No search_path can leave out the temporary schema. So where the owner's code may miss an object of
+ * that schema, another role must not have put a temporary one of the same name in its place.
+ */
+void
+outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema)
+{
+	Oid temporary;
+	Oid toast;
+	Relation catalog;
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	HeapTuple tuple;
+
+	GetTempNamespaceState(&temporary, &toast);
+	if (!OidIsValid(temporary))
+		return;
+	catalog = table_open(DependRelationId, AccessShareLock);
+	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(NamespaceRelationId));
+	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(temporary));
+	scan = systable_beginscan(catalog, DependReferenceIndexId, true, NULL, 2, keys);
+	while ((tuple = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_depend object = (Form_pg_depend) GETSTRUCT(tuple);
+
+		if (object->classid == TypeRelationId || object->classid == RelationRelationId)
+			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner);
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+}
+
 /*
  * The search_path of a condition: the table's schema and public, where its
- * functions expect their tables. When the writer is another role than the owner,
- * a schema is left out in which somebody could plant a function to gain the
- * owner's rights.
+ * functions expect their tables. A schema in which somebody could plant a
+ * function to gain the owner's rights is left out, unless the owner's own
+ * session searches it anyway.
  */
 const char *
 outbox_capture_search_path(const OutboxRule *rule)
 {
-	const OutboxCapture *capture = rule->detail;
 	Oid schemas[2] = {get_rel_namespace(rule->root), get_namespace_oid("public", true)};
+	List *searched = GetOuterUserId() == rule->owner ? fetch_search_path(false) : NIL;
 	StringInfoData path;
 
 	initStringInfo(&path);
 	appendStringInfoString(&path, "pg_catalog, ");
 	for (size_t i = 0; i < lengthof(schemas); i++)
 	{
-		char *name = get_namespace_name(schemas[i]);
-
-		if (name != NULL && (GetUserId() == capture->owner || only_trusted_create(schemas[i], capture->owner)))
-			appendStringInfo(&path, "%s, ", quote_identifier(name));
+		if (list_member_oid(searched, schemas[i]) || only_trusted_create(schemas[i], rule->owner))
+			appendStringInfo(&path, "%s, ", quote_identifier(get_namespace_name(schemas[i])));
+		else
+			outbox_capture_refuse_shadows(rule, schemas[i]);
 	}
 	appendStringInfoString(&path, "pg_temp");
 	return path.data;

@@ -13,15 +13,17 @@
 #include "capture/capture.h"
 
 #include "access/htup_details.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "funcapi.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
+#include "utils/regproc.h"
 
 #include "log/catalog.h"
 #include "log/log.h"
+#include "runtime/compat.h"
 
 /* Room for one more, zeroed. */
 OutboxNewEvent *
@@ -63,7 +65,8 @@ prepare(const OutboxRule *rule, OutboxCapture *capture)
 
 	if (capture->plan != NULL)
 		return;
-	plan = SPI_prepare(psprintf("SELECT p.* FROM %s($1, $2, $3) p", capture->projection), 3, arguments);
+	/* The name comes from a trigger's argument, so it is quoted anew. */
+	plan = SPI_prepare(psprintf("SELECT p.* FROM %s($1, $2, $3) p", NameListToQuotedString(outbox_qualified_names(capture->projection))), 3, arguments);
 	if (plan == NULL || SPI_keepplan(plan) != 0)
 		elog(ERROR, "could not prepare a call of %s", capture->projection);
 	callback = MemoryContextAlloc(rule->context, sizeof(MemoryContextCallback));
@@ -164,7 +167,9 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxCaptureWriter writer;
 
-	outbox_capture_become_owner(capture, NULL, &writer);
+	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root));
+	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true));
+	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);
 	call(rule, operation, old, new);

@@ -1,8 +1,8 @@
 /*
  * capture_rule.c
- *	  Compiles a row of outbox.capture_settings against its table.
+ *	  Compiles the definition of a capture against its table.
  *
- * Columns are found by name: settings follow renames (capture_ddl.c), so a name
+ * Columns are found by name: the definition follows renames (capture_ddl.c), so a name
  * that the table doesn't have belongs to a column that was dropped.
  */
 #include "capture/capture.h"
@@ -14,10 +14,6 @@
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/regproc.h"
-#include "utils/rel.h"
-#include "utils/regproc.h"
-#include "utils/syscache.h"
-#include "utils/varlena.h"
 
 #include "runtime/compat.h"
 
@@ -67,12 +63,12 @@ is_readable(Form_pg_attribute att)
 }
 
 static void
-load_columns(OutboxCapture *capture, TupleDesc desc, const OutboxSettingsRow *settings)
+load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
 	int			only_count;
 	int			except_count;
-	char	  **only = outbox_rule_texts(settings, "columns", &only_count);
-	char	  **except = outbox_rule_texts(settings, "except_columns", &except_count);
+	char	  **only = outbox_rule_texts(definition, "columns", &only_count);
+	char	  **except = outbox_rule_texts(definition, "except_columns", &except_count);
 
 	capture->columns = palloc(sizeof(OutboxCaptureColumn) * Max(desc->natts, 1));
 	for (int i = 0; i < desc->natts; i++)
@@ -92,10 +88,10 @@ load_columns(OutboxCapture *capture, TupleDesc desc, const OutboxSettingsRow *se
 }
 
 static void
-load_changed(OutboxCapture *capture, TupleDesc desc, const OutboxSettingsRow *settings)
+load_changed(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
 	int			count;
-	char	  **names = outbox_rule_texts(settings, "changed_columns", &count);
+	char	  **names = outbox_rule_texts(definition, "changed_columns", &count);
 
 	if (names == NULL)
 		return;
@@ -137,11 +133,11 @@ load_version(OutboxCapture *capture, TupleDesc desc, const char *name)
 }
 
 static void
-load_headers(OutboxCapture *capture, TupleDesc desc, const OutboxSettingsRow *settings)
+load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
 	int			count;
-	char	  **columns = outbox_rule_texts(settings, "header_columns", &count);
-	char	  **names = outbox_rule_texts(settings, "header_names", &capture->header_count);
+	char	  **columns = outbox_rule_texts(definition, "header_columns", &count);
+	char	  **names = outbox_rule_texts(definition, "header_names", &capture->header_count);
 
 	capture->header_count = Min(count, capture->header_count);
 	capture->header_names = (const char **) names;
@@ -152,31 +148,18 @@ load_headers(OutboxCapture *capture, TupleDesc desc, const OutboxSettingsRow *se
 
 /* The function takes (text, row, row). */
 static void
-load_projection(OutboxRule *rule, OutboxCapture *capture, const OutboxSettingsRow *settings)
+load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 {
 	Oid			row_type = get_rel_type_id(rule->root);
 	Oid			arguments[3] = {TEXTOID, row_type, row_type};
 
-	capture->projection = outbox_rule_text(settings, "projection");
+	capture->projection = outbox_rule_text(definition, "projection");
 	if (capture->projection == NULL)
 		return;
 	rule->calls_function = true;
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
-}
-
-static Oid
-table_owner(Oid root)
-{
-	HeapTuple	table = SearchSysCache1(RELOID, ObjectIdGetDatum(root));
-	Oid			owner;
-
-	if (!HeapTupleIsValid(table))
-		elog(ERROR, "cache lookup failed for relation %u", root);
-	owner = ((Form_pg_class) GETSTRUCT(table))->relowner;
-	ReleaseSysCache(table);
-	return owner;
 }
 
 static const char *
@@ -195,37 +178,37 @@ table_json(Oid root)
 
 /* An OutboxRuleLoad. */
 static void
-load(OutboxRule *rule, const OutboxSettingsRow *settings)
+load(OutboxRule *rule, Jsonb *definition)
 {
 	OutboxCapture *capture = palloc0(sizeof(OutboxCapture));
 
 	rule->detail = capture;
-	capture->owner = table_owner(rule->root);
+	capture->money_locale = outbox_settings_money_locale();
 	capture->confined = outbox_condition_is_confined(rule->when);
-	capture->aggregate_type = outbox_rule_text(settings, "aggregate_type");
+	capture->aggregate_type = outbox_rule_text(definition, "aggregate_type");
 	for (int i = 0; i < OUTBOX_OP_COUNT; i++)
-		capture->event_types[i] = outbox_rule_text(settings, event_columns[i]);
+		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
 	capture->table_json = table_json(rule->root);
-	capture->old_values = outbox_rule_bool(settings, "old_values");
-	capture->unchanged_updates = outbox_rule_bool(settings, "unchanged_updates");
-	capture->split_key_changes = outbox_rule_bool(settings, "split_key_changes");
-	capture->fail_on_drift = outbox_rule_bool(settings, "fail_on_drift");
-	capture->dataschema = outbox_rule_text(settings, "dataschema");
+	capture->old_values = outbox_rule_bool(definition, "old_values");
+	capture->unchanged_updates = outbox_rule_bool(definition, "unchanged_updates");
+	capture->split_key_changes = outbox_rule_bool(definition, "split_key_changes");
+	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");
+	capture->dataschema = outbox_rule_text(definition, "dataschema");
 	if (rule->key.missing != NULL)
 		note_drift(capture, "key column", rule->key.missing);
-	load_columns(capture, rule->desc, settings);
-	load_changed(capture, rule->desc, settings);
-	load_column(capture, &capture->subject, rule->desc, outbox_rule_text(settings, "subject_column"));
-	load_version(capture, rule->desc, outbox_rule_text(settings, "version_column"));
-	load_headers(capture, rule->desc, settings);
-	load_projection(rule, capture, settings);
+	load_columns(capture, rule->desc, definition);
+	load_changed(capture, rule->desc, definition);
+	load_column(capture, &capture->subject, rule->desc, outbox_rule_text(definition, "subject_column"));
+	load_version(capture, rule->desc, outbox_rule_text(definition, "version_column"));
+	load_headers(capture, rule->desc, definition);
+	load_projection(rule, capture, definition);
 }
 
 /* The rule of the trigger that is firing, see outbox_rule_get(). */
 const OutboxRule *
 outbox_capture_rule(const TriggerData *trigger)
 {
-	return outbox_rule_get(trigger, "capture_settings", load);
+	return outbox_rule_get(trigger, "capture", load);
 }
 
 const char *

@@ -14,16 +14,11 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
-#include "catalog/pg_authid.h"
-#include "commands/trigger.h"
-#include "lib/stringinfo.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
-#include "utils/rel.h"
 
-#include "capture/rule.h"
 #include "enqueue/enqueued.h"
 #include "log/log.h"
 #include "runtime/settings.h"
@@ -153,7 +148,7 @@ complain_of_rule(int first, const uint64 *hashes)
 
 	for (int i = first; i < change_count; i++)
 	{
-		if (changes[i].rule_id != change.rule_id)
+		if (changes[i].rule_id != change.rule_id || changes[i].root != change.root)
 			changes[kept++] = changes[i];
 		else if (!has_event(&changes[i], hashes))
 			missing[count++] = changes[i].agg_hash;
@@ -190,7 +185,7 @@ xact_callback(XactEvent event, void *arg)
 	{
 		case XACT_EVENT_PRE_COMMIT:
 		case XACT_EVENT_PRE_PREPARE:
-			/* These may still make events; their own callback may come later. */
+			/* These may still make events. */
 			outbox_capture_flush_moves();
 			if (change_count > 0)
 				check();
@@ -198,6 +193,7 @@ xact_callback(XactEvent event, void *arg)
 		case XACT_EVENT_COMMIT:
 		case XACT_EVENT_ABORT:
 		case XACT_EVENT_PREPARE:
+			outbox_capture_forget_moves(TopSubTransactionId);
 			forget();
 			break;
 		default:
@@ -210,11 +206,16 @@ subxact_callback(SubXactEvent event, SubTransactionId id, SubTransactionId paren
 {
 	if (event != SUBXACT_EVENT_ABORT_SUB)
 		return;
+	outbox_capture_forget_moves(id);
 	while (change_count > 0 && changes[change_count - 1].subid >= id)
 		change_count--;
 }
 
-/* In each session by itself, as enqueueing works without the preloaded library, too. */
+/*
+ * In each session by itself, as enqueueing works without the preloaded library, too.
+ * The callbacks also serve capture_move.c, because its events must come before the check.
+ * They are registered after the feed's, and so called before them.
+ */
 void
 outbox_guard_start(void)
 {
@@ -248,7 +249,7 @@ has_recent_change(const OutboxRule *rule, const Guard *guard, uint64 agg_hash, u
 {
 	for (int i = change_count - 1; i >= Max(change_count - LOOK_BACK, 0); i--)
 	{
-		if (changes[i].rule_id == rule->id &&
+		if (changes[i].rule_id == rule->id && changes[i].root == rule->root &&
 			(guard->any || (changes[i].agg_hash == agg_hash && changes[i].other_hash == other_hash)))
 			return true;
 	}
@@ -284,15 +285,15 @@ note_change(const OutboxRule *rule, const char *id, const char *other_id)
 
 /* An OutboxRuleLoad. */
 static void
-load(OutboxRule *rule, const OutboxSettingsRow *settings)
+load(OutboxRule *rule, Jsonb *definition)
 {
 	Guard	   *guard = palloc0(sizeof(Guard));
 
 	rule->detail = guard;
-	guard->aggregate_type = outbox_rule_text(settings, "aggregate_type");
-	guard->any = outbox_rule_bool(settings, "any_event");
-	guard->warns = outbox_rule_bool(settings, "warns");
-	guard->exempt = outbox_rule_texts(settings, "exempt_roles", &guard->exempt_count);
+	guard->aggregate_type = outbox_rule_text(definition, "aggregate_type");
+	guard->any = outbox_rule_bool(definition, "any_event");
+	guard->warns = outbox_rule_bool(definition, "warns");
+	guard->exempt = outbox_rule_texts(definition, "exempt_roles", &guard->exempt_count);
 }
 
 /* By the current user, as privileges are; a superuser isn't everybody here. */
@@ -313,17 +314,10 @@ is_exempt(const Guard *guard)
 
 /* The rule, or NULL when there is nothing to guard. */
 static const OutboxRule *
-rule_of(FunctionCallInfo fcinfo, bool for_row)
+rule_of(const TriggerData *trigger)
 {
-	TriggerData *trigger = (TriggerData *) fcinfo->context;
-	const OutboxRule *rule;
+	const OutboxRule *rule = outbox_rule_get(trigger, "guard", load);
 
-	if (!CALLED_AS_TRIGGER(fcinfo) || (TRIGGER_FIRED_FOR_ROW(trigger->tg_event) != 0) != for_row ||
-		!TRIGGER_FIRED_AFTER(trigger->tg_event))
-		ereport(ERROR,
-				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
-				 errmsg("function serves the triggers of outbox.guard() only")));
-	rule = outbox_rule_get(trigger, "guard_settings", load);
 	return rule == NULL || is_exempt(rule->detail) ? NULL : rule;
 }
 
@@ -331,8 +325,8 @@ rule_of(FunctionCallInfo fcinfo, bool for_row)
 Datum
 outbox_guard_row(PG_FUNCTION_ARGS)
 {
-	TriggerData *trigger = (TriggerData *) fcinfo->context;
-	const OutboxRule *rule = rule_of(fcinfo, true);
+	const TriggerData *trigger = outbox_rule_fired(fcinfo, "guard", true);
+	const OutboxRule *rule = rule_of(trigger);
 	OutboxRowData first;
 	OutboxRowData second;
 
@@ -356,7 +350,7 @@ outbox_guard_row(PG_FUNCTION_ARGS)
 Datum
 outbox_guard_truncate(PG_FUNCTION_ARGS)
 {
-	const OutboxRule *rule = rule_of(fcinfo, false);
+	const OutboxRule *rule = rule_of(outbox_rule_fired(fcinfo, "guard", false));
 
 	if (rule != NULL)
 		note_change(rule, "*", NULL);

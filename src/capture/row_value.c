@@ -27,6 +27,7 @@
 #include "utils/json.h"
 #include "utils/jsonb.h"
 #include "utils/lsyscache.h"
+#include "utils/pg_locale.h"
 #include "utils/uuid.h"
 
 #include "runtime/fixed_settings.h"
@@ -57,24 +58,41 @@ enum
 static const char *const fixed_settings[][2] = {OUTBOX_FIXED_SETTINGS};
 
 /*
+ * A value of type money is a number of the smallest units of lc_monetary. The
+ * locale C takes those for cents. Returns the locale that sessions start with
+ * if its currency has other units, and otherwise NULL.
+ */
+const char *
+outbox_settings_money_locale(void)
+{
+	int			level = NewGUCNestLevel();
+	int			digits;
+
+	(void) set_config_option("lc_monetary", NULL, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	digits = (unsigned char) PGLC_localeconv()->frac_digits;
+	AtEOXact_GUC(true, level);
+	return digits == 2 || digits > 10 ? NULL : pstrdup(GetConfigOptionResetString("lc_monetary"));
+}
+
+/*
  * Puts the settings in force that a value may depend on; returns what restore
- * needs. An error in between restores them as well.
+ * needs. An error in between restores them as well. money_locale may be NULL.
  */
 int
-outbox_settings_fix(void)
+outbox_settings_fix(const char *money_locale)
 {
 	int			level = 0;
 
 	for (int i = 0; i < lengthof(fixed_settings); i++)
 	{
 		const char *name = fixed_settings[i][0];
+		const char *value = money_locale != NULL && strcmp(name, "lc_monetary") == 0 ? money_locale : fixed_settings[i][1];
 
-		if (strcmp(GetConfigOption(name, false, false), fixed_settings[i][1]) == 0)
+		if (strcmp(GetConfigOption(name, false, false), value) == 0)
 			continue;
 		if (level == 0)
 			level = NewGUCNestLevel();
-		(void) set_config_option(name, fixed_settings[i][1], PGC_USERSET, PGC_S_SESSION,
-								 GUC_ACTION_SAVE, true, 0, false);
+		(void) set_config_option(name, value, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 	}
 	return level;
 }
@@ -377,15 +395,13 @@ outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int count)
 {
 	memset(key, 0, sizeof(*key));
 	key->count = count;
-	key->names = palloc(sizeof(char *) * Max(count, 1));
 	key->values = palloc(sizeof(OutboxValue) * Max(count, 1));
 	for (int i = 0; i < count; i++)
 	{
-		key->names[i] = pstrdup(names[i]);
 		outbox_value_prepare(&key->values[i], desc, outbox_value_attnum(desc, names[i]));
 		key->depends = key->depends || key->values[i].depends;
 		if (key->values[i].attnum == 0)
-			key->missing = key->names[i];
+			key->missing = pstrdup(names[i]);
 	}
 }
 
@@ -413,7 +429,7 @@ char *
 outbox_key_text(const OutboxKey *key, const OutboxRowData *row)
 {
 	StringInfoData out;
-	int			level = key->depends ? outbox_settings_fix() : 0;
+	int			level = key->depends ? outbox_settings_fix(NULL) : 0;
 
 	initStringInfo(&out);
 	for (int i = 0; i < key->count; i++)

@@ -27,7 +27,6 @@ typedef struct OutboxValue
 typedef struct OutboxKey
 {
 	int			count;
-	const char **names;
 	OutboxValue *values;
 	bool		depends;
 	const char *missing;		/* name of a column that isn't there, NULL: all are */
@@ -51,7 +50,8 @@ extern void outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int
 extern char *outbox_key_text(const OutboxKey *key, const OutboxRowData *row);
 extern bool outbox_key_same(const OutboxKey *key, TupleDesc desc, const OutboxRowData *one, const OutboxRowData *other);
 
-extern int outbox_settings_fix(void);
+extern const char *outbox_settings_money_locale(void);
+extern int outbox_settings_fix(const char *money_locale);
 extern void outbox_settings_restore(int level);
 
 #endif /* OUTBOX_ROW_VALUE_H */

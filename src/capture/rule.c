@@ -1,37 +1,43 @@
 /*
  * rule.c
  *	  What a trigger of outbox.capture() or outbox.guard() is to do, as read from
- *	  the settings and kept in the backend.
+ *	  its definition and kept in the backend.
  *
- * A trigger's one argument is the id of a row in outbox.capture_settings or
- * outbox.guard_settings. That row is read without a look at privileges: who
- * writes the table needs none on our schema. It is read by a snapshot of its
- * own, as catalogs are, so that a transaction with an old one follows a change
- * of the table, too. A rule is thrown away when the table, or the partition it
- * is for, changes; the SQL functions that change settings recreate a trigger,
- * and so change the table.
+ * The first argument of each trigger is the rule's id. The table's TRUNCATE
+ * trigger has the definition, as JSON, in a second one, so every dump and copy
+ * of the triggers has it. It is that trigger because partitions don't inherit
+ * it: only producers need the right to execute its function, and so PostgreSQL
+ * itself decides who may write a definition.
+ *
+ * Earlier releases kept the definition in outbox.capture_settings or
+ * outbox.guard_settings. It is read there until outbox.rule_carry() has moved it.
+ *
+ * A rule is thrown away when the table, or the partition it is for, changes.
+ * A change of a trigger is such a change.
  *
  * Rules live in a context each under CacheMemoryContext. One that is replaced
  * may be in use further up in the stack: it goes at the end of the transaction.
  */
 #include "capture/rule.h"
 
-#include "access/genam.h"
-#include "access/htup_details.h"
 #include "access/table.h"
 #include "catalog/namespace.h"
 #include "catalog/partition.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
-#include "utils/array.h"
+#include "miscadmin.h"
 #include "utils/builtins.h"
-#include "utils/fmgroids.h"
+#include "utils/guc.h"
 #include "utils/inval.h"
-#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
+#include "log/catalog.h"
 #include "runtime/extension.h"
 
 typedef struct CacheEntry
@@ -43,7 +49,7 @@ typedef struct CacheEntry
 static HTAB *cache = NULL;
 
 static void
-invalidate(Datum arg, Oid relid)
+invalidate(Datum only_if_calls_function, Oid relid)
 {
 	HASH_SEQ_STATUS all;
 	CacheEntry *entry;
@@ -51,7 +57,7 @@ invalidate(Datum arg, Oid relid)
 	hash_seq_init(&all, cache);
 	while ((entry = hash_seq_search(&all)) != NULL)
 	{
-		if (entry->rule != NULL &&
+		if (entry->rule != NULL && (entry->rule->calls_function || !DatumGetBool(only_if_calls_function)) &&
 			(relid == InvalidOid || relid == entry->rule->relid || relid == entry->rule->root))
 			entry->rule->valid = false;
 	}
@@ -61,15 +67,7 @@ invalidate(Datum arg, Oid relid)
 static void
 invalidate_functions(Datum arg, int cache_id, uint32 hash_value)
 {
-	HASH_SEQ_STATUS all;
-	CacheEntry *entry;
-
-	hash_seq_init(&all, cache);
-	while ((entry = hash_seq_search(&all)) != NULL)
-	{
-		if (entry->rule != NULL && entry->rule->calls_function)
-			entry->rule->valid = false;
-	}
+	invalidate(BoolGetDatum(true), InvalidOid);
 }
 
 static CacheEntry *
@@ -83,7 +81,7 @@ find_entry(Oid trigger)
 		HASHCTL		info = {.keysize = sizeof(Oid), .entrysize = sizeof(CacheEntry), .hcxt = CacheMemoryContext};
 
 		cache = hash_create("outbox rules", 16, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
-		CacheRegisterRelcacheCallback(invalidate, (Datum) 0);
+		CacheRegisterRelcacheCallback(invalidate, BoolGetDatum(false));
 		CacheRegisterSyscacheCallback(PROCOID, invalidate_functions, (Datum) 0);
 		CacheRegisterSyscacheCallback(NAMESPACEOID, invalidate_functions, (Datum) 0);
 	}
@@ -93,161 +91,236 @@ find_entry(Oid trigger)
 	return entry;
 }
 
-/* ---------------------------------------------------------------- settings */
+/* ------------------------------------------------------------- definitions */
 
-static Datum
-settings_value(const OutboxSettingsRow *settings, const char *column, bool *isnull)
+static void
+refuse_definition(const char *key)
 {
-	return SPI_getbinval(settings->tuple, settings->desc, SPI_fnumber(settings->desc, column), isnull);
+	ereport(ERROR,
+			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+			 errmsg("definition of a capture or guard is not valid"),
+			 errdetail("Its \"%s\" is missing or of the wrong type.", key),
+			 errhint("Call outbox.capture() or outbox.guard() again.")));
+}
+
+/* Returns NULL for a missing value or a null. Producers can write definitions by hand, so each type is checked. */
+static JsonbValue *
+checked(JsonbValue *value, enum jbvType type, const char *key)
+{
+	if (value == NULL || value->type == jbvNull)
+		return NULL;
+	if (value->type != type || (type == jbvBinary && !JsonContainerIsArray(value->val.binary.data)))
+		refuse_definition(key);
+	return value;
+}
+
+static JsonbValue *
+field(Jsonb *definition, const char *key, enum jbvType type)
+{
+	return checked(getKeyJsonValueFromContainer(&definition->root, key, (int) strlen(key), NULL), type, key);
 }
 
 /* In the current context; NULL for NULL. */
 const char *
-outbox_rule_text(const OutboxSettingsRow *settings, const char *column)
+outbox_rule_text(Jsonb *definition, const char *key)
 {
-	bool		isnull;
-	Datum		value = settings_value(settings, column, &isnull);
+	const JsonbValue *value = field(definition, key, jbvString);
 
-	return isnull ? NULL : TextDatumGetCString(value);
+	return value == NULL ? NULL : pnstrdup(value->val.string.val, value->val.string.len);
 }
 
 bool
-outbox_rule_bool(const OutboxSettingsRow *settings, const char *column)
+outbox_rule_bool(Jsonb *definition, const char *key)
 {
-	bool		isnull;
-	Datum		value = settings_value(settings, column, &isnull);
+	const JsonbValue *value = field(definition, key, jbvBool);
 
-	return !isnull && DatumGetBool(value);
+	return value != NULL && value->val.boolean;
 }
 
 /* Elements that aren't NULL; NULL for NULL, with a count of 0. */
 char **
-outbox_rule_texts(const OutboxSettingsRow *settings, const char *column, int *count)
+outbox_rule_texts(Jsonb *definition, const char *key, int *count)
 {
-	bool		isnull;
-	Datum		value = settings_value(settings, column, &isnull);
-	Datum	   *elements;
-	bool	   *nulls;
-	int			element_count;
+	const JsonbValue *array = field(definition, key, jbvBinary);
 	char	  **texts;
 
 	*count = 0;
-	if (isnull)
+	if (array == NULL)
 		return NULL;
-	deconstruct_array(DatumGetArrayTypeP(value), TEXTOID, -1, false, TYPALIGN_INT, &elements, &nulls, &element_count);
-	texts = palloc(sizeof(char *) * (element_count + 1));
-	for (int i = 0; i < element_count; i++)
+	texts = palloc(sizeof(char *) * (JsonContainerSize(array->val.binary.data) + 1));
+	for (uint32 i = 0; i < JsonContainerSize(array->val.binary.data); i++)
 	{
-		if (!nulls[i])
-			texts[(*count)++] = TextDatumGetCString(elements[i]);
+		const JsonbValue *value = checked(getIthJsonbValueFromContainer(array->val.binary.data, i), jbvString, key);
+
+		if (value != NULL)
+			texts[(*count)++] = pnstrdup(value->val.string.val, value->val.string.len);
 	}
 	return texts;
 }
 
-/* Reads a row by its id, into the current context. False: there is none. */
-static bool
-read_settings(const char *table_name, int64 id, OutboxSettingsRow *row)
+/* A function of ours without arguments, or InvalidOid. The current role needs no right to it. */
+Oid
+outbox_rule_function(const char *name)
 {
-	Oid			schema = get_namespace_oid(OUTBOX_SCHEMA, false);
-	Oid			relid = get_relname_relid(table_name, schema);
-	Oid			index = get_relname_relid(psprintf("%s_pkey", table_name), schema);
-	Relation	table;
-	ScanKeyData	key;
-	SysScanDesc	scan;
-	HeapTuple	tuple;
+	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
+						   PointerGetDatum(buildoidvector(NULL, 0)), ObjectIdGetDatum(get_namespace_oid(OUTBOX_SCHEMA, false)));
+}
 
-	if (!OidIsValid(relid))
-		return false;
-	table = table_open(relid, AccessShareLock);
-	ScanKeyInit(&key, 1, BTEqualStrategyNumber, F_INT8EQ, Int64GetDatum(id));
-	scan = systable_beginscan(table, index, OidIsValid(index), NULL, 1, &key);
-	tuple = systable_getnext(scan);
-	if (HeapTupleIsValid(tuple))
+/*
+ * The table's trigger of that rule for one of these events (TRIGGER_TYPE_*), or NULL. Names don't count, because
+ * a copy may have others. The result is valid until the next access to a catalog.
+ */
+const Trigger *
+outbox_rule_trigger(Relation table, Oid function, int64 id, int arguments, int events)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
 	{
-		row->tuple = heap_copytuple(tuple);
-		row->desc = CreateTupleDescCopy(RelationGetDescr(table));
+		const Trigger *trigger = &table->trigdesc->triggers[i];
+
+		if (trigger->tgfoid == function && trigger->tgnargs == arguments && (trigger->tgtype & events) != 0 &&
+			strtoi64(trigger->tgargs[0], NULL, 10) == id)
+			return trigger;
 	}
-	systable_endscan(scan);
-	table_close(table, AccessShareLock);
-	return HeapTupleIsValid(tuple);
+	return NULL;
+}
+
+/*
+ * Runs a query of ours as a superuser, with up to five parameters of type text, and returns its first value or NULL.
+ * It sees all that is committed, as a read of a catalog does.
+ */
+char *
+outbox_rule_query(const char *query, int count, const char *const *parameters)
+{
+	MemoryContext caller = CurrentMemoryContext;
+	Oid			types[] = {TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID};
+	Datum		values[lengthof(types)] = {0};
+	char		nulls[lengthof(types)] = {0};
+	int			level = NewGUCNestLevel();
+	char	   *result;
+	Oid			user;
+	int			security;
+
+	for (int i = 0; i < count; i++)
+	{
+		nulls[i] = parameters[i] == NULL ? 'n' : ' ';
+		values[i] = parameters[i] == NULL ? (Datum) 0 : CStringGetTextDatum(parameters[i]);
+	}
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	outbox_spi_connect();
+	if (SPI_execute_snapshot(SPI_prepare(query, count, types), values, nulls, GetLatestSnapshot(), InvalidSnapshot, false, true, 0) != SPI_OK_SELECT)
+		elog(ERROR, "could not run \"%s\"", query);
+	MemoryContextSwitchTo(caller);
+	result = SPI_processed == 0 ? NULL : SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1);
+	SPI_finish();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	return result;
+}
+
+/* The definition that the table or its nearest ancestor has for the rule, or NULL. Sets rule->root. */
+static char *
+find_definition(OutboxRule *rule, const char *kind)
+{
+	List	   *tables = lcons_oid(rule->relid, get_partition_ancestors(rule->relid));
+	Oid			function = outbox_rule_function(psprintf("%s_truncate", kind));
+	char	   *text = NULL;
+
+	for (int i = 0; text == NULL && i < list_length(tables); i++)
+	{
+		Relation	table = table_open(rule->root = list_nth_oid(tables, i), AccessShareLock);
+		const Trigger *carrier = outbox_rule_trigger(table, function, rule->id, 2, TRIGGER_TYPE_TRUNCATE);
+
+		text = carrier == NULL ? NULL : pstrdup(carrier->tgargs[1]);
+		table_close(table, NoLock);
+	}
+	for (int i = 0; text == NULL && i < list_length(tables); i++)
+		text = outbox_rule_query(psprintf("SELECT to_jsonb(s) FROM outbox.%s_settings s WHERE s.id = " INT64_FORMAT " AND s.target = '%u'::oid",
+										  kind, rule->id, rule->root = list_nth_oid(tables, i)),
+								 0, NULL);
+	return text;
 }
 
 /* ------------------------------------------------------------------- rules */
 
-static int64
-rule_id(const TriggerData *trigger)
+/* The data of a call of a trigger function. Our row triggers all fire AFTER, so that they see what was stored. */
+const TriggerData *
+outbox_rule_fired(FunctionCallInfo fcinfo, const char *kind, bool for_row)
 {
-	if (trigger->tg_trigger->tgnargs != 1)
+	const TriggerData *trigger = (TriggerData *) fcinfo->context;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || (TRIGGER_FIRED_FOR_ROW(trigger->tg_event) != 0) != for_row ||
+		(for_row && !TRIGGER_FIRED_AFTER(trigger->tg_event)))
 		ereport(ERROR,
 				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
-				 errmsg("trigger \"%s\" was not made by outbox.capture() or outbox.guard()", trigger->tg_trigger->tgname)));
-	return DatumGetInt64(DirectFunctionCall1(int8in, CStringGetDatum(trigger->tg_trigger->tgargs[0])));
+				 errmsg("function serves the triggers of outbox.%s() only", kind)));
+	return trigger;
 }
 
 /* The layouts: the table's own, and the partition's if the trigger is on one. */
 static void
-load_layout(OutboxRule *rule, Relation relation, const OutboxSettingsRow *settings)
+load_layout(OutboxRule *rule, Relation relation, Jsonb *definition)
 {
 	Relation	root = table_open(rule->root, AccessShareLock);
 	char	  **names;
 	int			count;
 
+	rule->owner = root->rd_rel->relowner;
 	rule->desc = CreateTupleDescCopyConstr(RelationGetDescr(root));
 	if (rule->relid != rule->root)
 		rule->map = convert_tuples_by_name(CreateTupleDescCopyConstr(RelationGetDescr(relation)), rule->desc);
 	table_close(root, NoLock);
-	names = outbox_rule_texts(settings, "key_columns", &count);
+	names = outbox_rule_texts(definition, "key_columns", &count);
 	outbox_key_prepare(&rule->key, rule->desc, names, count);
 }
 
-/*
- * Builds the rule in a context of its own. NULL: the trigger is on a table that
- * was a partition of the one with that id, and is no more.
- */
+/* Builds the rule in the current context. Returns NULL for the TRUNCATE trigger that a detached partition keeps. */
 static OutboxRule *
-build(const TriggerData *trigger, const char *settings_table, OutboxRuleLoad load)
+build(const Trigger *trigger, Relation relation, const char *kind, OutboxRuleLoad load)
 {
-	MemoryContext context = AllocSetContextCreate(CurrentMemoryContext, "outbox rule", ALLOCSET_SMALL_SIZES);
-	MemoryContext caller = MemoryContextSwitchTo(context);
 	OutboxRule *rule = palloc0(sizeof(OutboxRule));
-	OutboxSettingsRow settings;
-	bool		isnull;
+	const char *text;
+	Jsonb	   *definition;
 
-	rule->trigger = trigger->tg_trigger->tgoid;
-	rule->when = trigger->tg_trigger->tgqual == NULL ? NULL : pstrdup(trigger->tg_trigger->tgqual);
-	rule->context = context;
-	rule->id = rule_id(trigger);
-	rule->relid = RelationGetRelid(trigger->tg_relation);
-	if (!read_settings(settings_table, rule->id, &settings))
+	if (trigger->tgnargs == 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
+				 errmsg("trigger \"%s\" was not made by outbox.capture() or outbox.guard()", trigger->tgname)));
+	rule->when = trigger->tgqual == NULL ? NULL : pstrdup(trigger->tgqual);
+	rule->context = CurrentMemoryContext;
+	rule->id = strtoi64(trigger->tgargs[0], NULL, 10);
+	rule->relid = RelationGetRelid(relation);
+	text = find_definition(rule, kind);
+	if (text == NULL && !TRIGGER_FOR_ROW(trigger->tgtype) &&
+		outbox_rule_trigger(relation, outbox_rule_function(psprintf("%s_row", kind)), rule->id, 1, TRIGGER_TYPE_EVENT_MASK) == NULL)
+		return NULL;
+	if (text == NULL)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-				 errmsg("trigger \"%s\" on \"%s\" has no settings", trigger->tg_trigger->tgname,
-						RelationGetRelationName(trigger->tg_relation)),
-				 errdetail("outbox.%s has no row " INT64_FORMAT ".", settings_table, rule->id),
-				 errhint("Drop the trigger, and call outbox.capture() or outbox.guard() again.")));
-	rule->root = DatumGetObjectId(settings_value(&settings, "target", &isnull));
-	if (rule->root != rule->relid && !list_member_oid(get_partition_ancestors(rule->relid), rule->root))
-	{
-		MemoryContextSwitchTo(caller);
-		MemoryContextDelete(context);
-		return NULL;
-	}
-	load_layout(rule, trigger->tg_relation, &settings);
-	load(rule, &settings);
-	MemoryContextSwitchTo(caller);
+				 errmsg("trigger \"%s\" on \"%s\" has no definition", trigger->tgname, RelationGetRelationName(relation)),
+				 errdetail("The table has no TRUNCATE trigger with the definition of %s " INT64_FORMAT ".", kind, rule->id),
+				 errhint("Copy all triggers of the original table, or call outbox.%s() again.", kind)));
+	definition = DatumGetJsonbP(DirectFunctionCall1(jsonb_in, CStringGetDatum(text)));
+	if (!JB_ROOT_IS_OBJECT(definition) || outbox_rule_text(definition, "aggregate_type") == NULL)
+		refuse_definition("aggregate_type");
+	load_layout(rule, relation, definition);
+	load(rule, definition);
 	return rule;
 }
 
 /*
  * The rule of the trigger that is firing; it lives to the end of the
  * transaction at least. NULL: the trigger is left over on a table that is no
- * longer a partition. For functions fired by triggers only.
+ * longer a partition. The kind is "capture" or "guard". Only tg_trigger and
+ * tg_relation are read, so it can be called outside a trigger.
  */
 const OutboxRule *
-outbox_rule_get(const TriggerData *trigger, const char *settings_table, OutboxRuleLoad load)
+outbox_rule_get(const TriggerData *trigger, const char *kind, OutboxRuleLoad load)
 {
 	CacheEntry *entry = find_entry(trigger->tg_trigger->tgoid);
 	OutboxRule *rule = entry->rule;
+	MemoryContext caller;
 
 	if (rule != NULL && rule->valid && rule->relid == RelationGetRelid(trigger->tg_relation))
 		return rule;
@@ -255,7 +328,9 @@ outbox_rule_get(const TriggerData *trigger, const char *settings_table, OutboxRu
 	if (rule != NULL)
 		MemoryContextSetParent(rule->context, TopTransactionContext);
 
-	rule = build(trigger, settings_table, load);
+	caller = MemoryContextSwitchTo(AllocSetContextCreate(CurrentMemoryContext, "outbox rule", ALLOCSET_SMALL_SIZES));
+	rule = build(trigger->tg_trigger, trigger->tg_relation, kind, load);
+	MemoryContextSwitchTo(caller);
 	if (rule == NULL)
 		return NULL;
 	/* Building reads catalogs, which may have made room for a rule of a nested call. */

@@ -1,7 +1,7 @@
 /*
  * rule.h
  *	  What a trigger of outbox.capture() or outbox.guard() is to do, as read from
- *	  the settings and kept in the backend.
+ *	  its definition and kept in the backend.
  */
 #ifndef OUTBOX_RULE_H
 #define OUTBOX_RULE_H
@@ -10,17 +10,18 @@
 
 #include "access/tupconvert.h"
 #include "commands/trigger.h"
+#include "utils/jsonb.h"
 
 #include "capture/row_value.h"
 
 typedef struct OutboxRule
 {
-	Oid			trigger;		/* whose rule it is */
-	const char *when;			/* that trigger's tgqual, or NULL */
+	const char *when;			/* the trigger's tgqual, or NULL */
 	bool		valid;
-	int64		id;
-	Oid			relid;			/* that the trigger is on: root, or a partition of it */
-	Oid			root;			/* the table that was given to capture() or guard() */
+	int64		id;				/* unique only together with root */
+	Oid			relid;			/* that the trigger is on: root, or a descendant of it */
+	Oid			root;			/* the table that has the definition */
+	Oid			owner;			/* root's, with whose rights the user's code runs */
 	MemoryContext context;		/* of all this */
 	TupleDesc	desc;			/* root's */
 	TupleConversionMap *map;	/* from relid's layout to root's, NULL: they are the same */
@@ -29,20 +30,18 @@ typedef struct OutboxRule
 	void	   *detail;			/* the loader's */
 } OutboxRule;
 
-/* A row of one of the settings tables, read by column names. */
-typedef struct OutboxSettingsRow
-{
-	TupleDesc	desc;
-	HeapTuple	tuple;
-} OutboxSettingsRow;
-
 /* Fills in rule->detail, in rule->context. */
-typedef void (*OutboxRuleLoad)(OutboxRule *rule, const OutboxSettingsRow *settings);
+typedef void (*OutboxRuleLoad)(OutboxRule *rule, Jsonb *definition);
 
-extern const OutboxRule *outbox_rule_get(const TriggerData *trigger, const char *settings_table, OutboxRuleLoad load);
-extern const char *outbox_rule_text(const OutboxSettingsRow *settings, const char *column);
-extern bool outbox_rule_bool(const OutboxSettingsRow *settings, const char *column);
-extern char **outbox_rule_texts(const OutboxSettingsRow *settings, const char *column, int *count);
+extern const TriggerData *outbox_rule_fired(FunctionCallInfo fcinfo, const char *kind, bool for_row);
+extern const OutboxRule *outbox_rule_get(const TriggerData *trigger, const char *kind, OutboxRuleLoad load);
+extern const char *outbox_rule_text(Jsonb *definition, const char *key);
+extern bool outbox_rule_bool(Jsonb *definition, const char *key);
+extern char **outbox_rule_texts(Jsonb *definition, const char *key, int *count);
+
+extern Oid outbox_rule_function(const char *name);
+extern const Trigger *outbox_rule_trigger(Relation table, Oid function, int64 id, int arguments, int events);
+extern char *outbox_rule_query(const char *query, int count, const char *const *parameters);
 
 extern void outbox_rule_read_row(const OutboxRule *rule, Relation relation, HeapTuple tuple, OutboxRowData *row);
 extern bool outbox_rule_same_row(const OutboxRule *rule, const OutboxRowData *one, const OutboxRowData *other);

@@ -136,7 +136,7 @@ foreach my $format ('plain', 'custom')
 	$node->command_ok($format eq 'plain' ? [ 'psql', '-X', '-q', '-v', 'ON_ERROR_STOP=1', '-f', $file, "copy_$format" ]
 		: [ 'pg_restore', '--exit-on-error', '-j', 2, '--dbname', "copy_$format", $file ], "$format: restored");
 	is($node->safe_psql("copy_$format", $state), $before, "$format: the same captures");
-	is($node->safe_psql("copy_$format", 'SELECT count(*) FROM outbox.capture_settings'), 3, "$format: not that of a dropped table");
+	is($node->safe_psql("copy_$format", 'SELECT count(*) FROM outbox.captures'), 3, "$format: not that of a dropped table");
 	is($node->safe_psql("copy_$format", $triggers), $triggers_before, "$format: the same triggers");
 	is($node->safe_psql("copy_$format", 'SELECT count(*) FROM outbox.events'), $count, "$format: the restore made no events");
 	is($node->safe_psql("copy_$format", <<'SQL'), <<'EVENTS' =~ s/\n\z//r, "$format: the restored triggers capture");

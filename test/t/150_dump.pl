@@ -85,8 +85,8 @@ my $events = sql('app', 'SELECT count(*) FROM outbox.events');
 # the original is lost
 sql('postgres', 'DROP DATABASE app');
 my $stored = $nats->info('OUTBOX')->{messages};
-is(scalar(grep { /^(?:log_[0-7]|ledger_[0-7]|delivery|ring|purges|archives|pauses|inbox|subscription|capture_settings|guard_settings|parked_message)\|[1-9]/ } split(/\n/, $expected)),
-	12, 'every kind of row is there') or diag($expected);
+is(scalar(grep { /^(?:log_[0-7]|ledger_[0-7]|delivery|ring|purges|archives|pauses|inbox|subscription|parked_message)\|[1-9]/ } split(/\n/, $expected)),
+	10, 'every kind of row is there') or diag($expected);
 
 # What holds of any copy of it.
 sub check_copy

@@ -95,8 +95,8 @@ sub stored_query
 	return sql($db, <<'SQL');
 SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
 	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), c.relname), ' UNION ALL ') || ' ORDER BY 1'
-FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = 'outbox.events'::regclass
-WHERE e.extname = 'outbox' AND c.relkind <> 'S' AND c.relname !~ '^(identity|id_key|watermark|ring|ledger_.|subscription_position|stream_mark)$'
+FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
+WHERE e.extname = 'outbox' AND c.relkind <> 'S' AND c.relname !~ '^(identity|id_key|watermark|ring|ledger_.|subscription_position|stream_mark|(capture|guard)_settings)$'
 SQL
 }
 

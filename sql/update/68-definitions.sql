@@ -1,0 +1,26 @@
+-- Definitions move into their triggers. A writer of such a table may be waiting for this update, so waiting for the
+-- table could be a deadlock. outbox.lint() reports the tables that are left out.
+DO $$
+DECLARE
+    target pg_catalog.regclass;
+BEGIN
+    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r WHERE outbox.library_fits() LOOP
+        BEGIN
+            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
+            PERFORM outbox.rule_carry(target);
+        EXCEPTION WHEN lock_not_available THEN
+            RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
+                USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
+        END;
+    END LOOP;
+END $$;
+
+-- Under the locale C, an adoption takes the units of every currency for cents.
+DO $$
+DECLARE
+    forwarder pg_catalog.regprocedure;
+BEGIN
+    FOR forwarder IN SELECT DISTINCT a.function FROM outbox.adoptions a WHERE outbox.money_locale() <> 'C' LOOP
+        EXECUTE pg_catalog.format('ALTER FUNCTION %s SET lc_monetary = %L', forwarder, outbox.money_locale());
+    END LOOP;
+END $$;

@@ -1,0 +1,90 @@
+# What surrounds a captured write: functions and temporary objects that other roles have planted, the database's
+# currency, and the memory of a large statement.
+
+use strict;
+use warnings;
+
+use OutboxTest;
+use PostgreSQL::Test::Cluster;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+# The server finds this locale without its being installed.
+my $locales = PostgreSQL::Test::Utils::tempdir();
+my $has_yen = system("localedef -c -i ja_JP -f ANSI_X3.4-1968 '$locales/yen' >/dev/null 2>&1; test -f '$locales/yen/LC_MONETARY'") == 0;
+local $ENV{LOCPATH} = $locales;
+my $node = new_cluster('main', extra => 'outbox.workers = 0');
+
+sub run { return $node->safe_psql('postgres', $_[0]) }
+sub messages { return ($node->psql('postgres', $_[0]))[2] }
+
+# ------------------------------------------------------------ planted code
+
+run(<<'SQL');
+CREATE ROLE owner; CREATE ROLE writer; CREATE ROLE landlord;
+ALTER DATABASE postgres OWNER TO landlord;
+CREATE SCHEMA shop AUTHORIZATION owner;
+SELECT outbox.grant_producer('owner');
+CREATE TABLE vips (id int);
+GRANT SELECT ON vips TO owner;
+SET ROLE owner;
+GRANT USAGE ON SCHEMA shop TO PUBLIC;
+CREATE TABLE shop.names (id int PRIMARY KEY, name varchar);
+CREATE TABLE shop.visits (id int PRIMARY KEY);
+CREATE TABLE shop.sales (id int PRIMARY KEY);
+GRANT INSERT ON shop.visits, shop.sales TO writer;
+CREATE FUNCTION shop.is_ann(varchar) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN RETURN lower($1) = 'ann'; END $$;
+CREATE FUNCTION shop.is_vip(int) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN RETURN EXISTS (SELECT FROM vips WHERE id = $1); END $$;
+CREATE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb LANGUAGE sql SET search_path = public AS 'SELECT to_jsonb(max(id)) FROM vips';
+CREATE FUNCTION shop.add(int) RETURNS void LANGUAGE sql SECURITY DEFINER AS $$ INSERT INTO shop.names VALUES ($1, 'Ann') $$;
+SELECT outbox.capture('shop.names', insert_event => 'ann', condition => 'shop.is_ann(NEW.name)'),
+       outbox.capture('shop.visits', insert_event => 'vip', condition => 'shop.is_vip(NEW.id)'),
+       outbox.capture('shop.sales', projection => 'shop.project');
+SET ROLE landlord;
+CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'planted code runs as %', current_user; RETURN ''; END $$;
+SQL
+is(messages('SET ROLE writer; SELECT shop.add(1)'), '', 'a function planted in public does not run under the owner\'s SECURITY DEFINER function');
+is(messages(q{SET ROLE owner; SET search_path = shop; INSERT INTO names VALUES (2, 'Ann')}), '', '... nor for an owner who does not search public');
+is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 2, '... and the condition decides');
+
+my $plant = q{SET ROLE writer; CREATE TEMP VIEW vips AS SELECT length(public.lower('a'::varchar)) AS id; GRANT SELECT ON pg_temp.vips TO owner};
+like(messages("$plant; INSERT INTO shop.visits VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, 'a writer\'s temporary view does not run in a condition');
+like(messages("$plant; INSERT INTO shop.sales VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, '... nor in a projection');
+is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
+
+# ------------------------------------------------------------------ memory
+
+run(<<'SQL');
+CREATE TABLE wide (id int, zone int, body text) PARTITION BY LIST (zone);
+CREATE TABLE wide_1 PARTITION OF wide FOR VALUES IN (1);
+CREATE TABLE wide_2 (body text, zone int, id int);
+ALTER TABLE wide ATTACH PARTITION wide_2 FOR VALUES IN (2);
+INSERT INTO wide SELECT i, 1 + i % 2, repeat('x', 1500) FROM generate_series(1, 2000) i;
+SELECT outbox.capture('wide', aggregate_id => '{zone}', columns => '{id}', on_key_change => 'update');
+SQL
+my $kept = run(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM pg_backend_memory_contexts WHERE name = 'TopTransactionContext'; COMMIT});
+cmp_ok($kept, '<', 2000 * 150, 'a transaction does not keep the rows that it has moved between partitions');
+is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
+
+# ------------------------------------------------------------------- money
+
+SKIP:
+{
+	skip 'localedef cannot build ja_JP', 1 if !$has_yen;
+	run(q{ALTER DATABASE postgres SET lc_monetary = 'yen'});
+	is(run(<<'SQL') =~ s/[^\d.\n]//gr =~ s/^\n+|\n+$//gr, join("\n", (1234) x 4), 'money keeps its amount in a currency without cents: payload, condition, projection, adoption');
+CREATE TABLE prices (id text PRIMARY KEY, price money);
+CREATE FUNCTION amount(text, prices, prices) RETURNS jsonb LANGUAGE sql AS 'SELECT to_jsonb($3.price::numeric)';
+SELECT outbox.capture('prices', columns => '{price}'),
+       outbox.capture('prices', name => 'high', insert_event => 'high', columns => '{price}', condition => $$NEW.price > '1000'::money$$),
+       outbox.capture('prices', name => 'projected', projection => 'amount');
+SELECT FROM outbox.adopt('prices', aggregate_type => '''prices''', aggregate_id => 'id', event_type => '''e''', payload => 'price::numeric::text');
+PREPARE add AS INSERT INTO prices VALUES ('a', '1234');
+SET lc_monetary = 'C';
+EXECUTE add;
+SELECT coalesce(payload_text, payload::text) FROM outbox.events WHERE aggregate_type = 'prices';
+SQL
+}
+
+check_no_crash($node);
+done_testing();
