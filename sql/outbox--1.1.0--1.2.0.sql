@@ -1147,7 +1147,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
 
--- ---- sql/install/60-capture.sql
+-- ---- sql/install/59-rules.sql
 
 COMMENT ON TABLE outbox.capture_settings IS
 'definitions of captures that are not in their triggers yet; read outbox.captures instead';
@@ -1180,9 +1180,10 @@ COMMENT ON FUNCTION outbox.rule_definition(bytea) IS
 'the definition of a capture or a guard in the arguments of a trigger; null if it is not valid';
 CREATE VIEW outbox.rule_triggers AS
 SELECT t.oid, t.tgrelid::pg_catalog.regclass AS target, f.kind,
-       pg_catalog.substring(pg_catalog.encode(t.tgargs, 'escape'), E'^(\\d{1,18})\\\\000')::bigint AS id,
+       CASE WHEN pg_catalog.encode(t.tgargs, 'escape') ~ E'^[0-9]{1,18}\\\\000'
+            THEN pg_catalog.split_part(pg_catalog.encode(t.tgargs, 'escape'), E'\\', 1)::bigint END AS id,
        t.tgtype & 1 = 1 AS for_each_row,
-       CASE WHEN t.tgnargs = 2 AND t.tgtype & 32 = 32 THEN outbox.rule_definition(t.tgargs) END AS definition
+       CASE WHEN t.tgnargs = 2 AND t.tgtype & 32 = 32 THEN t.tgargs END AS arguments
 FROM pg_catalog.pg_trigger t
 JOIN (VALUES ('outbox.capture_row'::pg_catalog.regproc, 'capture'), ('outbox.capture_cross', 'capture'),
              ('outbox.capture_truncate', 'capture'), ('outbox.guard_row', 'guard'), ('outbox.guard_truncate', 'guard'))
@@ -1191,7 +1192,9 @@ WHERE t.tgparentid = 0;
 COMMENT ON VIEW outbox.rule_triggers IS
 'part of outbox.captures and outbox.guards: their triggers, without the clones that partitions get from PostgreSQL';
 CREATE VIEW outbox.rules AS
-WITH carried AS (SELECT * FROM outbox.rule_triggers t WHERE t.definition IS NOT NULL AND t.id IS NOT NULL)
+WITH carried AS NOT MATERIALIZED (
+    SELECT * FROM outbox.rule_triggers t, outbox.rule_definition(t.arguments) definition
+    WHERE t.arguments IS NOT NULL AND t.id IS NOT NULL AND definition IS NOT NULL)
 SELECT t.kind, t.id, t.target, t.definition ->> 'name' AS name, t.definition, t.oid AS carrier FROM carried t
 UNION ALL
 SELECT s.kind, s.id, s.target, s.name, pg_catalog.jsonb_strip_nulls(s.row) - '{id, target}'::text[], NULL
@@ -1203,20 +1206,19 @@ WHERE EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = s.target)
   AND NOT EXISTS (SELECT FROM carried t WHERE t.kind = s.kind AND t.target = s.target
                                           AND (t.id = s.id OR t.definition ->> 'name' = s.name));
 COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the definitions of both';
-CREATE FUNCTION outbox.rule_orphans(OUT kind text, OUT id bigint, OUT target regclass)
-RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+CREATE FUNCTION outbox.rule_is_defined(kind text, rule_id bigint, target regclass)
+RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY
-    WITH RECURSIVE lineage (kind, id, target, ancestor) AS (
-        SELECT t.kind, t.id, t.target, t.target::oid FROM outbox.rule_triggers t WHERE t.for_each_row
-        UNION
-        SELECT l.kind, l.id, l.target, i.inhparent
-        FROM lineage l JOIN pg_inherits i ON i.inhrelid = l.ancestor AND i.inhseqno = 1)
-    SELECT l.kind, l.id, l.target
-    FROM lineage l LEFT JOIN outbox.rules r ON r.kind = l.kind AND r.id = l.id AND r.target::oid = l.ancestor
-    GROUP BY l.kind, l.id, l.target HAVING count(r.id) = 0;
+    WHILE target IS NOT NULL LOOP
+        IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $1 AND r.id = $2 AND r.target = $3) THEN
+            RETURN true;
+        END IF;
+        target := (SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = $3 AND i.inhseqno = 1);
+    END LOOP;
+    RETURN false;
 END $$;
-COMMENT ON FUNCTION outbox.rule_orphans() IS 'the tables that have row triggers of a capture or a guard without its definition';
+COMMENT ON FUNCTION outbox.rule_is_defined(text, bigint, regclass) IS
+'whether a table or one of its ancestors has the definition that a row trigger refers to';
 CREATE FUNCTION outbox.rule_enable(trigger oid, state "char")
 RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -1243,13 +1245,15 @@ BEGIN
         PERFORM outbox.rule_enable(t.oid, t.tgenabled);
     END LOOP;
 END $$;
-COMMENT ON FUNCTION outbox.rule_write(oid, bigint, jsonb) IS 'writes a definition into the TRUNCATE trigger of a capture or a guard';
+COMMENT ON FUNCTION outbox.rule_write(oid, bigint, jsonb) IS
+'writes a definition into the TRUNCATE trigger of a capture or a guard';
 CREATE FUNCTION outbox.rule_carry(target regclass)
 RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     waiting record;
 BEGIN
-    IF NOT outbox.library_fits() OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+    IF NOT outbox.library_fits()
+       OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
         RETURN;
     END IF;
     -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
@@ -1264,23 +1268,31 @@ BEGIN
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.rule_carry(regclass) IS
-'moves the definitions of a table''s captures and guards into their triggers, if outbox.lint() reports that they are not there';
+'moves the definitions of a table''s captures and guards into their triggers, where outbox.lint() asks for it';
 CREATE OR REPLACE FUNCTION outbox.rule_complete()
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     wanted record;
     made   bigint := 0;
+    -- Any other table has its only TRUNCATE trigger, or no definition. Reading all definitions would be slow.
+    tables regclass[] := ARRAY(
+        SELECT p.partrelid FROM pg_partitioned_table p
+        UNION SELECT s.target FROM outbox.capture_settings s UNION SELECT s.target FROM outbox.guard_settings s);
 BEGIN
     FOR wanted IN
         SELECT t.relid, r.kind, r.id, r.definition, outbox.rule_trigger_prefix(r.kind, r.id) || 'truncate' AS tgname
         FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
-        WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relid AND c.relkind IN ('r', 'p'))
+        WHERE r.target = ANY (tables)
+          AND EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relid AND c.relkind IN ('r', 'p')
+                                                   AND c.relpersistence <> 't')
           AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
                           WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id AND NOT g.for_each_row)
     LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = wanted.relid AND g.tgname = wanted.tgname);
-        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)', wanted.tgname,
-                       CASE WHEN wanted.kind = 'guard' OR wanted.definition ? 'truncate_event' THEN 'AFTER' ELSE 'BEFORE' END,
+        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)',
+                       wanted.tgname,
+                       CASE WHEN wanted.kind = 'guard' OR wanted.definition ? 'truncate_event' THEN 'AFTER'
+                            ELSE 'BEFORE' END,
                        wanted.relid, wanted.kind || '_truncate', wanted.id);
         IF wanted.definition @> '{"replicated": true}' THEN
             EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', wanted.relid, wanted.tgname);
@@ -1296,9 +1308,8 @@ DECLARE
     rule   outbox.rules;
     tgname name;
 BEGIN
-    SELECT t.kind, t.id, t.target, c.relkind INTO made
-    FROM pg_event_trigger_ddl_commands() d JOIN outbox.rule_triggers t ON t.oid = d.objid JOIN pg_class c ON c.oid = t.target
-    WHERE d.classid = 'pg_trigger'::regclass;
+    SELECT t.kind, t.id, t.target, c.relkind INTO made FROM outbox.rule_triggers t JOIN pg_class c ON c.oid = t.target
+    WHERE t.oid = (SELECT min(d.objid) FROM pg_event_trigger_ddl_commands() d WHERE d.classid = 'pg_trigger'::regclass);
     SELECT * INTO rule FROM outbox.rules r WHERE r.kind = made.kind AND r.id = made.id AND r.target = made.target;
     IF rule.carrier IS NULL THEN
         PERFORM outbox.rule_carry(rule.target);
@@ -1315,19 +1326,22 @@ BEGIN
     -- pg_get_triggerdef() does not tell that a trigger also fires for replicated rows.
     FOR tgname IN
         SELECT g.tgname FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid AND g.tgenabled = 'O'
-        WHERE t.kind = rule.kind AND t.id = rule.id AND t.target = rule.target AND rule.definition @> '{"replicated": true}'
+        WHERE t.kind = rule.kind AND t.id = rule.id AND t.target = rule.target
+          AND rule.definition @> '{"replicated": true}'
     LOOP
         EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', rule.target, tgname);
     END LOOP;
 END $$;
-COMMENT ON FUNCTION outbox.rule_follow_trigger() IS 'completes a capture or a guard whose triggers are restored or copied';
+COMMENT ON FUNCTION outbox.rule_follow_trigger() IS
+'completes a capture or a guard whose triggers are restored or copied';
 CREATE OR REPLACE FUNCTION outbox.rule_drop_triggers(kind text, rule_id bigint, target regclass)
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     t record;
 BEGIN
     FOR t IN SELECT g.tgname, r.target FROM outbox.rule_triggers r JOIN pg_trigger g ON g.oid = r.oid
-             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2 AND r.target IN (SELECT outbox.rule_tables($3))
+             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2
+               AND r.target = ANY (ARRAY(SELECT outbox.rule_tables($3)))
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.target);
     END LOOP;
@@ -1341,7 +1355,8 @@ BEGIN
     FOR old IN
         SELECT r.id, false AS is_orphan FROM outbox.rules r WHERE r.kind = $1 AND r.target = $2 AND r.name = $3
         UNION ALL
-        SELECT o.id, true FROM outbox.rule_orphans() o WHERE o.kind = $1 AND o.target = $2
+        SELECT t.id, true FROM outbox.rule_triggers t WHERE t.kind = $1 AND t.target = $2 AND t.for_each_row
+        GROUP BY t.id HAVING NOT outbox.rule_is_defined($1, t.id, $2)
     LOOP
         PERFORM outbox.rule_drop_triggers(kind, old.id, target);
         IF old.is_orphan THEN
@@ -1351,10 +1366,12 @@ BEGIN
         removed := old.id;
     END LOOP;
     EXECUTE format('DELETE FROM outbox.%I s WHERE s.target = $1 AND s.name = $2
-                    OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings') USING target, name;
+                    OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings')
+        USING target, name;
     RETURN removed;
 END $$;
-COMMENT ON FUNCTION outbox.rule_remove(text, regclass, text) IS 'ends a capture or a guard; returns its id, or null if there was none';
+COMMENT ON FUNCTION outbox.rule_remove(text, regclass, text) IS
+'ends a capture or a guard; returns its id, or null if there was none';
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -1399,14 +1416,18 @@ END $$;
 CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    -- A column is renamed in all descendants, so a captured one may be further down.
+    tables  regclass[] := ARRAY(
+        WITH RECURSIVE d (oid) AS (
+            SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT d.oid FROM d);
     rule    outbox.rules;
     renamed jsonb;
 BEGIN
-    -- A column is renamed in all descendants, so a captured one may be further down.
-    FOR rule IN
-        WITH RECURSIVE d (oid) AS (SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
-        SELECT r.* FROM outbox.rules r JOIN d ON d.oid = r.target
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
     LOOP
+        -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+        PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
         SELECT jsonb_object_agg(e.key, CASE
             WHEN e.key LIKE '%columns'
                 THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
@@ -1425,17 +1446,20 @@ BEGIN
     END LOOP;
     RETURN 0;
 END $$;
-COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS 'lets the definitions of captures and guards follow the new name of a column';
+COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS
+'lets the definitions of captures and guards follow the new name of a column';
 CREATE FUNCTION outbox.is_unconfined(condition pg_node_tree)
 RETURNS boolean LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_is_unconfined'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'is_unconfined' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.is_unconfined(pg_node_tree) IS 'whether a trigger''s condition may run code of users as the writer';
+COMMENT ON FUNCTION outbox.is_unconfined(pg_node_tree) IS
+'whether a trigger''s condition may run code of users as the writer';
 CREATE FUNCTION outbox.confine_condition(target regclass, name name)
 RETURNS void LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_confine_condition'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'confine_condition' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.confine_condition(regclass, name) IS 'makes the condition of one trigger run as its table''s owner';
+COMMENT ON FUNCTION outbox.confine_condition(regclass, name) IS
+'makes the condition of one trigger run as its table''s owner';
 CREATE OR REPLACE FUNCTION outbox.unconfined_conditions()
 RETURNS oid[] LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -1445,12 +1469,16 @@ END $$;
 CREATE OR REPLACE FUNCTION outbox.confine_conditions()
 RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    triggers pg_trigger[] := ARRAY(SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
+    triggers pg_trigger[] := ARRAY(
+        SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
 BEGIN
     PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
     PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
     RETURN cardinality(triggers);
 END $$;
+
+-- ---- sql/install/60-capture.sql
+
 CREATE FUNCTION outbox.money_locale()
 RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lc_monetary = 'C' AS $$
 BEGIN
@@ -1589,9 +1617,9 @@ SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{rule_definition, money_locale}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_orphans, rule_tables, rule_enable, rule_write,
-             rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove, rule_save_for,
-             rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
+    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables, rule_enable,
+             rule_write, rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove,
+             rule_save_for, rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
              confine_conditions}'::name[]);
 
 -- ---- sql/update/61-conditions.sql
@@ -1730,7 +1758,9 @@ BEGIN
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
            'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
-    FROM outbox.rule_orphans() o
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
     UNION ALL
     SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
            'It works, but a dump without data, or a copy of the triggers, would not.',
@@ -1741,7 +1771,8 @@ BEGIN
            'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
     UNION ALL
-    SELECT t.relid::text, 'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
            'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
     FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
     WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
@@ -2065,7 +2096,8 @@ $mark$    IF FOUND AND outbox_table = %L THEN
     END IF;
 $mark$, coalesce(pg_partition_root("table"), "table"), marking,
                        CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
-                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END || ' WHERE ' || copied_key) END));
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
     EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
     -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
     EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
@@ -2885,14 +2917,14 @@ sha256 :: the checksum of the compressed file'),
             ('event', 'which event satisfies the guard: aggregate (one of the row''s aggregate) or any'),
             ('on_missing', 'what a change without an event raises: error or warning'),
             ('exempt_roles', 'roles whose changes need no event'),
-            ('captures.id', 'the number by which the triggers refer to the capture; a copy on another table has the same'),
-            ('guards.id', 'the number by which the triggers refer to the guard; a copy on another table has the same'),
+            ('captures.id', 'the number by which the triggers refer to the capture; a copy has the same'),
+            ('guards.id', 'the number by which the triggers refer to the guard; a copy has the same'),
             ('rule_triggers.oid', 'the trigger''s OID'),
             ('rule_triggers.target', 'the table that has the trigger'),
             ('rule_triggers.kind', 'capture or guard'),
             ('rule_triggers.id', 'the id of the capture or guard'),
             ('rule_triggers.for_each_row', 'whether it is a row trigger'),
-            ('rule_triggers.definition', 'the definition in its arguments; null if it has no valid one'),
+            ('rule_triggers.arguments', 'its arguments, if they include a definition'),
             ('rules.kind', 'capture or guard'),
             ('rules.id', 'the number by which the triggers refer to it'),
             ('rules.target', 'the captured or guarded table'),

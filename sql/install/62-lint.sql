@@ -41,7 +41,9 @@ BEGIN
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
            'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
-    FROM outbox.rule_orphans() o
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
     UNION ALL
     SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
            'It works, but a dump without data, or a copy of the triggers, would not.',
@@ -52,7 +54,8 @@ BEGIN
            'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
     UNION ALL
-    SELECT t.relid::text, 'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
            'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
     FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
     WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')

@@ -217,7 +217,8 @@ $mark$    IF FOUND AND outbox_table = %L THEN
     END IF;
 $mark$, coalesce(pg_partition_root("table"), "table"), marking,
                        CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
-                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END || ' WHERE ' || copied_key) END));
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
     EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
     -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
     EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);

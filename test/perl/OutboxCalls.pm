@@ -22,7 +22,7 @@ my %VALUES = (
 	aggregate_type => q{'order'}, aggregate_id => q{'1'}, event_type => q{'placed'}, event_id => "'$EVENT'",
 	'aggregate_type text[]' => q{'{order}'}, 'aggregate_id text[]' => q{'{id}'}, 'event_id uuid[]' => "'{$EVENT}'",
 	'aggregate_id uuid' => "'$EVENT'", 'event_type text[]' => q{'{placed}'}, 'payload jsonb[]' => q{ARRAY['{}']},
-	'rule_save.kind' => q{'guard'}, 'rule_save.settings' => '(SELECT to_jsonb(g) FROM outbox.guard_settings g)', json => q{'{}'},
+	'rule_save.kind' => q{'guard'}, 'rule_save.settings' => q{(SELECT definition FROM outbox.rules WHERE kind = 'guard')}, json => q{'{}'},
 	'adopt.table' => q{'public.unadopted'}, stream => q{'ORDERS'}, durable => q{'billing'}, handler => q{'public.handle'},
 	subject_template => q{'orders.{aggregate_id}'}, stream_config => q{'{}'}, caller => 'to_regrole(current_user)', 'caller name' => 'current_user',
 	role => 'current_user', 'role oid' => 'to_regrole(current_user)', 'role name' => q{'someone'},

@@ -73,6 +73,10 @@ run(<<'SQL');
 CREATE TABLE handled (id text);
 CREATE OR REPLACE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE sql AS $$ INSERT INTO public.handled SELECT m.aggregate_id WHERE 1 / (m.aggregate_id <> 'bad')::integer = 1 $$;
 SELECT outbox.unsubscribe('ORDERS', 'billing'), outbox.subscribe('ORDERS', 'billing', 'handle', max_attempts => 1);
+-- The definitions go back into the tables, where a database of an earlier release has them.
+SELECT format('INSERT INTO outbox.%s_settings OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_record(NULL::outbox.%1$s_settings, %L)',
+		kind, definition || jsonb_build_object('id', id, 'target', target)),
+	regexp_replace(replace(pg_get_triggerdef(carrier), 'CREATE', 'CREATE OR REPLACE'), ', ''{.*', ')') FROM outbox.rules \gexec
 SQL
 my $settled = q{SELECT NOT EXISTS (SELECT FROM outbox.replay_job WHERE state IN ('queued', 'running')) AND outbox.flush()};
 wait_for_query($node, 'postgres', $settled) or die;

@@ -131,6 +131,9 @@ like(run('SELECT reason, detail FROM outbox.health()'), qr/^capture_broken\|publ
 attempt(q{SET ROLE owner; SELECT outbox.capture('half', columns => '{}')});
 is(events('INSERT INTO half VALUES (1)'), 'half.created 1 {}', '... until it is captured again');
 
+copy_triggers('orders', 'half');
+is(findings('half'), 'warning', 'lint() reports a copy beside a capture of the same name');
+
 # ---------------------- inheritance, as TimescaleDB uses it for its chunks
 
 run(q{SET ROLE owner; CREATE TABLE metrics (id int PRIMARY KEY); CREATE TABLE chunk () INHERITS (metrics); CREATE TABLE child () INHERITS (metrics);

@@ -54,6 +54,8 @@ CREATE TABLE t (id int PRIMARY KEY, secret text) PARTITION BY LIST (id);
 CREATE TABLE t_all PARTITION OF t DEFAULT;
 CREATE TABLE g (id int PRIMARY KEY);
 SELECT outbox.capture('t', insert_event => 'even', condition => 'is_even(NEW.id)', except_columns => '{secret}', replicated => true), outbox.guard('g');
+CREATE TABLE m (id int PRIMARY KEY, body text);
+SELECT outbox.adopt('m', aggregate_type => '''m''', aggregate_id => 'id', event_type => '''e''', payload => 'body', mark => 'delete');
 SQL
 run('postgres', "CREATE DATABASE $_ TEMPLATE library_first") foreach qw(sql_first busy);
 dump_to('library_first', 'full');
@@ -71,6 +73,16 @@ run('library_first', 'ALTER TABLE t RENAME hidden TO secret; ALTER EXTENSION out
 is(run('library_first', $listed), $original, 'the update keeps the captures and guards');
 is(outcome('library_first'), $works, '... and they work');
 survives_a_dump('library_first');
+is(run('library_first', <<'SQL'), "D\npublic.m\npublic.m_new", 'a rename leaves a trigger disabled, and lint() reports a copy of the release\'s adoption');
+BEGIN;
+ALTER TABLE t DISABLE TRIGGER outbox_capture_000001_truncate;
+ALTER TABLE t RENAME secret TO hidden;
+SELECT tgenabled FROM pg_trigger WHERE tgrelid = 't'::regclass AND tgnargs = 2;
+CREATE TABLE m_new (LIKE m);
+CREATE TRIGGER outbox_adopted AFTER INSERT ON m_new FOR EACH ROW EXECUTE FUNCTION outbox_adopted_m();
+SELECT object FROM outbox.lint() WHERE remedy ~ 'unadopt';
+ROLLBACK;
+SQL
 
 run('sql_first', run('sql_first', $remedies) =~ s/As a superuser: //gr);
 is(run('sql_first', $remedies) . outcome('sql_first'), $works, 'after an update under the old library, the remedy of lint() works');

@@ -1,5 +1,5 @@
 # What surrounds a captured write: functions and temporary objects that other roles have planted, the database's
-# currency, and the memory of a large statement.
+# currency, migrations, and the memory of a large statement.
 
 use strict;
 use warnings;
@@ -65,6 +65,31 @@ SQL
 my $kept = run(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM pg_backend_memory_contexts WHERE name = 'TopTransactionContext'; COMMIT});
 cmp_ok($kept, '<', 2000 * 150, 'a transaction does not keep the rows that it has moved between partitions');
 is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
+
+# -------------------------------------------------------------- migrations
+
+run(<<'SQL');
+CREATE TABLE items (id int PRIMARY KEY, n int, secret text) PARTITION BY LIST (id);
+CREATE TABLE items_rest PARTITION OF items DEFAULT;
+INSERT INTO items VALUES (1), (2);
+SELECT outbox.capture('items', except_columns => '{secret}');
+BEGIN;
+ALTER TABLE items DETACH PARTITION items_rest;
+CREATE TABLE items_1 (LIKE items);
+WITH moved AS (DELETE FROM items_rest WHERE id = 1 RETURNING *) INSERT INTO items_1 TABLE moved;
+ALTER TABLE items ATTACH PARTITION items_1 FOR VALUES IN (1);
+ALTER TABLE items ATTACH PARTITION items_rest DEFAULT;
+COMMIT;
+UPDATE items SET n = 1;
+SQL
+is(run(q{SELECT string_agg(event_type, ' ') FROM outbox.events WHERE aggregate_type = 'items'}), 'items.updated items.updated',
+	'rows leave a default partition without events in the way that the manual gives');
+
+my $late = $node->background_psql('postgres', on_error_stop => 0);
+$late->query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+run('ALTER TABLE items RENAME secret TO hidden');
+is($late->query("ALTER TABLE items RENAME hidden TO private;\n\\echo :SQLSTATE\nCOMMIT"), '40001', 'a rename does not follow a definition that has changed since its snapshot');
+$late->quit;
 
 # ------------------------------------------------------------------- money
 
