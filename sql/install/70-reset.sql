@@ -26,7 +26,7 @@ BEGIN
     SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
     WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
       AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
-                   verify_runs, verify_finding, stream_mark, stream_loss,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job,
                    inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
     IF emptied IS NOT NULL THEN
         EXECUTE 'TRUNCATE ' || emptied;
@@ -38,7 +38,7 @@ END $$;
 COMMENT ON FUNCTION outbox.reset() IS
 'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
 
-- It removes all events, dead letters, pauses, replays, inbox entries and parked messages, and calls outbox.reset_stats().
+- It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
 - It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
 - It waits for open transactions that have enqueued or have read events. New ones wait until it commits.
 - Positions continue, and do not restart at 1.

@@ -19,7 +19,8 @@ BEGIN
         SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
         AND proname = ANY ('{adopt, adoption_install, adoption_marking, capture, guard, health, inbox_configure, inbox_warning, lint,
                              not_armed_because, purge, ranges, replay_for, replay_query, report_html, rule_check, subscribe_for,
-                             subscribe_partitions_for, trigger_definition, unadopt, verify_archive}')
+                             subscribe_partitions_for, trigger_definition, unadopt, verify_archive,
+                             backfill_basis, backfill_batch, backfill_key, backfill_measure, backfill_source}')
     LOOP
         EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
     END LOOP;

@@ -18,6 +18,7 @@ typedef enum OutboxOperation
 	OUTBOX_OP_UPDATE,
 	OUTBOX_OP_DELETE,
 	OUTBOX_OP_TRUNCATE,
+	OUTBOX_OP_SNAPSHOT,			/* a row that outbox.backfill() has read; the capture has no event type for it */
 	OUTBOX_OP_COUNT
 } OutboxOperation;
 
@@ -84,6 +85,7 @@ extern const char *outbox_capture_operation_name(OutboxOperation operation);
 /* capture_event.c */
 extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 								 const OutboxRowData *old, const OutboxRowData *new, OutboxCaptured *out);
+extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
 extern bytea *outbox_capture_json(const char *json);
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);

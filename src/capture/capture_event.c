@@ -184,14 +184,14 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	}
 }
 
-/* The table lacks something that was asked for: an error, or a warning for each statement. */
-static void
-tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
+/* If the table lacks something that was asked for: an error, or a warning for each statement. */
+void
+outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 {
 	static Oid	told = InvalidOid;
 	static TimestampTz told_in = 0;
 
-	if (!capture->fail_on_drift && told == rule->root && told_in == GetCurrentStatementStartTimestamp())
+	if (capture->drift == NULL || (!capture->fail_on_drift && told == rule->root && told_in == GetCurrentStatementStartTimestamp()))
 		return;
 	told = rule->root;
 	told_in = GetCurrentStatementStartTimestamp();
@@ -254,8 +254,7 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 
 	if (operation == OUTBOX_OP_UPDATE && !is_wanted_update(rule, capture, old, new))
 		return;
-	if (capture->drift != NULL)
-		tell_drift(rule, capture);
+	outbox_capture_tell_drift(rule, capture);
 	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes &&
 		capture->event_types[OUTBOX_OP_INSERT] != NULL && capture->event_types[OUTBOX_OP_DELETE] != NULL &&
 		!outbox_key_same(&rule->key, rule->desc, old, new))

@@ -20,7 +20,7 @@
 static const char *const event_columns[OUTBOX_OP_COUNT] = {
 	"insert_event", "update_event", "delete_event", "truncate_event"};
 
-static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate"};
+static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate", "snapshot"};
 
 static void
 note_drift(OutboxCapture *capture, const char *what, const char *name)
@@ -186,7 +186,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->money_locale = outbox_settings_money_locale();
 	capture->confined = outbox_condition_is_confined(rule->when);
 	capture->aggregate_type = outbox_rule_text(definition, "aggregate_type");
-	for (int i = 0; i < OUTBOX_OP_COUNT; i++)
+	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
 	capture->table_json = table_json(rule->root);
 	capture->old_values = outbox_rule_bool(definition, "old_values");

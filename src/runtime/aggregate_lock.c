@@ -453,6 +453,18 @@ outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 	}
 }
 
+/* Takes a key. If another transaction holds it, it waits or returns false. The library must be preloaded. */
+bool
+outbox_aggregate_lock_try(uint64 key, bool wait)
+{
+	Holder self = {U64FromFullTransactionId(GetTopFullTransactionId()), GetCurrentTransactionId()};
+	uint64 holder = try_take(key, self, 0).top;
+
+	if (holder != self.top && wait)
+		wait_and_take(key, self);
+	return holder == self.top || wait || (has_ended(holder) && try_take(key, self, holder).top == self.top);
+}
+
 /*
  * Notes a position that this transaction has drawn under a key that it holds.
  * Returns the one before it, 0: none.

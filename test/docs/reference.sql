@@ -57,7 +57,7 @@ CREATE FUNCTION pg_temp.arguments(function oid, modes text) RETURNS text[] LANGU
     WHERE p.oid = function AND strpos(modes, a.mode::text) > 0 $$;
 
 CREATE TEMP VIEW functions AS
-SELECT p.oid, p.proname::text AS name, obj_description(p.oid, 'pg_proc') AS comment,
+SELECT p.oid, p.proname::text AS name, obj_description(p.oid, 'pg_proc') AS comment, p.prokind = 'p' AS is_procedure,
        regexp_replace(p.proname, '^revoke_', 'grant_') = ANY (string_to_array(:'documented', ' ')) AS documented,
        p.proname ~ '^enqueue' AND p.prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql') AS only_casts,
        pg_temp.arguments(p.oid, 'ibv') AS arguments,
@@ -100,9 +100,9 @@ SELECT concat_ws(' | ', '| `' || s.name || '`', CASE WHEN s.boot_val = '' THEN '
 FROM pg_settings s WHERE s.name LIKE 'outbox.%' AND s.name NOT LIKE 'outbox.test\_%' ORDER BY s.name COLLATE "C";
 \qecho
 \qecho '## Functions'
-SELECT format(E'\n### outbox.%s\n\n```text\noutbox.%s(%s)\nRETURNS %s\n```\n\n%s', f.name, f.name,
+SELECT format(E'\n### outbox.%s\n\n```text\n%soutbox.%s(%s)%s\n```\n\n%s', f.name, CASE WHEN f.is_procedure THEN 'CALL ' END, f.name,
               CASE WHEN length(array_to_string(f.arguments, ', ')) > 100 THEN E'\n    ' || array_to_string(f.arguments, E',\n    ') ELSE coalesce(array_to_string(f.arguments, ', '), '') END,
-              f.result, pg_temp.sentence(f.comment))
+              CASE WHEN NOT f.is_procedure THEN E'\nRETURNS ' || f.result END, pg_temp.sentence(f.comment))
        || coalesce(E'\n\nOverloads, by the types of `aggregate_id` and `payload`: ' || (
               SELECT string_agg(format('(%s, %s)', split_part(o.arguments[2], ' ', 2), split_part(o.arguments[4], ' ', 2)), ', ' ORDER BY o.oid)
               FROM functions o WHERE o.name = f.name AND o.only_casts) || '.', '')

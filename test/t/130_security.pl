@@ -160,6 +160,7 @@ my @calls = (
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},
 	q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
+	q{SELECT outbox.backfill_save(outbox.backfill_lock('trap.own', 'main', 'e', NULL)), outbox.backfill_backlog(), outbox.backfill_is_running('trap.own', 1)},
 	q{INSERT INTO trap.old VALUES ('00000000-0000-0000-0000-000000000002', 't', 'trap', 'e', '{}')},
 	q{SELECT outbox.inbox_configure('c', retention => '40 days')}, q{SELECT outbox.inbox_accept('c', '00000000-0000-0000-0000-000000000001')},
 	q{SELECT outbox.inbox_accept_many('c', '{00000000-0000-0000-0000-000000000003}')},
@@ -213,6 +214,7 @@ foreach my $case (
 	[ q{SELECT outbox.subscribe('OUTBOX', 'postgres', 'trap.handle')}, qr/^42501 the subscription belongs to another role/ ],
 	[ q{SELECT * FROM outbox.replay(query => 'SELECT trap.sprung()')}, qr/^42501 only a superuser may replay from a query/ ],
 	[ q{SELECT outbox.capture('public.t')}, qr/^42501 must be owner of table/ ],
+	[ q{SELECT outbox.backfill_lock('public.t', 'main', 'e', NULL)}, qr/^42501 must be owner of table/ ],
 	[ q{SELECT outbox.grant_relay('attacker')}, qr/^42501/ ])
 {
 	$node->safe_psql($db, 'CREATE TABLE IF NOT EXISTS public.t (id int PRIMARY KEY)');

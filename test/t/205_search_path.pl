@@ -15,9 +15,9 @@ my $node = new_cluster('main', nats => $nats);
 sub run { return $node->safe_psql('postgres', $_[0]) }
 
 # Generic arguments don't reach every branch, so the definitions are checked, too. A body in SQL's own syntax
-# is bound when it is created. The exceptions qualify every name: capture() needs its caller's path, and
-# the overloads of enqueue() are inlined.
-is( run(<<'SQL'), 'capture enqueue enqueue_text uncapture unguard', 'all other functions with a body in text set their search_path');
+# is bound when it is created. The exceptions qualify every name: capture() needs its caller's path, backfill()
+# commits, and the overloads of enqueue() are inlined.
+is( run(<<'SQL'), 'backfill capture enqueue enqueue_text uncapture unguard', 'all other functions with a body in text set their search_path');
 SELECT string_agg(p.proname, ' ' ORDER BY p.proname) FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
 WHERE p.pronamespace = 'outbox'::regnamespace AND l.lanname <> 'c' AND p.prosqlbody IS NULL
   AND ('search_path=pg_catalog, pg_temp' = ANY (p.proconfig)) IS NOT TRUE
@@ -124,6 +124,11 @@ is_deeply([ map { "$states->[$_] $catalog[$_]" } grep { $states->[$_] =~ /^42/ &
 	[], '... or stumbles over one');
 cmp_ok(scalar(grep { $_ eq '00000' } @$states), '>', 150, 'most calls succeed');
 is_deeply([ @$states[ @catalog .. $#$states ] ], [ ('00000') x @scenarios ], 'captures, guards and adoptions work');
+
+# A backfill can't run in the sweep's transactions.
+run(q{CREATE TABLE filled AS SELECT generate_series(1, 3) AS id; ALTER TABLE filled ADD PRIMARY KEY (id); SELECT outbox.capture('filled')});
+like(($node->psql('postgres', q{SET search_path = trap, pg_catalog; CALL outbox.backfill('public.filled', condition => 'false', batch_size => 1, rate => 9)}))[2],
+	qr/\A[^\n]*is done: 3 rows[^\n]*\z/, 'a backfill works');
 
 # ---------------------------------------------------------------- workers
 
