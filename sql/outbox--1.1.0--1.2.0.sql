@@ -3335,7 +3335,8 @@ BEGIN
         AND proname = ANY ('{adopt, adoption_install, adoption_marking, capture, guard, health, inbox_configure, inbox_warning, lint,
                              not_armed_because, purge, ranges, replay_for, replay_query, report_html, rule_check, subscribe_for,
                              subscribe_partitions_for, trigger_definition, unadopt, verify_archive,
-                             backfill_basis, backfill_batch, backfill_key, backfill_measure, backfill_source}')
+                             backfill_basis, backfill_batch, backfill_capture, backfill_key, backfill_measure,
+                             backfill_require_owner, backfill_source, backfill_start}')
     LOOP
         EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
     END LOOP;
