@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # outbox.backfill() against INSERT ... SELECT outbox.enqueue(...) over the same table, its speed and memory
-# on a table ten times as large, and the latency of the application beside it.
+# on a larger table (ten million rows with --large), and the latency of the application beside it.
 
 # make_rows TABLE ROWS: a row has about 256 bytes as JSON. The table is only read, so it needs no WAL.
 make_rows() {
@@ -90,7 +90,7 @@ with_relay() {
 
 run_backfill() {
 	rows=$(pick 20000 1000000 1000000)
-	many=$((10 * rows))
+	many=$(pick 200000 3000000 10000000)
 	published_rows=$(pick 50000 200000 1000000)
 	live_seconds=$(pick 2 3 8)
 	enqueue_only
