@@ -1740,7 +1740,12 @@ RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_te
 BEGIN
     -- outbox.health() calls it often: planning takes ten times as long as running it
     RETURN QUERY
-    WITH captures AS (SELECT * FROM outbox.captures), guards AS (SELECT * FROM outbox.guards),
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
     rules AS (
         SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
                c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
@@ -1754,6 +1759,11 @@ BEGIN
            CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
                 ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           'Call outbox.capture() again.', 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
     UNION ALL
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
@@ -1841,9 +1851,11 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            'If a trigger is disabled or passes a change over, the change is committed without an event.',
            format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
     -- A guard would refuse each change that the capture leaves out on purpose.
-    FROM (SELECT DISTINCT ON (w.captured) * FROM outbox.captures w
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
           WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
-            AND num_nonnulls(w.condition, w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
             AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
           ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
     WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
@@ -2617,6 +2629,7 @@ DECLARE
     marking text;
     function_name text;
     forwarding text;
+    taken integer := 0;
     -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
@@ -2631,14 +2644,25 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
             HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
     END IF;
-    SELECT format('%I.%I', n.nspname, ('outbox_adopted_' || c.relname)::name) INTO function_name
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
                          outbox.adoption_columns("table", call || ' ' || condition), condition);
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
                    format($body$DECLARE
-    outbox_table text := coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass);
+    outbox_table text := TG_RELID::regclass;
 BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
     -- The trigger may have been copied to another table, or the table renamed.
     IF outbox_table <> %1$L THEN
         IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
@@ -2648,13 +2672,13 @@ BEGIN
     END IF;
     %2$s;
 %3$s    RETURN NULL;
-END$body$, coalesce(pg_partition_root("table"), "table"), forwarding, CASE WHEN marking IS NOT NULL THEN format(
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
 $mark$    IF FOUND AND outbox_table = %L THEN
         %s;
     ELSIF FOUND THEN
         EXECUTE %L || outbox_table || %L USING NEW;
     END IF;
-$mark$, coalesce(pg_partition_root("table"), "table"), marking,
+$mark$, "table", marking,
                        CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
                        ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
                            || ' WHERE ' || copied_key) END));

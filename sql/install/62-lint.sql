@@ -23,7 +23,12 @@ RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_te
 BEGIN
     -- outbox.health() calls it often: planning takes ten times as long as running it
     RETURN QUERY
-    WITH captures AS (SELECT * FROM outbox.captures), guards AS (SELECT * FROM outbox.guards),
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
     rules AS (
         SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
                c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
@@ -37,6 +42,11 @@ BEGIN
            CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
                 ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           'Call outbox.capture() again.', 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
     UNION ALL
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
@@ -143,9 +153,11 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            'If a trigger is disabled or passes a change over, the change is committed without an event.',
            format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
     -- A guard would refuse each change that the capture leaves out on purpose.
-    FROM (SELECT DISTINCT ON (w.captured) * FROM outbox.captures w
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
           WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
-            AND num_nonnulls(w.condition, w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
             AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
           ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
     WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)

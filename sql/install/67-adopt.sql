@@ -178,6 +178,7 @@ DECLARE
     marking text;
     function_name text;
     forwarding text;
+    taken integer := 0;
     -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
@@ -192,14 +193,25 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
             HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
     END IF;
-    SELECT format('%I.%I', n.nspname, ('outbox_adopted_' || c.relname)::name) INTO function_name
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
                          outbox.adoption_columns("table", call || ' ' || condition), condition);
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
                    format($body$DECLARE
-    outbox_table text := coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass);
+    outbox_table text := TG_RELID::regclass;
 BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
     -- The trigger may have been copied to another table, or the table renamed.
     IF outbox_table <> %1$L THEN
         IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
@@ -209,13 +221,13 @@ BEGIN
     END IF;
     %2$s;
 %3$s    RETURN NULL;
-END$body$, coalesce(pg_partition_root("table"), "table"), forwarding, CASE WHEN marking IS NOT NULL THEN format(
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
 $mark$    IF FOUND AND outbox_table = %L THEN
         %s;
     ELSIF FOUND THEN
         EXECUTE %L || outbox_table || %L USING NEW;
     END IF;
-$mark$, coalesce(pg_partition_root("table"), "table"), marking,
+$mark$, "table", marking,
                        CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
                        ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
                            || ' WHERE ' || copied_key) END));

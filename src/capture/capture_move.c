@@ -144,14 +144,15 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 	OutboxRowData old;
 	OutboxRowData new;
 
-	arrived.id = rule->id;
-	arrived.relid = rule->relid;
-	arrived.tid = trigger->tg_trigtuple->t_self;
 	outbox_rule_read_row(rule, NULL, move->old, &old);
 	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &new);
 	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &old, &new))
 		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &old, &new);
 	free_move(move);
+	/* This comes last, because the owner's code resets it if it catches an error or writes a captured table. */
+	arrived.id = rule->id;
+	arrived.relid = rule->relid;
+	arrived.tid = trigger->tg_trigtuple->t_self;
 }
 
 /*

@@ -141,13 +141,14 @@ outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema)
  * The search_path of a condition: the table's schema and public, where its
  * functions expect their tables. A schema in which somebody could plant a
  * function to gain the owner's rights is left out, unless the owner's own
- * session searches it anyway.
+ * session searches it anyway. Inside another role's SECURITY DEFINER function,
+ * the path may be that role's choice.
  */
 const char *
 outbox_capture_search_path(const OutboxRule *rule)
 {
 	Oid schemas[2] = {get_rel_namespace(rule->root), get_namespace_oid("public", true)};
-	List *searched = GetOuterUserId() == rule->owner ? fetch_search_path(false) : NIL;
+	List *searched = GetOuterUserId() == rule->owner && GetUserId() == rule->owner ? fetch_search_path(false) : NIL;
 	StringInfoData path;
 
 	initStringInfo(&path);

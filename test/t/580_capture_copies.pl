@@ -103,11 +103,30 @@ is(run('SELECT sent FROM messages_new'), 't', '... and marks the row in its own 
 is(attempt(q{SET ROLE owner; SELECT outbox.unadopt('messages')}), '', 'the original is unadopted');
 is(events(q{INSERT INTO messages_new VALUES (2, '2')}), 'sent 2 2', '... and the copy goes on');
 
+my $adopt = q{aggregate_type => '''m''', aggregate_id => 'id', event_type => '''sent''', payload => 'body::jsonb', mark => 'delete'};
+is(attempt("SET ROLE owner; SELECT outbox.adopt('messages', $adopt)"), '', '... also if the original is adopted again');
+run(<<"SQL");
+SET ROLE owner;
+CREATE TABLE letters (LIKE messages INCLUDING ALL);
+SELECT outbox.adopt('letters', $adopt);
+ALTER TABLE letters RENAME TO letters_1;
+CREATE TABLE letters (LIKE messages) PARTITION BY LIST (body);
+ALTER TABLE letters ATTACH PARTITION letters_1 FOR VALUES IN ('1');
+CREATE TABLE letters_2 PARTITION OF letters FOR VALUES IN ('2');
+CREATE TABLE letters_3 PARTITION OF letters FOR VALUES IN ('3');
+SQL
+copy_triggers('letters_1', 'letters_2');
+is(run(q{INSERT INTO letters VALUES (7, '3'), (7, '2'), (7, '1'); SELECT body FROM letters}), '3',
+	'an adopted partition and its copy delete their own rows, and none of a partition that is not adopted');
+
 run('SET ROLE owner; ALTER TABLE orders_new RENAME hidden TO private');
 is(events(q{INSERT INTO orders VALUES (2, 2, 's'); INSERT INTO orders_new VALUES (3, 3, 's')}),
 	'order.created 2 {"n": 2, "id": 2}, order.created 3 {"n": 3, "id": 3}', 'a copy follows its own renames');
 is(run(q{SELECT string_agg(captured || ' ' || state, ', ' ORDER BY captured::text) FROM outbox.captures WHERE aggregate_type = 'order'}),
 	'orders enabled always, orders_new enabled always', 'outbox.captures lists both');
+run('ALTER TABLE orders_new DISABLE TRIGGER ALL; ALTER TABLE orders_new ENABLE TRIGGER ALL');
+is(findings('orders_new'), 'error', 'lint() reports that replicated rows are no longer captured after pg_restore --disable-triggers');
+run('DROP TABLE orders_new');
 
 run(<<'SQL');
 SET ROLE owner;

@@ -45,7 +45,10 @@ CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE plpgsql AS $$ BEGIN 
 SQL
 is(messages('SET ROLE writer; SELECT shop.add(1)'), '', 'a function planted in public does not run under the owner\'s SECURITY DEFINER function');
 is(messages(q{SET ROLE owner; SET search_path = shop; INSERT INTO names VALUES (2, 'Ann')}), '', '... nor for an owner who does not search public');
-is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 2, '... and the condition decides');
+run(q{GRANT INSERT ON shop.names TO landlord; SET ROLE landlord;
+	CREATE FUNCTION greet() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = public AS $$ INSERT INTO shop.names VALUES (3, 'Ann') $$});
+is(messages('SET ROLE owner; SET search_path = shop; SELECT public.greet()'), '', '... nor if the owner calls another role\'s function that searches it');
+is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 3, '... and the condition decides');
 
 my $plant = q{SET ROLE writer; CREATE TEMP VIEW vips AS SELECT length(public.lower('a'::varchar)) AS id; GRANT SELECT ON pg_temp.vips TO owner};
 like(messages("$plant; INSERT INTO shop.visits VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, 'a writer\'s temporary view does not run in a condition');
@@ -65,6 +68,14 @@ SQL
 my $kept = run(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM pg_backend_memory_contexts WHERE name = 'TopTransactionContext'; COMMIT});
 cmp_ok($kept, '<', 2000 * 150, 'a transaction does not keep the rows that it has moved between partitions');
 is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
+
+run(<<'SQL');
+CREATE FUNCTION careful(text, wide, wide) RETURNS jsonb LANGUAGE plpgsql AS $$
+	BEGIN RETURN $3.body::jsonb; EXCEPTION WHEN data_exception THEN RETURN '{}'; END $$;
+SELECT outbox.capture('wide', 'careful', '{id}', projection => 'careful');
+UPDATE wide SET zone = 3 - zone WHERE id = 1;
+SQL
+is(run(q{SELECT event_type FROM outbox.events WHERE aggregate_type = 'careful'}), 'careful.updated', '... also if a projection catches an error');
 
 # -------------------------------------------------------------- migrations
 
@@ -89,6 +100,12 @@ my $late = $node->background_psql('postgres', on_error_stop => 0);
 $late->query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
 run('ALTER TABLE items RENAME secret TO hidden');
 is($late->query("ALTER TABLE items RENAME hidden TO private;\n\\echo :SQLSTATE\nCOMMIT"), '40001', 'a rename does not follow a definition that has changed since its snapshot');
+
+run(q{CREATE TABLE altered (id int PRIMARY KEY); SELECT outbox.capture('altered', condition => 'pg_trigger_depth() = 0')});
+run(q{SELECT outbox.capture('altered', name => 'large', insert_event => 'large', condition => 'NEW.id > 1')});
+$late->query('BEGIN; LOCK TABLE altered');
+is(run(q{SELECT count(*) FROM outbox.health() WHERE reason = 'tables_locked'}), 0, 'health() does not wait for the migration of a table with a condition');
+is(messages(q{SET lock_timeout = '1s'; SELECT FROM outbox.lint()}), '', '... nor does lint()');
 $late->quit;
 
 # ------------------------------------------------------------------- money
