@@ -270,7 +270,12 @@ BEGIN
         SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
                                             '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
                                             '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
-               CASE WHEN l.unverifiable > 0 THEN format('SELECT outbox.forget_loss(%L);', l.stream) ELSE l.remedy END
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L);', l.stream) ELSE l.remedy END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.
     IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN

@@ -34,6 +34,7 @@ const VerifyMeaning outbox_verify_reasons[] = {
 	[VERIFY_SAME_ID] = {VERIFY_UNVERIFIABLE, "a message has its given id, but another subject, time or replay, so it may be another producer's"},
 	[VERIFY_PER_SUBJECT] = {VERIFY_UNVERIFIABLE, "the stream does not have it, and max_msgs_per_subject may have removed it" REPLAY_HINT},
 	[VERIFY_NEAR_LIMIT] = {VERIFY_UNVERIFIABLE, "the stream does not have it, and a limit may or may not have removed it" REPLAY_HINT},
+	[VERIFY_REROUTED] = {VERIFY_UNVERIFIABLE, "its route now leads to another stream, which may have had it and removed it" REPLAY_HINT},
 	[VERIFY_TWICE] = {VERIFY_DUPLICATED, "it was stored again, outside the duplicate window"},
 	[VERIFY_MAYBE_TWICE] = {VERIFY_DUPLICATED, "a second message has its given id and its subject: a copy, or another producer's"},
 	[VERIFY_LATE] = {VERIFY_OUT_OF_ORDER, "it is stored after a later event of its aggregate"},
@@ -149,12 +150,13 @@ outbox_verify_weigh(VerifyStream *stream, VerifyEvent *event)
 
 /* The walk from the oldest event. The result means nothing for an event that was found. */
 VerifyReason
-outbox_verify_judge(VerifyStream *stream, const VerifyEvent *event)
+outbox_verify_judge(VerifyStream *stream, const VerifyStream *routed, const VerifyEvent *event)
 {
 	const BrokerScanResult *scan = &stream->scan;
 	VerifyTally older = step(&stream->from_oldest, event, (VerifyTally) {event->through, absent_amount(event)});
 	OutboxAmount most = amount_add(amount_less(stream->held, older.stored), amount_less(stream->absent, older.absent));
 	VerifyReason reason = judge_alone(stream, event);
+	VerifyReason by_route = judge_alone(routed, event);
 
 	if (reason != VERIFY_NOT_THERE && reason != VERIFY_NEAR_LIMIT)
 		return reason;
@@ -165,6 +167,9 @@ outbox_verify_judge(VerifyStream *stream, const VerifyEvent *event)
 		most = amount_add(most, (OutboxAmount) {Max(scan->extent.last_sequence - scan->facts.messages - stream->gone, 0), scan->largest});
 	if (reason == VERIFY_NEAR_LIMIT || judge_amount(stream, most) != VERIFY_NOT_THERE)
 		return VERIFY_NEAR_LIMIT;
+	/* A copy in the route's stream would count, but it can't be seen once it is consumed or too old. */
+	if (by_route != VERIFY_NOT_THERE && by_route != VERIFY_PER_SUBJECT)
+		return VERIFY_REROUTED;
 	/* A replay would deliver it before its time. */
 	if ((event->flags & VERIFY_IS_EARLY) != 0)
 		return VERIFY_NOT_DUE;

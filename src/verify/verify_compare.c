@@ -216,7 +216,7 @@ judge_absences(Comparison *comparison)
 	outbox_verify_sort_end(comparison->absent);
 	while (outbox_verify_sort_get(weighed, &event))
 	{
-		VerifyReason reason = outbox_verify_judge(&streams[event.stream], &event);
+		VerifyReason reason = outbox_verify_judge(&streams[event.stream], &streams[event.routed], &event);
 
 		if (event.sequence == 0)
 			add_finding(comparison, &event, reason, 0);

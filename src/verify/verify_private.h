@@ -68,6 +68,7 @@ typedef enum VerifyReason
 	VERIFY_SAME_ID,
 	VERIFY_PER_SUBJECT,
 	VERIFY_NEAR_LIMIT,
+	VERIFY_REROUTED,
 	VERIFY_TWICE,
 	VERIFY_MAYBE_TWICE,
 	VERIFY_LATE,
@@ -270,7 +271,7 @@ extern void outbox_verify_compare(OutboxVerify *verify);
 
 /* verify_absence.c: a stream's events are first weighed, the newest first, and then judged, the oldest first. */
 extern void outbox_verify_weigh(VerifyStream *stream, VerifyEvent *event);
-extern VerifyReason outbox_verify_judge(VerifyStream *stream, const VerifyEvent *event);
+extern VerifyReason outbox_verify_judge(VerifyStream *stream, const VerifyStream *routed, const VerifyEvent *event);
 
 static inline bool
 outbox_verify_has_size_limit(const VerifyStream *stream)

@@ -6,7 +6,7 @@ use warnings;
 use IPC::Run;
 use OutboxStreams qw(ask make_stream stream_config stored $QUICK_RETRIES);
 use OutboxTest;
-use OutboxVerify qw(publish counts_are delete_messages);
+use OutboxVerify qw(publish verified counts_are delete_messages);
 use Test::More;
 
 my $nats = OutboxNats->start;
@@ -74,6 +74,18 @@ run_remedy('BYTES');
 like(payloads('BYTES'), qr/^@{[ 1 .. 40 ]} 3\d\d .* 400$/, 'max_bytes: the same');
 is(alarms('BYTES'), 1, 'copies are larger, so some events stay out, and the alarm stays');
 
+sub advice { my ($stream) = @_; return sql("SELECT remedy FROM outbox.health() WHERE reason = 'stream_lost_events' AND detail ~ '^stream $stream '") }
+
+route('UNSURE', '{"max_bytes": 40000}');
+events('UNSURE', 400);
+create_again('UNSURE');
+$node->reload;
+wait_until(60, sub { alarms('UNSURE') }) or die 'the loss was not noticed';
+like(verified($node, q{stream => 'UNSURE'}), qr/missing=.*unverifiable=/, 'a verify finds missing events beside unverifiable ones');
+like(advice('UNSURE'), qr/repair => true/, 'health() still advises the repair');
+run_remedy('UNSURE');
+like(advice('UNSURE'), qr/forget_loss/, 'and only then to forget the loss');
+
 route('ABSENT', '{"max_msgs": 10}');
 events('ABSENT', 30);
 ask($nats, 'STREAM.DELETE.ABSENT');
@@ -127,6 +139,17 @@ events('SMALL', 7);
 sql(q{SELECT outbox.route('former', 'SMALL', 'small.{aggregate_id}', stream_config => '{"max_msgs": 10}')});
 repair_gives('FORMER', 'checked=20 missing=20 repaired=3', 'and take only the room that is free');
 is(payloads('SMALL'), '1 2 3 4 5 6 7 18 19 20', 'the newest of them get it');
+
+route('GONE', '{}');
+events('GONE', 5);
+route('QUEUE', '{"retention": "workqueue"}');
+sql(q{SELECT outbox.route('gone', 'QUEUE', 'queue.{aggregate_id}', stream_config => '{"retention": "workqueue"}')});
+ask($nats, 'STREAM.DELETE.GONE');
+repair_gives('GONE', 'checked=5 unverifiable=5', 'a work queue, which may have had them already, gets none');
+route('BRIEF', '{"max_age": 100000000}');
+sql(q{SELECT outbox.route('gone', 'BRIEF', 'brief.{aggregate_id}', stream_config => '{"max_age": 100000000}')});
+wait_for_query($node, 'postgres', q{SELECT max(published_at) < now() - interval '100 ms' FROM outbox.events}) or die 'the events do not age';
+repair_gives('GONE', 'checked=5 unverifiable=5', 'nor does a stream for which they are too old');
 
 # ---------------------------------------------------- events that are refused
 
