@@ -45,6 +45,7 @@ SELECT outbox.capture('parts');
 ALTER TABLE parts_1 DISABLE TRIGGER ALL;
 CREATE FUNCTION project(text, good, good) RETURNS jsonb LANGUAGE sql AS $$SELECT '{}'::jsonb$$;
 SELECT outbox.capture('good', name => 'projected', projection => 'project');
+SELECT count(*) FROM pg_temp.findings() WHERE problem LIKE 'projection%';
 DROP FUNCTION project;
 SELECT * FROM pg_temp.findings();
 SELECT outbox.uncapture(captured, name) FROM outbox.captures WHERE captured::text IN ('loose', 'parent', 'off', 'parts') OR name = 'projected';

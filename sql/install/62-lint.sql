@@ -107,7 +107,8 @@ BEGIN
     WHERE s.projection IS NOT NULL
       AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
                       WHERE format('%I.%I', n.nspname, p.proname) = s.projection
-                        AND p.proargtypes::oid[] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
     UNION ALL
     SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
            'Call outbox.guard() again.', 'info'
