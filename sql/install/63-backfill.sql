@@ -119,7 +119,8 @@ CREATE VIEW outbox.backfills WITH (security_barrier) AS
 SELECT j.target AS captured, j.name, j.event_type, j.condition, s.state, j.rows_read,
        pg_catalog.cardinality(j.skipped_keys) AS rows_skipped, j.events,
        CASE WHEN j.state = 'done' THEN 100
-            ELSE least(pg_catalog.floor(100.0 * j.rows_read / nullif(j.rows_estimated, 0)), 99)::integer END AS percent,
+            ELSE least(greatest(pg_catalog.floor(100.0 * j.rows_read / nullif(j.rows_estimated, 0)), 0), 99)::integer
+       END AS percent,
        CASE WHEN s.state NOT IN ('done', 'interrupted') AND j.rows_read > j.resumed_rows
                  AND j.rows_read < j.rows_estimated
             THEN pg_catalog.date_trunc('second', (j.updated_at - j.resumed_at)
@@ -164,8 +165,9 @@ COMMENT ON FUNCTION outbox.backfill_report IS 'part of outbox.backfill(): raises
 -- ---- reading the table
 
 -- Comparisons use the operators and collations of the index, so that they agree with its order for every type. The cast
--- to the base type keeps a domain's checks from running. A key within the aggregate id is best, because it can't change
--- without an event.
+-- to the base type keeps a domain's checks from running. A column of that type is not cast: char(9) would lose its
+-- length, and the planner would no longer find the index's order. A key within the aggregate id is best, because it
+-- can't change without an event.
 CREATE FUNCTION outbox.backfill_key(target regclass, id_columns smallint[])
 RETURNS TABLE (place bigint, identity text, value text, type text,
                equal text, after text, up_to text, forward text, backward text)
@@ -188,7 +190,7 @@ BEGIN
         LIMIT 1
     )
     SELECT c.place, concat_ws(':', c.attnum, c.atttypid, c.class, c.collid, c.descends),
-           format('(%I.%I::%s%s)', r.relname, c.attname, t.name,
+           format('(%I.%I%s%s)', r.relname, c.attname, CASE WHEN t.oid <> c.atttypid THEN '::' || t.name END,
                   ' COLLATE ' || nullif(c.collid, 0)::regcollation::text),
            t.name, s.names[3], s.names[CASE WHEN c.descends THEN 1 ELSE 5 END],
            s.names[CASE WHEN c.descends THEN 4 ELSE 2 END],
@@ -204,13 +206,13 @@ BEGIN
                   FROM pg_amop m JOIN pg_operator p ON p.oid = m.amopopr
                   WHERE (m.amopfamily, m.amoplefttype, m.amoprighttype) = (o.opcfamily, o.opcintype, o.opcintype)) s,
          LATERAL (WITH RECURSIVE base AS (
-                      SELECT y.typname, y.typnamespace, y.typbasetype FROM pg_type y
+                      SELECT y.oid, y.typname, y.typnamespace, y.typbasetype FROM pg_type y
                       WHERE y.oid = (SELECT CASE x.typtype WHEN 'p' THEN c.atttypid ELSE x.oid END
                                      FROM pg_type x WHERE x.oid = o.opcintype)
                       UNION ALL
-                      SELECT y.typname, y.typnamespace, y.typbasetype
+                      SELECT y.oid, y.typname, y.typnamespace, y.typbasetype
                       FROM base JOIN pg_type y ON y.oid = base.typbasetype)
-                  SELECT format('%s.%I', b.typnamespace::regnamespace, b.typname) AS name
+                  SELECT b.oid, format('%s.%I', b.typnamespace::regnamespace, b.typname) AS name
                   FROM base b WHERE b.typbasetype = 0) t
     ORDER BY c.place;
     IF NOT FOUND THEN
@@ -591,12 +593,13 @@ COMMENT ON PROCEDURE outbox.backfill IS
 - `event_type` defaults to `<aggregate_type>.snapshot`. The events have the priority -10.
 - `condition` is a WHERE clause for the table. It runs with the caller''s rights and `search_path`, under the fixed
   settings of captures. The whole table is read in any case. It is required if the capture has a condition.
+  It is computed for each row, so write `EXISTS` instead of `IN` with a large subquery.
 - `batch_size` is the largest number of rows in a batch. A batch also ends after 100 ms.
 - `rate` is the largest number of events per second.
 
 It waits while more than 5,000 events are pending, or five times `batch_size` if that is more. It also waits while more
-than a quarter of `outbox.max_pending` are pending. It fails if the database is not armed, or if row-level security
-applies to the caller.
+than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending. It fails if the database is not
+armed, or if row-level security applies to the caller.
 
 A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
 calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,

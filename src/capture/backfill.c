@@ -53,6 +53,22 @@ find_rule(Relation table, int64 id)
 	return rule;
 }
 
+typedef struct RowContext
+{
+	Relation table;
+	ItemPointer address;
+} RowContext;
+
+/* A row that is older than the capture may make no valid event, and its owner has to find it. */
+static void
+row_error_context(void *arg)
+{
+	const RowContext *row = arg;
+
+	errcontext("while backfilling the row with ctid (%u,%u) in table \"%s\"", ItemPointerGetBlockNumber(row->address),
+			   ItemPointerGetOffsetNumber(row->address), RelationGetRelationName(row->table));
+}
+
 /* Returns the number of events, or -1 if an aggregate is locked or the row has changed. */
 static int
 enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const char *event_type, bool only_wait)
@@ -116,7 +132,14 @@ outbox_backfill_row(PG_FUNCTION_ARGS)
 	/* The scan serves only to check the address: reading an invalid one could extend the table. */
 	scan = table_beginscan_tid(table, GetActiveSnapshot());
 	if (table_tuple_tid_valid(scan, address) && table_tuple_fetch_row_version(table, address, GetActiveSnapshot(), slot))
+	{
+		RowContext row = {table, address};
+		ErrorContextCallback callback = {error_context_stack, row_error_context, &row};
+
+		error_context_stack = &callback;
 		count = enqueue_row(rule, table, slot, text_to_cstring(PG_GETARG_TEXT_PP(3)), PG_GETARG_BOOL(4));
+		error_context_stack = callback.previous;
+	}
 	table_endscan(scan);
 	ExecDropSingleTupleTableSlot(slot);
 	table_close(table, NoLock);

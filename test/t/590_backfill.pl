@@ -81,6 +81,16 @@ is( admin(q{SELECT event_type, aggregate_id, payload FROM outbox.events WHERE ag
 app(q{SELECT outbox.capture('orders', name => 'strict', version_column => 'added', on_drift => 'error'); ALTER TABLE orders DROP added});
 like(messages(q{CALL outbox.backfill('orders', 'strict')}), qr/ERROR: +42703:/, 'on_drift applies');
 
+app(<<'SQL');
+CREATE TABLE notes (id int PRIMARY KEY, title text);
+INSERT INTO notes VALUES (1, 'a'), (2, E'two\nlines'), (3, 'c');
+SELECT outbox.capture('notes', header_columns => '{"title": "title"}');
+SQL
+like(messages(q{CALL outbox.backfill('notes', batch_size => 1)}), qr/ERROR: .*CONTEXT: [^\n]*\(0,2\)[^\n]*"notes"/s,
+	'an error names the row that makes no valid event');
+app(q{UPDATE notes SET title = 'b' WHERE ctid = '(0,2)'; CALL outbox.backfill('notes')});
+is(ids_of('notes.snapshot'), '1 2 3', '... and the backfill continues after it is corrected');
+
 # -------------------------------------------------------------------- keys
 
 admin('CREATE EXTENSION citext');
@@ -112,6 +122,18 @@ foreach my $case (sort keys %keys)
 		$odd_session; CALL outbox.backfill(\$\$$table\$\$, batch_size => 1)});
 	is(ids_of("$case.snapshot"), app("SELECT string_agg(n::text, ' ' ORDER BY @{[ $index =~ s/ varchar_pattern_ops//r ]}) FROM $table"),
 		"key with $case: each row once, whatever the session's settings");
+}
+
+app('CREATE DOMAIN amount AS numeric(9, 2)');
+foreach my $case ([ 'char(9)', 'n' ], [ 'varchar(9)', 'n' ], [ 'numeric(9, 2)', 'n' ], [ 'amount', 'n' ], [ 'timestamptz(3)', 'to_timestamp(n)' ])
+{
+	my ($type, $value) = @$case;
+
+	app(qq{CREATE TABLE "$type key" (id $type PRIMARY KEY); SELECT outbox.capture('"$type key"', 'sized');
+		INSERT INTO "$type key" SELECT $value FROM generate_series(1, 10) n});
+	app(qq{CALL outbox.backfill('"$type key"', batch_size => 4); SELECT pg_stat_force_next_flush()});
+	is(admin("SELECT seq_tup_read + idx_tup_fetch < 20 AND idx_tup_fetch >= 10 FROM pg_stat_user_tables WHERE relname = '$type key'"),
+		't', "key of type $type: a batch reads only its own rows");
 }
 
 app(<<'SQL');

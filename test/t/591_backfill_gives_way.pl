@@ -214,6 +214,7 @@ create_table('locked', 3);
 $holder->query_safe('BEGIN; LOCK locked');
 $call = start_backfill('locked');
 ok(reaches('locked', q{state = 'waiting for locks'}), 'it gives way to a lock on the table');
+is(admin(q{SELECT percent FROM outbox.backfills WHERE captured = 'locked'::regclass}), 0, '... and shows no progress');
 app('SELECT outbox.reset()');
 $holder->query_safe('COMMIT');
 like(finish($call), qr/ERROR: .*cannot continue/, 'outbox.reset() ends it');
