@@ -156,10 +156,12 @@ outbox_position_draw_unused(OutboxDatabase *database, Oid sequence)
 static void
 note_gap(OutboxDatabase *database, int64 highest)
 {
-	char *gaps = psprintf("outbox.position_gaps((SELECT coalesce(max(position), 0) FROM outbox.watermark), %lld)", (long long) highest);
+	int64 watermark = outbox_database_watermark();
+	char *gaps = psprintf("outbox.position_gaps(%lld, %lld)", (long long) watermark, (long long) highest);
 
 	if (!records_origin())
 		return;
+	pg_atomic_write_u64(&database->relays->gap_floor, watermark);
 	pg_atomic_write_u64(&database->relays->gap_after, outbox_database_query(psprintf("SELECT min(after) FROM %s", gaps)));
 	pg_atomic_write_u64(&database->relays->gap_up_to, outbox_database_query(psprintf("SELECT max(up_to) FROM %s", gaps)));
 }

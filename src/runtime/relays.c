@@ -46,6 +46,7 @@ outbox_relays_shmem_init(OutboxDatabase *database, void *memory)
 {
 	database->relays = memory;
 	pg_atomic_init_u64(&database->relays->sent_up_to, 0);
+	pg_atomic_init_u64(&database->relays->gap_floor, 0);
 	pg_atomic_init_u64(&database->relays->gap_after, 0);
 	pg_atomic_init_u64(&database->relays->gap_up_to, 0);
 	pg_atomic_init_u64(&database->relays->watermark, 0);
@@ -195,6 +196,8 @@ outbox_backlog_rank(OutboxDatabase *database, int64 position)
 	int64		after = pg_atomic_read_u64(&database->relays->gap_after);
 	int64		up_to = pg_atomic_read_u64(&database->relays->gap_up_to);
 
+	/* Earlier jumps are not known, and a relay that has read nothing yet stands at 0. */
+	position = Max(position, (int64) pg_atomic_read_u64(&database->relays->gap_floor));
 	return position - Max(Min(position, up_to) - after, 0);
 }
 

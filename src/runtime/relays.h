@@ -80,6 +80,7 @@ typedef struct OutboxRelays
 	LWLock		slots_lock;
 	SlotTable	slots;
 	pg_atomic_uint64 sent_up_to; /* no position above it was ever handed to a broker: doubt.c */
+	pg_atomic_uint64 gap_floor; /* the watermark when the gap was noted; nothing up to it is pending */
 	pg_atomic_uint64 gap_after; /* the sequence has jumped from this position */
 	pg_atomic_uint64 gap_up_to; /* to this one: position.c */
 	pg_atomic_uint64 watermark;	/* highest one known to be in the table */
@@ -130,8 +131,9 @@ extern void outbox_shmem_leave_until(OutboxDatabase *database, int64 due);
 extern bool outbox_shmem_is_barred(OutboxDatabase *database);
 extern int64 outbox_shmem_begin_lease(OutboxDatabase *database, int place);
 
-/* Enqueueing side: ERROR when outbox.max_pending is reached. */
 extern int64 outbox_backlog_rank(OutboxDatabase *database, int64 position);
+
+/* Enqueueing side: ERROR when outbox.max_pending is reached. */
 extern void outbox_backlog_check(OutboxDatabase *database);
 extern void outbox_backlog_note_reread(OutboxDatabase *database, int64 done);
 

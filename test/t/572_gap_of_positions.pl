@@ -80,5 +80,14 @@ like(replay_command('--from-archive', $directory, '--from-position', 1), qr/^0: 
 unlink(glob("$directory/outbox-postgres-00000000000000000011-*")) == 2 or die 'the second range has no file';
 like(replay_command('--from-archive', $directory), qr/^[1-9]: .*no file of range 2/s, 'a missing file beside a jump is noticed');
 
+# ------------------------------------------------- a jump below the watermark
+
+wait_for_query($node, $db, 'SELECT max(position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark') or die;
+set_workers(0);
+$node->restart;
+enqueue('last', 5);
+is(sql($backlog), 5, 'after a restart, an old jump is no backlog, although no relay has read the log');
+is(sql(q{SELECT count(*) FROM outbox.health() h WHERE h::text ~ 'max_pending_reached'}), 0, 'and raises no alarm');
+
 check_no_crash($node);
 done_testing();
