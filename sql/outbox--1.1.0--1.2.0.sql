@@ -157,7 +157,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_
 
 CREATE FUNCTION outbox.current_origin() RETURNS bigint LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN timeline = '00000001' AND backup IS NULL AND copy IS NULL THEN 1
-                ELSE hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) END
+                ELSE hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) & (2 ^ 48 - 1)::bigint END
     FROM pg_control_system() s, substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) timeline,
          encode(pg_read_binary_file('backup_label.old', 0, 1024, true), 'hex') backup,
          (SELECT (SELECT d.oid FROM pg_database d
@@ -165,7 +165,7 @@ CREATE FUNCTION outbox.current_origin() RETURNS bigint LANGUAGE sql STABLE SET s
 $$;
 COMMENT ON FUNCTION outbox.current_origin() IS
 'a number that changes when the server is promoted or restored from a base backup, and when the database becomes a copy';
-CREATE SEQUENCE outbox.origin AS bigint MINVALUE -9223372036854775808 START 1;
+CREATE SEQUENCE outbox.origin AS bigint MINVALUE 0 START 1;
 COMMENT ON SEQUENCE outbox.origin IS
 'outbox.current_origin() at the last jump of outbox.position; if they differ, the next event lets it jump again';
 SELECT pg_catalog.setval('outbox.origin', outbox.current_origin());

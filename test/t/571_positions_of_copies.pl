@@ -68,6 +68,8 @@ cmp_ok(sql('second', "BEGIN ISOLATION LEVEL REPEATABLE READ;\n$arm$position COMM
 copy('clone', 'original');
 cmp_ok(sql('clone', $position), '>', $highest, 'a copy by TEMPLATE jumps');
 is(sql('original', $position), 103, 'and its original does not');
+is(sql('clone', q{SELECT count(*) FROM pg_sequences WHERE (last_value::numeric - min_value) / (max_value::numeric - min_value) > 0.01}),
+	0, 'no sequence looks nearly used up to a monitoring tool');
 
 # ---------------------------------------------------------------- wrong clocks
 
