@@ -204,7 +204,11 @@ at_commit(void)
 	if (created_extension)
 		tell_extension_changes();
 	if (database == NULL)
+	{
+		/* A transaction can hold aggregates without having made an event. */
+		outbox_aggregate_lock_release_all();
 		return;
+	}
 
 	OUTBOX_TEST_POINT("visible");
 	now = GetCurrentTimestamp();

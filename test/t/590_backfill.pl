@@ -78,6 +78,9 @@ is( admin(q{SELECT event_type, aggregate_id, payload FROM outbox.events WHERE ag
 	qq{tenant.snapshot|t0|["snapshot", true, 2, "app"]\nown|t0|["snapshot", true, 2, "app"]},
 	'a projection gets the operation "snapshot", and runs as the owner');
 
+unlike(messages(q{CALL outbox.backfill('orders', 'projected', condition => 'id <> 2');} x 2 . 'SELECT 1 / 0; SELECT 1'), qr/connection/,
+	'a batch without events releases its aggregates, or a later rollback would release them twice');
+
 app(q{SELECT outbox.capture('orders', name => 'strict', version_column => 'added', on_drift => 'error'); ALTER TABLE orders DROP added});
 like(messages(q{CALL outbox.backfill('orders', 'strict')}), qr/ERROR: +42703:/, 'on_drift applies');
 
