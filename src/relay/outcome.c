@@ -294,7 +294,8 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	OutboxBackoff delays = backoff();
 	char		text[OUTBOX_FAILURE_TEXT_SIZE];
 
-	if (class == OUTBOX_ERROR_UNKNOWN)
+	/* A leader that is shutting down refuses messages that its replicas have, and that they store later. */
+	if (class == OUTBOX_ERROR_UNKNOWN || (outcome->kind == BROKER_REFUSED && outcome->may_pass))
 		doubt_all(relay, event);
 	if (event->run > 0 && class == OUTBOX_ERROR_NONE)
 	{

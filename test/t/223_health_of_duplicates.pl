@@ -38,6 +38,17 @@ $nats->thaw;
 is_in_the_end($node, $db, 'repeated', 'e1=published', 'and is sent again');
 is($node->safe_psql($db, $counted), '', 'a repetition of our own is not reported');
 
+# A cluster's leader that is shutting down refuses a message that its replicas have, and store later.
+my $closing = respond($nats, 'closing.x', '{"error":{"code":503,"err_code":10077,"description":"store is closed"},"stream":"OUTBOX","seq":0}');
+alter_system($node, q{outbox.ack_timeout = '30s'});
+enqueue($node, $db, 'refused', 'e1', subject => "'closing.x'");
+ok(wait_for_query($node, $db, q{SELECT count(*) > 0 FROM outbox.stat_errors WHERE code = 10077}), 'a closing stream refuses an event');
+stop_responding($closing);
+$closing = respond($nats, 'closing.x', '{"stream":"OUTBOX","seq":1,"duplicate":true}');
+is_in_the_end($node, $db, 'refused', 'e1=published', 'and has it at the next attempt');
+is($node->safe_psql($db, $counted), '', 'which is not reported either');
+stop_responding($closing);
+
 # Up to 2.10.18, a stream with interest retention remembers sequence 0 for what it has accepted and nobody wanted.
 $id = '22222222-2222-4222-8222-222222222222';
 $nats->tool('publish', 'interest.x', 'x', '-H', "Nats-Msg-Id=$id");
