@@ -161,7 +161,7 @@ note_gap(OutboxDatabase *database, int64 highest)
 
 	if (!records_origin())
 		return;
-	pg_atomic_write_u64(&database->relays->gap_floor, watermark);
+	pg_atomic_write_u64(&database->relays->gap_floor, Max(watermark, 0));
 	pg_atomic_write_u64(&database->relays->gap_after, outbox_database_query(psprintf("SELECT min(after) FROM %s", gaps)));
 	pg_atomic_write_u64(&database->relays->gap_up_to, outbox_database_query(psprintf("SELECT max(up_to) FROM %s", gaps)));
 }
