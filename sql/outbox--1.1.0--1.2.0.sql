@@ -452,12 +452,20 @@ SELECT m.stream, m.life, m.sequence, m.refilled, m.absent, m.absent_since, m.to_
 WHERE m.stream <> pg_catalog.current_setting('outbox.stream', true)
   AND m.stream <> ALL (ARRAY(SELECT pg_catalog.unnest(r.streams) FROM outbox.routes r));
 COMMENT ON VIEW outbox.former_marks IS 'the marks of the streams that neither outbox.stream nor a route names any more';
+COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
+COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
+COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
+COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
+COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
 CREATE VIEW outbox.absence_losses AS
 SELECT m.stream, m.life, coalesce(m.absent_since, pg_catalog.now()) AS noticed_at,
        'it does not exist, and is no longer in use'::text AS evidence,
        coalesce(m.to_position, pg_catalog.pg_sequence_last_value('outbox.position'), 0) AS to_position
 FROM outbox.former_marks m WHERE m.absent;
 COMMENT ON VIEW outbox.absence_losses IS 'part of outbox.stream_losses: the former streams that do not exist';
+COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
+COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
 CREATE OR REPLACE VIEW outbox.stream_losses AS
 SELECT DISTINCT ON (l.stream) l.stream, pg_catalog.min(l.noticed_at) OVER same AS noticed_at, pg_catalog.count(*) OVER same AS losses, l.evidence, l.to_position, l.unverifiable,
        pg_catalog.format('SELECT * FROM outbox.verify(stream => %L, to_position => %s, repair => true);', l.stream, l.to_position) AS remedy
