@@ -74,7 +74,7 @@ met($node, 'no JetStream', [ "outbox.nats_url = '" . $without->url . "'" ], stat
 met($node, 'wrong credentials', ["outbox.nats_url = 'nats://relay:wrong\@$address'"], state => 'not connected', reason => qr/Authorization/i,
 	section => 'Login refused', hint => 'Check user, password');
 met($node, 'no stream', [ "outbox.nats_url = '" . $nats->url . "'" ], state => 'stream unavailable', reason => qr/stream "OUTBOX" does not exist|no stream/,
-	section => 'Stream not found', hint => 'set "outbox.stream_create" to on');
+	section => 'Stream not found', hint => 'if "outbox.stream_create" is on');
 met($node, 'no right to subscribe', [ "outbox.nats_url = 'nats://mute:p\@127.0.0.1:" . $limited->port . "'" ], state => 'not connected', reason => qr/reply subject/,
 	section => 'Replies not permitted', hint => 'Permit the NATS user to subscribe');
 met($node, 'no right to create', [ "outbox.nats_url = 'nats://poor:p\@127.0.0.1:" . $limited->port . "'", 'outbox.stream_create = on' ],

@@ -69,7 +69,9 @@ isnt($node->safe_psql($db, 'SELECT verdict FROM outbox.health() LIMIT 1'), 'ok',
 
 answer_to(sub { $nats->tool('update', 'OUTBOX', '--max-msgs', -1, '--dup-window', 3000) });
 ok(wait_published($node, $db, 20), 'with room in the stream, all are published');
-my $messages = answer_to(sub { [ $nats->dump('OUTBOX') ] });
+# A dump may come from a replica that lags behind.
+my $messages;
+wait_until(60, sub { @{ $messages = answer_to(sub { [ $nats->dump('OUTBOX') ] }) } >= answer_to(sub { $nats->info('OUTBOX') })->{messages} && @$messages >= 20 });
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db, copies => 1, messages => $messages) ], [], 'and stored');
 
 my $id = start_replay($node, $db, q{target_prefix => 'copy', target_stream => 'COPY'});
