@@ -132,6 +132,18 @@ sub archived_events
 	return map { my $file = $_; map { archived_event($file, $_) } archived_lines($file) } @files;
 }
 
+# A file from before a restart is not deleted if its range is archived again. It is unknown then, and has only copies.
+sub archive_problems
+{
+	my ($chaos, $archived) = @_;
+	my @problems = split(/\n/, problems($chaos->{node}, 'postgres'));
+	my %unknown = map { /^(.*): outbox.archives does not know this file/ ? ($1 => 1) : () } @problems;
+	my %is_kept = map { $_->{id} => 1 } grep { !$unknown{ $_->{file} } } @$archived;
+	my %is_needed = map { $_->{file} => 1 } grep { !$is_kept{ $_->{id} } } @$archived;
+
+	return grep { !/^(.*): outbox.archives does not know this file/ || $is_needed{$1} } @problems;
+}
+
 # After the log, because retention goes on: what leaves the log is in the archive by then. A file may be replaced while it is read.
 # Of the directories from before a fork, only the files that the database knows belong to its archive.
 sub load_archive
@@ -144,7 +156,7 @@ sub load_archive
 	return if !$chaos->{deployment}{retention};
 	wait_until(30, sub { $evidence->{archived} = eval { $read->() } }) or croak "the archive can't be read: $@";
 	$evidence->{events}{ $_->{id} } //= $_ foreach @{ $evidence->{archived} };
-	wait_until(30, sub { $evidence->{archive_problems} = [ split(/\n/, problems($chaos->{node}, 'postgres')) ]; !@{ $evidence->{archive_problems} } });
+	wait_until(30, sub { !@{ $evidence->{archive_problems} = [ archive_problems($chaos, $evidence->{archived}) ] } });
 	return;
 }
 

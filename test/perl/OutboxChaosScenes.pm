@@ -34,7 +34,8 @@ my %outages = (
 	kill_two_brokers => \@unreachable,
 	network_swallow => \@unreachable,
 	network_stall => \@unreachable,
-	stream_full => [qw(stream_trouble circuit_open)],
+	# Without routes, a full stream shows as the last error of the retried events.
+	stream_full => [qw(stream_trouble circuit_open events_retried)],
 	freeze_all_relays => ['relay_frozen'],
 	no_relays => ['relays_off'],
 	pause_all => ['paused'],
