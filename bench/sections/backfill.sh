@@ -78,11 +78,37 @@ live_beside_backfill() {
 	sql -c 'SELECT FROM outbox.flush()'
 }
 
+# The same events in the same batches, from an ordinary producer.
+live_beside_producer() {
+	local caller running="FROM pg_stat_activity WHERE application_name = 'producer'"
+	PGAPPNAME=producer sql 2>/dev/null <<-'SQL' &
+		DO $$
+		DECLARE
+		    began timestamptz := clock_timestamp();
+		BEGIN
+		    FOR batch IN 0..799 LOOP
+		        PERFORM outbox.enqueue('order', o.id::text, 'order.plain', to_jsonb(o))
+		        FROM orders o WHERE o.id BETWEEN 250 * batch + 1 AND 250 * batch + 250;
+		        COMMIT;
+		        PERFORM pg_sleep(0.05 * (batch + 1) - extract(epoch FROM clock_timestamp() - began));
+		    END LOOP;
+		END $$
+	SQL
+	caller=$!
+	wait_for 60 "SELECT count(*) = 1 $running" || die 'the producer has not begun'
+	live producer
+	[ "$(sql -c "SELECT pg_cancel_backend(pid) $running")" = t ] || die 'the producer has ended before the live events'
+	wait "$caller" || true
+	sql -c 'SELECT FROM outbox.flush()'
+}
+
 with_relay() {
 	fresh_postgres 'outbox.allow_reset = on'
 	new_database postgres
 	make_rows orders "$published_rows"
-	each_round in_turns 'live alone' live_beside_backfill
+	each_round in_turns 'live alone' live_beside_backfill live_beside_producer
+	record_ratios producer_commit_ratio producer_commit_us alone_commit_us
+	record_ratios producer_acked_ratio producer_acked_us alone_acked_us
 	record_ratios commit_ratio beside_commit_us alone_commit_us
 	record_ratios acked_ratio beside_acked_us alone_acked_us
 	by_backfill published orders "$published_rows"
@@ -113,13 +139,16 @@ report_backfill() {
 	table_row "outbox.backfill() while a relay publishes, $published_rows rows" "$(median published)" "$(median published_mb 1)"
 	cat <<-TEXT
 
-		Then the application commits 200 transactions a second for $live_seconds s, each with one event: alone, and beside a backfill with \`rate => 5000\`.
+		Then the application commits 200 transactions a second for $live_seconds s, each with one event: alone, beside a backfill with \`rate => 5000\`,
+		and beside a producer that enqueues as many events in batches of the same size.
 
 	TEXT
 	table_head '99th percentile, us' 'transaction' 'from commit to acknowledgement'
 	table_row 'alone' "$(spread alone_commit_us)" "$(spread alone_acked_us)"
 	table_row 'beside a backfill' "$(spread beside_commit_us)" "$(spread beside_acked_us)"
-	table_row 'ratio' "$(spread commit_ratio 2)" "$(spread acked_ratio 2)"
+	table_row 'beside a producer' "$(spread producer_commit_us)" "$(spread producer_acked_us)"
+	table_row 'backfill / alone' "$(spread commit_ratio 2)" "$(spread acked_ratio 2)"
+	table_row 'producer / alone' "$(spread producer_commit_ratio 2)" "$(spread producer_acked_ratio 2)"
 	target 'backfill / INSERT ... SELECT outbox.enqueue(...)' ratio at_least 0.5
 	target "rate at $many rows / at $rows" many_ratio at_least 0.9
 	target "memory at $many rows / at $rows" memory_ratio at_most 1.1
