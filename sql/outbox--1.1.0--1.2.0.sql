@@ -533,18 +533,22 @@ END $$;
 CREATE OR REPLACE FUNCTION outbox.loss_trouble(child integer) RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lost text;
+    former text[] := ARRAY(SELECT f.stream FROM outbox.former_marks f);
 BEGIN
-    -- Version 1.0.0 recorded no stream.
+    -- Version 1.0.0 recorded no stream. The events of a former stream may have lived on in any other one.
     IF EXISTS (SELECT FROM outbox.stream_loss) THEN
         EXECUTE format('SELECT l.stream FROM outbox.stream_loss l WHERE EXISTS (SELECT FROM outbox.ledger_%s g
-                        WHERE coalesce(g.stream, l.stream) = l.stream AND g.bucket <= l.to_position / 1024 AND g.bucket * 1024 + g.lo <= l.to_position)
-                        ORDER BY l.stream LIMIT 1', child) INTO lost;
+                        WHERE (coalesce(g.stream, l.stream) = l.stream OR g.stream = ANY ($1))
+                          AND g.bucket <= l.to_position / 1024 AND g.bucket * 1024 + g.lo <= l.to_position)
+                        ORDER BY l.stream LIMIT 1', child) INTO lost USING former;
     END IF;
     IF lost IS NOT NULL OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) THEN
         RETURN 'stream ' || lost || ' may have lost some of its events: see outbox.stream_losses';
     END IF;
     EXECUTE format('SELECT min(m.stream) FROM outbox.stream_mark m
-                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g WHERE coalesce(g.stream, m.stream) = m.stream)', child) INTO lost;
+                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g
+                                               WHERE coalesce(g.stream, m.stream) = m.stream OR g.stream = ANY ($1))',
+                   child) INTO lost USING former;
     RETURN 'stream ' || lost || ' does not exist, so it may have lost its events';
 END $$;
 CREATE FUNCTION outbox.end_absence(stream text) RETURNS boolean
@@ -1667,14 +1671,46 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
 
 -- ---- sql/install/61-streams.sql
 
-CREATE FUNCTION outbox.lacking_stream_fields(OUT stream text, OUT looked_at timestamptz, OUT fields text)
+CREATE FUNCTION outbox.stream_details(OUT stream text, OUT looked_at timestamptz, OUT lacking text, OUT limited boolean)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
-UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_lacking_stream_fields'
-WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'lacking_stream_fields' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.lacking_stream_fields() IS
-'part of outbox.lint(): the configured fields that each stream lacked at the last look of each relay';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_stream_details'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'stream_details' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.stream_details() IS
+'the configured fields that each stream lacked at each relay''s last look, and whether it limits its count or bytes';
+CREATE FUNCTION outbox.require_unlimited_streams() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    began timestamptz := clock_timestamp();
+    unfit record;
+BEGIN
+    -- A limit may have been set since the last look. A reload makes the relays look again.
+    PERFORM pg_reload_conf();
+    LOOP
+        SELECT s.stream, bool_or(d.limited) AS limited INTO unfit
+        FROM outbox.stream_states() s LEFT JOIN outbox.stream_details() d ON d.stream = s.stream AND d.looked_at > began
+        GROUP BY s.stream HAVING bool_or(d.limited) IS NOT FALSE ORDER BY 2, 1 LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        IF unfit.limited THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('stream "%s" has max_msgs, max_bytes or max_msgs_per_subject', unfit.stream),
+                DETAIL = 'A replay of old events could push out its newest ones.',
+                HINT = 'Use outbox.verify(repair => true), and replay the archive into a separate stream.';
+        END IF;
+        IF clock_timestamp() > began + interval '30 s'
+            OR NOT EXISTS (SELECT FROM outbox.relay_streams() r WHERE r.state <> 'not connected') THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('the limits of stream "%s" are not known', unfit.stream),
+                DETAIL = 'No relay could read its configuration.',
+                HINT = 'outbox.health() or outbox.lint() shows the cause. Remove it, and try again.';
+        END IF;
+        PERFORM pg_sleep(0.1);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.require_unlimited_streams() IS
+'raises an error if a stream in use has max_msgs, max_bytes or max_msgs_per_subject, or if its limits are not known.
+It reloads the server''s configuration, so that the relays check their streams, and waits up to 30 seconds for them';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('owner', 'ALL', 'lacking_stream_fields', '1.2.0');
+SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
 CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -1715,12 +1751,12 @@ BEGIN
     ) f (found, problem, reason, remedy, severity)
     WHERE f.found
     UNION ALL
-    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.fields,
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.lacking,
            'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
            format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
                   outbox.shell_word(s.stream)), 'warning'
-    FROM (SELECT DISTINCT ON (stream) * FROM outbox.lacking_stream_fields() ORDER BY stream, looked_at DESC) s
-    WHERE s.fields <> ''
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_details() ORDER BY stream, looked_at DESC) s
+    WHERE s.lacking <> ''
     UNION ALL
     SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
            'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',

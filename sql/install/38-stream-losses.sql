@@ -145,18 +145,22 @@ COMMENT ON FUNCTION outbox.save_mark IS 'moves a stream''s mark, and records a l
 CREATE FUNCTION outbox.loss_trouble(child integer) RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lost text;
+    former text[] := ARRAY(SELECT f.stream FROM outbox.former_marks f);
 BEGIN
-    -- Version 1.0.0 recorded no stream.
+    -- Version 1.0.0 recorded no stream. The events of a former stream may have lived on in any other one.
     IF EXISTS (SELECT FROM outbox.stream_loss) THEN
         EXECUTE format('SELECT l.stream FROM outbox.stream_loss l WHERE EXISTS (SELECT FROM outbox.ledger_%s g
-                        WHERE coalesce(g.stream, l.stream) = l.stream AND g.bucket <= l.to_position / 1024 AND g.bucket * 1024 + g.lo <= l.to_position)
-                        ORDER BY l.stream LIMIT 1', child) INTO lost;
+                        WHERE (coalesce(g.stream, l.stream) = l.stream OR g.stream = ANY ($1))
+                          AND g.bucket <= l.to_position / 1024 AND g.bucket * 1024 + g.lo <= l.to_position)
+                        ORDER BY l.stream LIMIT 1', child) INTO lost USING former;
     END IF;
     IF lost IS NOT NULL OR NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) THEN
         RETURN 'stream ' || lost || ' may have lost some of its events: see outbox.stream_losses';
     END IF;
     EXECUTE format('SELECT min(m.stream) FROM outbox.stream_mark m
-                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g WHERE coalesce(g.stream, m.stream) = m.stream)', child) INTO lost;
+                    WHERE m.absent AND EXISTS (SELECT FROM outbox.ledger_%s g
+                                               WHERE coalesce(g.stream, m.stream) = m.stream OR g.stream = ANY ($1))',
+                   child) INTO lost USING former;
     RETURN 'stream ' || lost || ' does not exist, so it may have lost its events';
 END $$;
 COMMENT ON FUNCTION outbox.loss_trouble(integer) IS 'which loss or absent stream keeps a range from being removed; null: none';

@@ -8,12 +8,45 @@ CREATE FUNCTION outbox.stream_facts(
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stream_facts';
 COMMENT ON FUNCTION outbox.stream_facts() IS 'what each connected relay found at its last look at each of its streams; a limit of 0 is no limit';
 
-CREATE FUNCTION outbox.lacking_stream_fields(OUT stream text, OUT looked_at timestamptz, OUT fields text)
-RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_lacking_stream_fields';
-COMMENT ON FUNCTION outbox.lacking_stream_fields() IS
-'part of outbox.lint(): the configured fields that each stream lacked at the last look of each relay';
+CREATE FUNCTION outbox.stream_details(OUT stream text, OUT looked_at timestamptz, OUT lacking text, OUT limited boolean)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stream_details';
+COMMENT ON FUNCTION outbox.stream_details() IS
+'the configured fields that each stream lacked at each relay''s last look, and whether it limits its count or bytes';
+
+CREATE FUNCTION outbox.require_unlimited_streams() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    began timestamptz := clock_timestamp();
+    unfit record;
+BEGIN
+    -- A limit may have been set since the last look. A reload makes the relays look again.
+    PERFORM pg_reload_conf();
+    LOOP
+        SELECT s.stream, bool_or(d.limited) AS limited INTO unfit
+        FROM outbox.stream_states() s LEFT JOIN outbox.stream_details() d ON d.stream = s.stream AND d.looked_at > began
+        GROUP BY s.stream HAVING bool_or(d.limited) IS NOT FALSE ORDER BY 2, 1 LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        IF unfit.limited THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('stream "%s" has max_msgs, max_bytes or max_msgs_per_subject', unfit.stream),
+                DETAIL = 'A replay of old events could push out its newest ones.',
+                HINT = 'Use outbox.verify(repair => true), and replay the archive into a separate stream.';
+        END IF;
+        IF clock_timestamp() > began + interval '30 s'
+            OR NOT EXISTS (SELECT FROM outbox.relay_streams() r WHERE r.state <> 'not connected') THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('the limits of stream "%s" are not known', unfit.stream),
+                DETAIL = 'No relay could read its configuration.',
+                HINT = 'outbox.health() or outbox.lint() shows the cause. Remove it, and try again.';
+        END IF;
+        PERFORM pg_sleep(0.1);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.require_unlimited_streams() IS
+'raises an error if a stream in use has max_msgs, max_bytes or max_msgs_per_subject, or if its limits are not known.
+It reloads the server''s configuration, so that the relays check their streams, and waits up to 30 seconds for them';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('owner', 'ALL', 'lacking_stream_fields', '1.2.0');
+SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
 
 CREATE FUNCTION outbox.nats_library(OUT version text, OUT known_up_to text, OUT known boolean)
 RETURNS SETOF record LANGUAGE c STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_nats_library';
@@ -59,12 +92,12 @@ BEGIN
     ) f (found, problem, reason, remedy, severity)
     WHERE f.found
     UNION ALL
-    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.fields,
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.lacking,
            'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
            format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
                   outbox.shell_word(s.stream)), 'warning'
-    FROM (SELECT DISTINCT ON (stream) * FROM outbox.lacking_stream_fields() ORDER BY stream, looked_at DESC) s
-    WHERE s.fields <> ''
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_details() ORDER BY stream, looked_at DESC) s
+    WHERE s.lacking <> ''
     UNION ALL
     SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
            'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',

@@ -12,7 +12,7 @@
 #include "runtime/stream_status.h"
 
 PG_FUNCTION_INFO_V1(outbox_stream_facts);
-PG_FUNCTION_INFO_V1(outbox_lacking_stream_fields);
+PG_FUNCTION_INFO_V1(outbox_stream_details);
 
 #define FIRST_NUMBER 8
 #define NUMBERS 9
@@ -49,10 +49,11 @@ put_facts(ReturnSetInfo *result, const OutboxStreamStatus *status)
 }
 
 static void
-put_lacking(ReturnSetInfo *result, const OutboxStreamStatus *status)
+put_details(ReturnSetInfo *result, const OutboxStreamStatus *status)
 {
-	Datum values[] = {CStringGetTextDatum(status->stream), TimestampTzGetDatum(status->looked_at), CStringGetTextDatum(status->facts.lacking)};
-	bool nulls[lengthof(values)] = {false};
+	Datum values[] = {CStringGetTextDatum(status->stream), TimestampTzGetDatum(status->looked_at), CStringGetTextDatum(status->facts.lacking),
+					  BoolGetDatum(status->facts.max_messages != 0 || status->facts.max_bytes != 0 || status->facts.max_per_subject != 0)};
+	bool nulls[lengthof(values)] = {[3] = !status->facts.seen};
 
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
@@ -91,7 +92,7 @@ outbox_stream_facts(PG_FUNCTION_ARGS)
 }
 
 Datum
-outbox_lacking_stream_fields(PG_FUNCTION_ARGS)
+outbox_stream_details(PG_FUNCTION_ARGS)
 {
-	return list_streams(fcinfo, put_lacking);
+	return list_streams(fcinfo, put_details);
 }

@@ -55,8 +55,8 @@ lock_repairs(void)
 				 errhint("Wait for it to end. See outbox.replay_progress.")));
 }
 
-/* Inside SPI. */
-static void
+/* Inside SPI. Returns whether the job covers a loss. */
+static bool
 create_job(VerifyOrder *order)
 {
 	Oid types[] = {UUIDOID, NAMEOID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, TEXTOID, BOOLOID};
@@ -73,6 +73,8 @@ create_job(VerifyOrder *order)
 	if (SPI_execute_with_args("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)",
 							  lengthof(types), types, values, nulls, false, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not create the job of a verify");
+	(void) SPI_execute_with_args("SELECT FROM outbox.stream_loss WHERE $1 = ANY (runs)", 1, types, values, NULL, false, 1);
+	return SPI_processed > 0;
 }
 
 /* Creates the job and claims it. */
@@ -89,7 +91,7 @@ begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
 	if (order->repair)
 		lock_repairs();
 	outbox_replay_lock(&order->batch_id);
-	create_job(order);
+	verify->covers_loss = create_job(order);
 	if (!outbox_replay_begin_run(&order->batch_id, job))
 		elog(ERROR, "could not take up the job of a verify");
 	outbox_replay_end();

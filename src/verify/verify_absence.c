@@ -68,7 +68,7 @@ judge_alone(const VerifyStream *stream, const VerifyEvent *event)
 		return VERIFY_FORMER_STREAM;
 	if (stream->read_at - event->latest >= Max(life, other_life))
 		return VERIFY_BY_AGE;
-	if (stream->scan.extent.max_per_subject != 0)
+	if (facts->max_per_subject != 0)
 		return VERIFY_PER_SUBJECT;
 	return stream->read_at - event->earliest >= Min(life, other_life) ? VERIFY_NEAR_LIMIT : VERIFY_NOT_THERE;
 }

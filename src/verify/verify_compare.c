@@ -55,6 +55,7 @@ add_finding(Comparison *comparison, const VerifyEvent *event, VerifyReason reaso
 	finding.bytes = event->bytes + VERIFY_REPLAY_BYTES -
 		OUTBOX_RECORD_BYTES(streams[event->stream].scan.facts.in_memory) + OUTBOX_RECORD_BYTES(streams[event->routed].scan.facts.in_memory);
 	streams[event->stream].counts[outbox_verify_reasons[reason].kind]++;
+	streams[event->routed].missing_of_others += outbox_verify_reasons[reason].kind == VERIFY_MISSING && event->routed != event->stream;
 	outbox_verify_sort_put(comparison->findings, &finding);
 }
 

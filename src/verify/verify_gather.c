@@ -154,15 +154,18 @@ take_event(OutboxLogVisit *visit, void *arg)
 		.position = visit->log.row.position,
 		.aggregate = (int64) visit->log.agg_hash,
 		.flags = (visit->has_failed ? VERIFY_HAS_FAILED : 0) | (visit->log.row.after_reset ? VERIFY_AFTER_RESET : 0) |
-			(visit->id_given ? VERIFY_ID_IS_GIVEN : 0) | (is_checked ? 0 : VERIFY_IS_UNCHECKED),
+			(visit->id_given ? VERIFY_ID_IS_GIVEN : 0),
 		.size = visit->payload_size,
 	};
 
 	reading->events++;
 	set_streams(verify, &event, visit);
 	stream = &verify->streams[event.stream];
-	if (!stream->listed)
+	if (!stream->listed && !verify->covers_loss)
 		return;
+	/* A mirror or a repair may have brought the event into the stream of its route. */
+	is_checked &= stream->listed || verify->streams[event.routed].listed;
+	event.flags |= is_checked ? 0 : VERIFY_IS_UNCHECKED;
 	stream->counts[visit->published ? VERIFY_CHECKED : VERIFY_UNPUBLISHED] += is_checked;
 	if (!visit->published)
 		return;

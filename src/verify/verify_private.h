@@ -180,6 +180,7 @@ typedef struct VerifyStream
 	bool listed; /* it has a row in the result */
 	bool needed; /* a checked event may be in it */
 	int64 counts[VERIFY_COUNTS];
+	int64 missing_of_others; /* other streams' events whose routes lead here now, and that are missing and not repaired */
 	BrokerScanResult scan; /* an absent stream has the limits with which it would be created */
 	OutboxAmount held;
 	int64 read_at; /* when the scan had ended */
@@ -209,6 +210,7 @@ struct OutboxVerify
 	const OutboxEnvelope *envelope;
 	VerifyStream *streams;
 	int stream_count;
+	bool covers_loss; /* the run can end an alarm, so it also checks the events whose routes lead to a listed stream */
 	uint64 source; /* the hash of our ce-source */
 	pg_uuid_t *batches; /* the ids of this database's replays, sorted */
 	size_t batch_count;

@@ -54,7 +54,7 @@ record_streams(OutboxVerify *verify)
 {
 	for (int i = 0; i < verify->stream_count; i++)
 	{
-		if (verify->streams[i].listed)
+		if (verify->streams[i].listed || verify->streams[i].counts[VERIFY_CHECKED] > 0)
 			record_stream(verify, &verify->streams[i]);
 	}
 }
@@ -117,6 +117,7 @@ outbox_verify_record_batch(OutboxVerify *verify, int64 reached)
 		target->planned = amount_less(target->planned, (OutboxAmount) {1, attempt->finding.bytes});
 		verify->attempted = attempt->finding.position;
 		verify->streams[attempt->finding.stream].counts[VERIFY_REPAIRED] += is_repaired;
+		target->missing_of_others -= is_repaired && attempt->finding.routed != attempt->finding.stream;
 		if (!is_repaired && verify->unrepaired++ < VERIFY_LISTED)
 		{
 			if (!has_begun)
@@ -127,6 +128,18 @@ outbox_verify_record_batch(OutboxVerify *verify, int64 reached)
 	}
 	if (has_begun)
 		outbox_replay_end();
+}
+
+/* A lost stream may have held the only copy of other streams' events. A run that leaves one of them missing does not count for its loss. */
+static void
+keep_alarm(OutboxVerify *verify, const VerifyStream *stream)
+{
+	Oid types[] = {UUIDOID, TEXTOID};
+	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), CStringGetTextDatum(stream->name)};
+
+	if (stream->missing_of_others > 0)
+		execute("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
+				lengthof(types), types, values);
 }
 
 /* Records the repair. Unless it is done, only the events up to the position reached were answered. */
@@ -149,6 +162,8 @@ outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 	if (done)
 	{
 		execute("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		for (int i = 0; i < verify->stream_count; i++)
+			keep_alarm(verify, &verify->streams[i]);
 		execute("SELECT WHERE outbox.close_losses($1)", 1, types, values);
 		if (SPI_processed > 0)
 			outbox_wish(OUTBOX_WISH_RELAYS);

@@ -50,7 +50,7 @@ measure_room(OutboxVerify *verify, VerifyStream *stream)
 	stream->excess.messages = now.facts.max_messages != 0 ? needed.messages - now.facts.max_messages : 0;
 	stream->excess.bytes = now.facts.max_bytes != 0 ? needed.bytes - now.facts.max_bytes : 0;
 	/* Any message may replace the latest one of its subject. */
-	if (now.extent.max_per_subject != 0)
+	if (now.facts.max_per_subject != 0)
 		stream->excess = stream->planned;
 }
 

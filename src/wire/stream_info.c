@@ -155,6 +155,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->max_age_ns = number(config, "max_age");
 	facts->max_bytes = number(config, "max_bytes");
 	facts->max_messages = number(config, "max_msgs");
+	facts->max_per_subject = number(config, "max_msgs_per_subject");
 	facts->bytes = number(state, "bytes");
 	facts->messages = number(state, "messages");
 	facts->subjects = number(state, "num_subjects");
@@ -220,7 +221,6 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	extent->first_sequence = number(state, "first_seq");
 	extent->last_sequence = number(state, "last_seq");
 	extent->last_hole = highest(member(state, "deleted"));
-	extent->max_per_subject = number(config, "max_msgs_per_subject");
 	extent->consumers = number(state, "consumer_count");
 	copy_time(answer, "created", extent->created, sizeof(extent->created));
 	copy_time(state, "first_ts", extent->first_time, sizeof(extent->first_time));

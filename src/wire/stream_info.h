@@ -29,6 +29,7 @@ typedef struct OutboxStreamFacts
 	int64_t max_age_ns;
 	int64_t max_bytes;
 	int64_t max_messages;
+	int64_t max_per_subject;
 	int64_t bytes;
 	int64_t messages;
 	int64_t subjects;
@@ -43,7 +44,6 @@ typedef struct OutboxStreamExtent
 	int64_t first_sequence;
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
-	int64_t max_per_subject;
 	int64_t consumers;
 	char created[40];
 	char first_time[40];

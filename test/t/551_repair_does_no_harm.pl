@@ -151,6 +151,20 @@ sql(q{SELECT outbox.route('gone', 'BRIEF', 'brief.{aggregate_id}', stream_config
 wait_for_query($node, 'postgres', q{SELECT max(published_at) < now() - interval '100 ms' FROM outbox.events}) or die 'the events do not age';
 repair_gives('GONE', 'checked=5 unverifiable=5', 'nor does a stream for which they are too old');
 
+route('DONOR', '{}');
+events('DONOR', 5);
+$nats->tool('purge', 'DONOR');
+route('HEIR', '{}');
+sql(q{SELECT outbox.route('donor', 'HEIR', 'heir.{aggregate_id}')});
+repair_gives('DONOR', 'checked=5 missing=5 repaired=5', 'a repair follows the route');
+events('HEIR', 2);
+repair_gives('HEIR', 'checked=2', 'an intact stream is verified alone');
+create_again('HEIR');
+$node->reload;
+run_remedy('HEIR');
+is(payloads('HEIR'), '1 2 3 4 5 1 2', 'when it is lost, its remedy also sends what it had from that repair');
+is(alarms('HEIR'), 0, 'and the alarm ends');
+
 # ---------------------------------------------------- events that are refused
 
 route('NARROW', '{"max_msg_size": 2000, "max_msgs": 312}');

@@ -89,7 +89,23 @@ alarmed('OUTBOX', $archived, 'archived: the alarm names these events and their a
 my (undef, $result, $warning) = $node->psql('shop', "SET ROLE ops;\n" . sql(q{SELECT remedy FROM outbox.stream_losses}), on_error_die => 1);
 is($result, 'OUTBOX|3|3|0|0|0|0|3', 'archived: the remedy repairs the others');
 like($warning, qr/WARNING: .*$archived/, 'archived: and names them too');
-sql((steps('Events that the log no longer has'))[0] =~ s{/var/lib/outbox-archive}{$directory}r);
+
+my $recipe = (steps('Events that the log no longer has'))[0] =~ s{/var/lib/outbox-archive}{$directory}r;
+my $config = stream_config($nats, 'OUTBOX');
+
+foreach my $limit (qw(max_msgs max_bytes max_msgs_per_subject))
+{
+	make_stream($nats, 'OUTBOX', %$config, verb => 'UPDATE', $limit => 100_000);
+	like(($node->psql('shop', $recipe))[2], qr/ERROR: .*"OUTBOX" has max_msgs/, "archived: the recipe refuses a stream that has just got $limit");
+}
+is(contents('OUTBOX'), '3 3', 'archived: and sends nothing');
+make_stream($nats, 'OUTBOX', %$config, verb => 'UPDATE');
+$nats->stop;
+wait_state($node, 'shop', 'not connected') or die 'the relay is still connected';
+like(($node->psql('shop', $recipe))[2], qr/ERROR: .*"OUTBOX" .*not known/, 'archived: it also refuses while the limits are not known');
+$nats->restart;
+wait_relay($node, 'shop') or die 'the relay has not connected';
+sql($recipe);
 is(contents('OUTBOX'), '26 26', 'archived: the recipe sends them');
 
 # ------------------------------------------------------------- a mirror is promoted
@@ -112,10 +128,26 @@ SKIP:
 	make_stream($nats, 'OUTBOX_MIRROR', verb => 'UPDATE', subjects => ['outbox.>']);
 	sql($name_it);
 	reports('paused stream_lost_events', 'promoted: health() reports the old stream');
+	# This closes the range, so the next event is in another one.
+	operate(q{SELECT outbox.purge(older_than => '0')});
 	operate($go_on);
 	events(1);
 	is(contents('OUTBOX_MIRROR'), '32 32', 'promoted: the mirror has each event once');
 	reports('ok', 'promoted: all is well again');
+
+	# Of the 9 events in the log, the promoted stream has acknowledged only the last.
+	marked($nats, 'OUTBOX_MIRROR');
+	$nats->tool('delete', 'OUTBOX_MIRROR');
+	$node->reload;
+	alarmed('OUTBOX_MIRROR', '', 'lost in turn: health() says so');
+	operate('SELECT outbox.verify(from_position => 32, repair => true)');
+	operate('SELECT outbox.verify()');
+	is(losses(), 'OUTBOX_MIRROR:1', 'lost in turn: the alarm stays while events of the former stream are missing');
+	operate(q{SELECT outbox.purge(older_than => '0')});
+	is(sql('SELECT count(*) FROM outbox.events'), 9, 'lost in turn: purge keeps them');
+	run_remedy();
+	is(contents('OUTBOX_MIRROR'), '9 9', 'lost in turn: the remedy sends them');
+	reports('ok', 'lost in turn: which ends the alarm');
 }
 
 unlike($nats->log_content, qr/Violation/, "the manual's permissions cover everything");
