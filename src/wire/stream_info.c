@@ -19,6 +19,9 @@
 #define NAME_SIZE 256
 #define PATTERN_SIZE 4096
 
+/* Replicas answer their leader every second. This must not exceed BROKER_NEW_LEADER_US, so that a second look sees it. */
+#define SILENT_NS INT64_C(5000000000)
+
 void
 outbox_subject_list_add(OutboxSubjectList *list, const char *pattern)
 {
@@ -175,6 +178,7 @@ copy_time(OutboxJson object, const char *name, char *out, size_t size)
 /*
  * Every replica answers while there is no leader, and one of them also answers for a while after its start.
  * A server lists the replicas other than itself, and lists none before it has joined the stream's Raft group.
+ * A leader that is cut off keeps its title for up to 20 seconds, although a silent majority may have elected another.
  */
 static bool
 is_from_leader(OutboxJson cluster, int64_t replica_count)
@@ -182,6 +186,8 @@ is_from_leader(OutboxJson cluster, int64_t replica_count)
 	OutboxJson leader = member(cluster, "leader");
 	OutboxJson replicas = member(cluster, "replicas");
 	char name[NAME_SIZE];
+	int members = 1;
+	int silent = 0;
 
 	if (!outbox_json_enter_array(&replicas))
 		return replica_count <= 1;
@@ -191,8 +197,10 @@ is_from_leader(OutboxJson cluster, int64_t replica_count)
 	{
 		if (is_word(replicas, "name", name))
 			return false;
+		members++;
+		silent += number(replicas, "active") >= SILENT_NS;
 	}
-	return true;
+	return silent <= members / 2;
 }
 
 static int64_t

@@ -36,6 +36,7 @@ ok(wait_published($node, $db, 10), 'without that stream, they are published');
 
 my %clusters = (
 	'has no leader' => '"replicas":[{"name":"b"},{"name":"c"}]',
+	'has lost touch with the others' => '"leader":"a","replicas":[{"name":"b","active":6000000000},{"name":"c","active":6000000000}]',
 	'follows another' => '"leader":"b","replicas":[{"name":"b"},{"name":"c"}]');
 alter_system($node, q{outbox.jetstream_api_prefix = 'replica'}, q{outbox.connect_timeout = '500ms'});
 $node->restart;

@@ -93,6 +93,7 @@ extent_of(int replicas, const char *more)
 
 #define CLUSTER(members) ",\"cluster\":{\"name\":\"c\"" members "}"
 #define OTHERS ",\"replicas\":[{\"name\":\"b\",\"lag\":1},{\"name\":\"c\"}]"
+#define SILENT_FOR(b, c) ",\"leader\":\"a\",\"replicas\":[{\"name\":\"b\",\"active\":" #b "000000000},{\"name\":\"c\",\"active\":" #c "000000000}]"
 
 static void
 test_extents(void)
@@ -102,6 +103,8 @@ test_extents(void)
 	ok(extent_of(3, CLUSTER(OTHERS)).leaderless, "a replica without a leader names none");
 	ok(extent_of(3, CLUSTER(",\"leader\":\"c\"" OTHERS)).leaderless, "a follower lists the leader among the others");
 	ok(extent_of(3, CLUSTER(",\"leader\":\"a\"")).leaderless, "a replica that has not joined its group lists nobody");
+	ok(extent_of(3, CLUSTER(SILENT_FOR(6, 6))).leaderless, "a leader that hears no other replica may have been replaced");
+	ok(!extent_of(3, CLUSTER(SILENT_FOR(1, 600))).leaderless, "one silent replica of three elects nobody");
 	ok(extent_of(1, "").last_hole == 9, "the last hole is the highest one");
 	ok(extent_of(1, "").forgets_unwanted && !extent_of(1, ",\"ts\":\"2026-01-01T00:00:00Z\"").forgets_unwanted, "only nats-server 2.9 forgets sequences");
 }
