@@ -12,6 +12,7 @@
  */
 #include "postgres.h"
 
+#include "access/genam.h"
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/toast_compression.h"
@@ -188,7 +189,12 @@ outbox_writer_close(OutboxWriter *writer)
 	outbox_writer_flush(writer);
 	for (int i = 0; i < writer->slot_count; i++)
 		ExecDropSingleTupleTableSlot(writer->slots[i]);
-	ExecCloseIndices(writer->result);
+	/* ExecCloseIndices() would release the locks, and the next event would pay for taking them again. */
+	for (int i = 0; i < writer->result->ri_NumIndices; i++)
+	{
+		outbox_index_insert_cleanup(writer->result->ri_IndexRelationDescs[i], writer->result->ri_IndexRelationInfo[i]);
+		index_close(writer->result->ri_IndexRelationDescs[i], NoLock);
+	}
 	FreeExecutorState(writer->estate);
 	table_close(writer->relation, NoLock);
 }

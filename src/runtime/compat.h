@@ -80,6 +80,13 @@
 	ExecInsertIndexTuples(result, slot, estate, false, false, NULL, NIL)
 #endif
 
+/* 17 lets an index keep things from one insert to the next, such as a BRIN index's pinned pages. */
+#if PG_VERSION_NUM >= 170000
+#define outbox_index_insert_cleanup(index, info) index_insert_cleanup(index, info)
+#else
+#define outbox_index_insert_cleanup(index, info) ((void) 0)
+#endif
+
 /* 18 added an argument for what EXPLAIN counts. */
 #if PG_VERSION_NUM >= 180000
 #define outbox_index_begin_scan(table, index, snapshot, keys) index_beginscan(table, index, snapshot, NULL, keys, 0)
