@@ -2516,12 +2516,146 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), (
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments, inbox_sweep, inbox_sweep_plan}'::name[]);
 
+-- ---- sql/update/65-policies.sql
+
+ALTER TABLE outbox.subscription
+    ADD poison_policy text NOT NULL DEFAULT 'skip' CHECK (poison_policy IN ('skip', 'park', 'block')),
+    ADD inbox text COLLATE "C" CHECK (pg_catalog.octet_length(inbox) BETWEEN 1 AND 255),
+    ADD skip_markers boolean NOT NULL DEFAULT false;
+ALTER TABLE outbox.parked_message
+    ADD order_key bigint,
+    ADD waits boolean NOT NULL DEFAULT false,
+    ADD holds boolean NOT NULL DEFAULT false,
+    ADD due_at timestamptz,
+    ADD unfinished integer NOT NULL DEFAULT 0;
+
 -- ---- sql/install/66-subscribe.sql
 
 ALTER TABLE outbox.subscription ADD CONSTRAINT subscription_limits
     CHECK (max_attempts >= 1 AND batch_size BETWEEN 1 AND 1000 AND ack_wait BETWEEN '1 s' AND '1 hour') NOT VALID;
+CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
+CREATE INDEX parked_message_due ON outbox.parked_message (subscription, due_at, id) WHERE due_at IS NOT NULL;
+COMMENT ON TABLE outbox.parked_message IS
+'messages that were taken from the stream and are not handled yet; outbox.parked_messages shows those that are parked';
 COMMENT ON FUNCTION outbox.subscription_states() IS
 'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
+CREATE FUNCTION outbox.owns_subscription(caller oid, run_as name) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce((SELECT outbox.may_act_as($1, r.rolname) FROM pg_roles r WHERE r.rolname = $2),
+                    (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = $1))
+$$;
+COMMENT ON FUNCTION outbox.owns_subscription IS
+'whether the caller may change the subscriptions of a role; those of a role that has gone belong to the superusers';
+CREATE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
+        OR length(stream) + length(durable) > 250 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'streams and consumers have names of ASCII characters without blanks, dots, wildcards and slashes',
+            DETAIL = 'Both together have at most 250.';
+    END IF;
+    IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
+    END IF;
+    -- libnats writes these into JSON without escaping them.
+    IF concat(stream, durable, subject) ~ E'["\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream, durable and subject must not contain a double quote or a backslash',
+            DETAIL = 'The NATS client cannot send them to the server.', HINT = 'In a subject, match such a token with *.';
+    END IF;
+    IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
+            DETAIL = 'max_attempts: 1 and more; batch_size: 1 to 1000; ack_wait: 1 second to 1 hour.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_subscription IS 'refuses the names and limits that a subscription cannot have';
+CREATE FUNCTION outbox.check_handler_role(caller oid, run_as name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.may_act_as(caller, run_as) THEN
+        RAISE insufficient_privilege
+            USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
+    END IF;
+    IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE invalid_authorization_specification
+            USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
+            HINT = 'The handler runs in a session of that role. Choose another one by run_as.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_handler_role IS 'refuses a role that the caller cannot choose for a handler';
+CREATE FUNCTION outbox.checked_handler(handler regproc, run_as name) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    f record;
+BEGIN
+    SELECT p.*, n.nspname INTO f FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid = handler;
+    IF NOT FOUND OR f.prokind <> 'f' OR f.pronargs <> 1 OR f.proargtypes[0] <> 'outbox.message'::regtype THEN
+        RAISE invalid_function_definition USING MESSAGE = format('%s is not a handler', handler),
+            HINT = 'A handler is a function with one argument of type outbox.message.';
+    END IF;
+    IF (SELECT NOT has_function_privilege(r.oid, handler::oid, 'EXECUTE')
+            OR NOT has_schema_privilege(r.oid, f.pronamespace, 'USAGE') FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" may not execute %s', run_as, handler);
+    END IF;
+    RETURN format('%I.%I', f.nspname, f.proname);
+END $$;
+COMMENT ON FUNCTION outbox.checked_handler IS
+'the full name of a handler; an error if the function is no handler, or if the role exists and may not call it';
+CREATE OR REPLACE FUNCTION outbox.subscribe_stream(
+    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
+    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+    PERFORM outbox.check_handler_role(caller, run_as);
+    -- Messages that another filter no longer lets through are not missed.
+    PERFORM FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
+    UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
+    WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
+    INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    OVERRIDING SYSTEM VALUE
+    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
+            outbox.checked_handler(handler, run_as), run_as,
+            from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
+        revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
+        ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
+        paused = false
+        WHERE outbox.owns_subscription(caller, s.run_as);
+    IF NOT FOUND THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.subscribe IS
+'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
+
+- `durable` names the NATS consumer, which the subscription creates.
+- `handler` is a function that takes one outbox.message.
+- `subject` is a filter for the messages.
+- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
+- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
+- `max_attempts` is the number of failures after which a message is parked.
+- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
+- `batch_size` is the most messages in one transaction. Each runs in a subtransaction.
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+CREATE OR REPLACE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    s record;
+BEGIN
+    SELECT t.* INTO s FROM outbox.subscription t WHERE t.stream = stream AND t.durable = durable;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('there is no subscription of consumer "%s" to stream "%s"', durable, stream);
+    END IF;
+    IF NOT outbox.owns_subscription(caller, s.run_as) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    END IF;
+    RETURN s.id;
+END $$;
 CREATE FUNCTION outbox.managed_subscriptions(caller oid, stream text, durable text) RETURNS integer[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT outbox.own_subscriptions(
@@ -2530,6 +2664,44 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
 'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
+CREATE FUNCTION outbox.inbox_of(subscription outbox.subscription) RETURNS text
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable)
+$$;
+COMMENT ON FUNCTION outbox.inbox_of IS 'a subscription''s name in the inbox';
+CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+BEGIN
+    -- A consumer locks its row here before it writes to any of the other tables.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    IF forget THEN
+        DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own);
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'They were taken from the stream, and would not come again.',
+            HINT = 'Repair the handler, or say forget => true.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
+            HINT = 'Deal with them by outbox.retry_parked() or outbox.discard_parked(), or say forget => true.';
+    END IF;
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.unsubscribe IS
+'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
+The call is refused while the subscription has parked messages. `forget => true` removes those and the inbox entries,
+unless the inbox is shared or was chosen by name';
 CREATE OR REPLACE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2573,9 +2745,16 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
        p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
        coalesce(w.last_error, (
            SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
-           FROM outbox.subscription_failure f WHERE f.subscription = s.id ORDER BY f.failed_at DESC LIMIT 1
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+           ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
-       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers
 FROM outbox.subscription s
 LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
 LEFT JOIN outbox.subscription_states() w ON w.id = s.id
@@ -2590,7 +2769,9 @@ SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event
        outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
            COLLATE "default" AS last_error,
        p.parked_at, p.retry
-FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription;
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;
+COMMENT ON VIEW outbox.parked_messages IS
+'the messages that subscriptions have set aside because their handler failed too often on them, or on an earlier message';
 CREATE OR REPLACE VIEW outbox.own_parked_messages WITH (security_barrier) AS
 SELECT p.* FROM outbox.parked_messages p
 JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
@@ -2602,11 +2783,17 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    UPDATE outbox.parked_message p SET retry = true WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.retry;
+    UPDATE outbox.parked_message p SET retry = true
+    WHERE p.subscription = ANY (own) AND NOT p.retry AND (id IS NULL OR p.id = id OR p.holds AND EXISTS (
+        SELECT FROM outbox.parked_message c
+        WHERE c.id = id AND c.holds AND c.subscription = p.subscription AND c.order_key IN (p.order_key, -1)));
     GET DIAGNOSTICS chosen = ROW_COUNT;
     PERFORM outbox.tell_consumers(false);
     RETURN chosen;
 END $$;
+COMMENT ON FUNCTION outbox.retry_parked IS
+'has a subscription handle one parked message again, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
 CREATE OR REPLACE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2614,8 +2801,12 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id);
+    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.waits;
     GET DIAGNOSTICS chosen = ROW_COUNT;
+    -- Other messages may have waited for these. Without the library there is no worker to tell.
+    IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
     RETURN chosen;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.forget_missed_for(caller oid, stream text, durable text) RETURNS boolean
@@ -2627,6 +2818,18 @@ BEGIN
     DELETE FROM outbox.subscription_loss l WHERE l.subscription = ANY (own);
     RETURN FOUND;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.consumer_account(subscription integer, stream_created_ns bigint, stream_sequence bigint, reached bigint, delivery bigint, open bigint[],
+    mark_sequence bigint, mark_stored_ns bigint)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    INSERT INTO outbox.subscription_position VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+    ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
+        reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
+        mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns;
+    -- A message that was reached and is not open is done, set aside or gone.
+    DELETE FROM outbox.subscription_failure f
+    WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);
+END;
 CREATE FUNCTION outbox.consumer_failure(
     subscription integer, stream_sequence bigint, counts boolean, error_code text, error text)
 RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
@@ -2654,7 +2857,8 @@ INSERT INTO outbox.privileges VALUES
     ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
     ('consumer', 'SELECT', 'subscriptions',
      '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
-       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route}',
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
+       poison_policy, inbox, skip_markers}',
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
@@ -2666,6 +2870,7 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
       last_error, parked_at, retry}');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
+             check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
              consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
@@ -2888,8 +3093,145 @@ CREATE OR REPLACE TRIGGER only_owner_writes BEFORE INSERT OR UPDATE OR DELETE OR
     EXECUTE FUNCTION outbox.only_owner_writes();
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
 
+-- ---- sql/install/68-subscribe-alter.sql
+
+CREATE FUNCTION outbox.carry_inbox(former text, name text) RETURNS void
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO outbox.inbox (consumer, event_id, accepted_at)
+    SELECT $2, i.event_id, i.accepted_at FROM outbox.inbox i WHERE i.consumer = $1 ORDER BY i.event_id
+    ON CONFLICT DO NOTHING;
+    -- Only an operator may shorten the retention of an inbox, which may be another consumer's.
+    INSERT INTO outbox.inbox_consumer (consumer, retention, stream_age, retry_cap, replay_range)
+    SELECT $2, c.retention, c.stream_age, c.retry_cap, c.replay_range FROM outbox.inbox_consumer c
+    WHERE c.consumer = $1 AND c.retention > outbox.inbox_default_retention()
+    ON CONFLICT DO NOTHING;
+$$;
+COMMENT ON FUNCTION outbox.carry_inbox IS
+'part of outbox.alter_subscription(): copies the events of one name in the inbox to another';
+CREATE FUNCTION outbox.check_policies(poison_policy text, inbox text) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF poison_policy NOT IN ('skip', 'park', 'block') THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a poison policy', poison_policy),
+            HINT = 'The policies are skip, park and block.';
+    END IF;
+    IF inbox <> '' THEN
+        PERFORM outbox.check_inbox_arguments(inbox, false);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_policies IS 'part of outbox.alter_subscription(): checks its own options';
+CREATE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
+                             WHEN from_now IS NULL THEN s.from_time END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF altered.from_time IS DISTINCT FROM was.from_time
+            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'It has begun, and continues where it is.',
+                HINT = 'To begin elsewhere, subscribe with another durable consumer.';
+        END IF;
+    END LOOP;
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.alter_subscription_for IS
+'what outbox.alter_subscription() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.alter_subscription(
+    stream text, durable text, handler regproc DEFAULT NULL, subject text DEFAULT NULL, from_now boolean DEFAULT NULL,
+    ordered boolean DEFAULT NULL, max_attempts integer DEFAULT NULL, ack_wait interval DEFAULT NULL,
+    batch_size integer DEFAULT NULL, run_as name DEFAULT NULL, poison_policy text DEFAULT NULL, inbox text DEFAULT NULL,
+    skip_markers boolean DEFAULT NULL)
+RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.alter_subscription IS
+'changes the given options of a subscription, or of all its partitions. Its progress and a pause stay.
+An empty `subject` or `inbox` restores the default. It has the options of outbox.subscribe(), and these:
+
+- `poison_policy` is skip (the default), park or block. See docs/consuming.md.
+- `inbox` is the name in the inbox, by default `stream/durable`. The entries of the former name are copied to it.
+- `skip_markers` skips the messages with the header `Nats-Marker-Reason`, which NATS leaves for removed messages';
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
+INSERT INTO outbox.privileges
+SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
+
 -- ---- sql/install/68-subscribe-partitions.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscribe_partitions_for(
+    caller oid, stream text, durable text, handler regproc, partitions integer, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    streams text[];
+    route text;
+    from_time timestamptz;
+    member text;
+    members integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.route = stream AND s.durable = durable);
+BEGIN
+    IF num_nulls(stream, durable, handler, from_now, ordered, max_attempts, ack_wait, batch_size) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'only subject and run_as may be null';
+    END IF;
+    streams := outbox.streams_to_subscribe(stream, durable, partitions);
+    route := CASE WHEN streams <> ARRAY[stream] THEN stream END;
+    -- A partition that is added later begins when the others began, or it would skip what was published since the route changed.
+    SELECT s.from_time INTO from_time FROM outbox.subscription s WHERE s.route = route AND s.durable = durable LIMIT 1;
+    IF NOT FOUND AND from_now THEN
+        from_time := clock_timestamp();
+    END IF;
+    FOREACH member IN ARRAY streams LOOP
+        PERFORM outbox.subscribe_stream(caller, member, durable, handler, coalesce(outbox.partition_filter(subject, route, member), subject),
+                                        from_time, ordered, max_attempts, ack_wait, batch_size, run_as, route);
+    END LOOP;
+    IF route IS NOT NULL THEN
+        -- A partition that is added later gets the options that only alter_subscription() sets.
+        UPDATE outbox.subscription s SET poison_policy = m.poison_policy, inbox = m.inbox, skip_markers = m.skip_markers
+        FROM outbox.subscription m
+        WHERE m.id = members[1] AND s.route = route AND s.durable = durable AND s.id <> ALL (members);
+        PERFORM outbox.check_room_for_partitions();
+    END IF;
+    PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
+    PERFORM outbox.tell_consumers(true);
+    IF outbox.not_armed_because() IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = 'messages will be taken once outbox is armed in this database',
+            HINT = 'See outbox.arm().';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
@@ -3617,6 +3959,9 @@ sha256 :: the checksum of the compressed file'),
             ('run_as', 'the role that runs the handler'),
             ('ordered', 'whether an aggregate''s messages are handled one after the other'),
             ('max_attempts', 'failures after which a message is parked'),
+            ('poison_policy', 'what a failing message does to the later ones of its aggregate: skip, park or block'),
+            ('inbox', 'the subscription''s name in the inbox'),
+            ('skip_markers', 'whether the markers that NATS leaves for removed messages are skipped'),
             ('ack_wait', 'the acknowledgement timeout of the durable consumer'),
             ('batch_size', 'the most messages in one transaction'),
             ('subscriptions.state', 'active, not connected, paused, not running, frozen'),
@@ -3649,7 +3994,7 @@ sha256 :: the checksum of the compressed file'),
             ('message.published_at', 'when the stream stored the message'),
             ('message.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
             ('attempt', 'the number of this attempt, from 1'),
-            ('parked_messages.attempts', 'how often its handler failed'),
+            ('parked_messages.attempts', 'how often its handler failed; 0 if it was parked behind another message'),
             ('parked_messages.error_code', 'SQLSTATE of the last failure'),
             ('parked_messages.last_error', 'text of the last failure; a monitor sees only its SQLSTATE and place'),
             ('parked_at', 'when the message was parked'),

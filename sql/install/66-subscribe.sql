@@ -34,6 +34,9 @@ CREATE TABLE outbox.subscription (
     batch_size   integer NOT NULL,
     paused       boolean NOT NULL DEFAULT false,
     route        text COLLATE "C",               -- the stream's name without its partition, if all partitions were subscribed together
+    poison_policy text NOT NULL DEFAULT 'skip' CHECK (poison_policy IN ('skip', 'park', 'block')),
+    inbox        text COLLATE "C" CHECK (pg_catalog.octet_length(inbox) BETWEEN 1 AND 255),    -- null: stream/durable
+    skip_markers boolean NOT NULL DEFAULT false,
     UNIQUE (stream, durable)
 );
 COMMENT ON TABLE outbox.subscription IS 'what outbox.subscribe() was told; read it through outbox.subscriptions';
@@ -85,10 +88,18 @@ CREATE TABLE outbox.parked_message (
     error_code      text NOT NULL,
     last_error      text NOT NULL,
     attempts        integer NOT NULL,
-    parked_at       timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp()
+    parked_at       timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    order_key       bigint,                          -- a hash of its aggregate; -1: any aggregate; null: unordered
+    waits           boolean NOT NULL DEFAULT false,  -- it is not parked, but waits here for its next attempt
+    holds           boolean NOT NULL DEFAULT false,  -- later messages of its aggregate must not pass it
+    due_at          timestamptz,                     -- its next attempt; null: none, or another message comes first
+    unfinished      integer NOT NULL DEFAULT 0       -- attempts in a row during which the worker ended
 );
+CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
+CREATE INDEX parked_message_due ON outbox.parked_message (subscription, due_at, id) WHERE due_at IS NOT NULL;
 CREATE INDEX parked_message_subscription ON outbox.parked_message (subscription) WHERE retry;
-COMMENT ON TABLE outbox.parked_message IS 'messages that were given up after too many attempts; read it through outbox.parked_messages';
+COMMENT ON TABLE outbox.parked_message IS
+'messages that were taken from the stream and are not handled yet; outbox.parked_messages shows those that are parked';
 
 COMMENT ON SEQUENCE outbox.subscription_id_seq IS 'numbers of subscriptions';
 COMMENT ON SEQUENCE outbox.parked_message_id_seq IS 'numbers of parked messages';
@@ -126,13 +137,17 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.may_act_as(oid, name) IS 'whether a role may become another one';
 
-CREATE FUNCTION outbox.subscribe_stream(
-    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
-    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
-RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-DECLARE
-    f record;
+CREATE FUNCTION outbox.owns_subscription(caller oid, run_as name) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce((SELECT outbox.may_act_as($1, r.rolname) FROM pg_roles r WHERE r.rolname = $2),
+                    (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = $1))
+$$;
+COMMENT ON FUNCTION outbox.owns_subscription IS
+'whether the caller may change the subscriptions of a role; those of a role that has gone belong to the superusers';
+
+CREATE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
         OR length(stream) + length(durable) > 250 THEN
@@ -151,35 +166,66 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
             DETAIL = 'max_attempts: 1 and more; batch_size: 1 to 1000; ack_wait: 1 second to 1 hour.';
     END IF;
-    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+END $$;
+COMMENT ON FUNCTION outbox.check_subscription IS 'refuses the names and limits that a subscription cannot have';
+
+CREATE FUNCTION outbox.check_handler_role(caller oid, run_as name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
     IF NOT outbox.may_act_as(caller, run_as) THEN
-        RAISE insufficient_privilege USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
+        RAISE insufficient_privilege
+            USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
     END IF;
     IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
-        RAISE invalid_authorization_specification USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
+        RAISE invalid_authorization_specification
+            USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
             HINT = 'The handler runs in a session of that role. Choose another one by run_as.';
     END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_handler_role IS 'refuses a role that the caller cannot choose for a handler';
+
+CREATE FUNCTION outbox.checked_handler(handler regproc, run_as name) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    f record;
+BEGIN
     SELECT p.*, n.nspname INTO f FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid = handler;
-    IF f.prokind <> 'f' OR f.pronargs <> 1 OR f.proargtypes[0] <> 'outbox.message'::regtype THEN
+    IF NOT FOUND OR f.prokind <> 'f' OR f.pronargs <> 1 OR f.proargtypes[0] <> 'outbox.message'::regtype THEN
         RAISE invalid_function_definition USING MESSAGE = format('%s is not a handler', handler),
             HINT = 'A handler is a function with one argument of type outbox.message.';
     END IF;
-    IF NOT has_function_privilege(run_as, handler::oid, 'EXECUTE') OR NOT has_schema_privilege(run_as, f.pronamespace, 'USAGE') THEN
+    IF (SELECT NOT has_function_privilege(r.oid, handler::oid, 'EXECUTE')
+            OR NOT has_schema_privilege(r.oid, f.pronamespace, 'USAGE') FROM pg_roles r WHERE r.rolname = run_as) THEN
         RAISE insufficient_privilege USING MESSAGE = format('role "%s" may not execute %s', run_as, handler);
     END IF;
+    RETURN format('%I.%I', f.nspname, f.proname);
+END $$;
+COMMENT ON FUNCTION outbox.checked_handler IS
+'the full name of a handler; an error if the function is no handler, or if the role exists and may not call it';
+
+CREATE FUNCTION outbox.subscribe_stream(
+    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
+    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+    PERFORM outbox.check_handler_role(caller, run_as);
     -- Messages that another filter no longer lets through are not missed.
     PERFORM FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
     UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
     WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
     INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
     OVERRIDING SYSTEM VALUE
-    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''), format('%I.%I', f.nspname, f.proname), run_as,
+    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
+            outbox.checked_handler(handler, run_as), run_as,
             from_time, ordered, max_attempts, ack_wait, batch_size, route)
     ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
         revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
         ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
         paused = false
-        WHERE outbox.may_act_as(caller, s.run_as);
+        WHERE outbox.owns_subscription(caller, s.run_as);
     IF NOT FOUND THEN
         RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
     END IF;
@@ -201,7 +247,7 @@ CREATE FUNCTION outbox.subscribe(
 RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
-A second call changes the subscription. See docs/consuming.md.
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
 
 - `durable` names the NATS consumer, which the subscription creates.
 - `handler` is a function that takes one outbox.message.
@@ -223,9 +269,7 @@ BEGIN
     IF NOT FOUND THEN
         RAISE undefined_object USING MESSAGE = format('there is no subscription of consumer "%s" to stream "%s"', durable, stream);
     END IF;
-    -- Whose role has gone is a superuser's.
-    IF NOT coalesce((SELECT outbox.may_act_as(caller, r.rolname) FROM pg_roles r WHERE r.rolname = s.run_as),
-                    (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller)) THEN
+    IF NOT outbox.owns_subscription(caller, s.run_as) THEN
         RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
     END IF;
     RETURN s.id;
@@ -251,6 +295,12 @@ $$;
 COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
 'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
 
+CREATE FUNCTION outbox.inbox_of(subscription outbox.subscription) RETURNS text
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable)
+$$;
+COMMENT ON FUNCTION outbox.inbox_of IS 'a subscription''s name in the inbox';
+
 CREATE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -261,9 +311,15 @@ BEGIN
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
         DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own);
-        -- Partitions share their part of the inbox, so it stays for as long as one of them does.
-        PERFORM outbox.inbox_forget(coalesce(s.route, s.stream) || '/' || durable) FROM outbox.subscription s
-        WHERE s.id = own[1] AND NOT EXISTS (SELECT FROM outbox.subscription o WHERE o.route = s.route AND o.durable = durable AND o.id <> ALL (own));
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'They were taken from the stream, and would not come again.',
+            HINT = 'Repair the handler, or say forget => true.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = 'Deal with them by outbox.retry_parked() or outbox.discard_parked(), or say forget => true.';
@@ -280,7 +336,8 @@ CREATE FUNCTION outbox.unsubscribe(stream text, durable text, forget boolean DEF
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.unsubscribe IS
 'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
-The call is refused while the subscription has parked messages. `forget => true` removes those and the inbox entries';
+The call is refused while the subscription has parked messages. `forget => true` removes those and the inbox entries,
+unless the inbox is shared or was chosen by name';
 
 CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -340,9 +397,16 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
        p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
        coalesce(w.last_error, (
            SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
-           FROM outbox.subscription_failure f WHERE f.subscription = s.id ORDER BY f.failed_at DESC LIMIT 1
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+           ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
-       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers
 FROM outbox.subscription s
 LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
 LEFT JOIN outbox.subscription_states() w ON w.id = s.id
@@ -358,8 +422,9 @@ SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event
        outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
            COLLATE "default" AS last_error,
        p.parked_at, p.retry
-FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription;
-COMMENT ON VIEW outbox.parked_messages IS 'the messages that subscriptions have set aside because their handler failed too often';
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;
+COMMENT ON VIEW outbox.parked_messages IS
+'the messages that subscriptions have set aside because their handler failed too often on them, or on an earlier message';
 
 CREATE VIEW outbox.own_parked_messages WITH (security_barrier) AS
 SELECT p.* FROM outbox.parked_messages p
@@ -375,7 +440,10 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    UPDATE outbox.parked_message p SET retry = true WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.retry;
+    UPDATE outbox.parked_message p SET retry = true
+    WHERE p.subscription = ANY (own) AND NOT p.retry AND (id IS NULL OR p.id = id OR p.holds AND EXISTS (
+        SELECT FROM outbox.parked_message c
+        WHERE c.id = id AND c.holds AND c.subscription = p.subscription AND c.order_key IN (p.order_key, -1)));
     GET DIAGNOSTICS chosen = ROW_COUNT;
     PERFORM outbox.tell_consumers(false);
     RETURN chosen;
@@ -385,7 +453,8 @@ COMMENT ON FUNCTION outbox.retry_parked_for IS 'what outbox.retry_parked() does,
 CREATE FUNCTION outbox.retry_parked(stream text, durable text, id bigint DEFAULT NULL) RETURNS bigint
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.retry_parked IS
-'has a subscription handle one parked message again, or all of them if id is null, and returns their number. They are handled in the order in which they were parked';
+'has a subscription handle one parked message again, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
 
 CREATE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -394,8 +463,12 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id);
+    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.waits;
     GET DIAGNOSTICS chosen = ROW_COUNT;
+    -- Other messages may have waited for these. Without the library there is no worker to tell.
+    IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
     RETURN chosen;
 END $$;
 COMMENT ON FUNCTION outbox.discard_parked_for IS 'what outbox.discard_parked() does, for a caller whose rights it checks';
@@ -442,6 +515,9 @@ BEGIN ATOMIC
     ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
         reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
         mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns;
+    -- A message that was reached and is not open is done, set aside or gone.
+    DELETE FROM outbox.subscription_failure f
+    WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);
 END;
 COMMENT ON FUNCTION outbox.consumer_account IS 'for a subscription''s worker: records its position and the later messages that it has received';
 
@@ -516,7 +592,8 @@ INSERT INTO outbox.privileges VALUES
     ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
     ('consumer', 'SELECT', 'subscriptions',
      '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
-       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route}',
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
+       poison_policy, inbox, skip_markers}',
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
@@ -529,6 +606,7 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
       last_error, parked_at, retry}');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
+             check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
              retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
              consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);

@@ -77,6 +77,7 @@ DECLARE
     route text;
     from_time timestamptz;
     member text;
+    members integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.route = stream AND s.durable = durable);
 BEGIN
     IF num_nulls(stream, durable, handler, from_now, ordered, max_attempts, ack_wait, batch_size) > 0 THEN
         RAISE null_value_not_allowed USING MESSAGE = 'only subject and run_as may be null';
@@ -93,6 +94,10 @@ BEGIN
                                         from_time, ordered, max_attempts, ack_wait, batch_size, run_as, route);
     END LOOP;
     IF route IS NOT NULL THEN
+        -- A partition that is added later gets the options that only alter_subscription() sets.
+        UPDATE outbox.subscription s SET poison_policy = m.poison_policy, inbox = m.inbox, skip_markers = m.skip_markers
+        FROM outbox.subscription m
+        WHERE m.id = members[1] AND s.route = route AND s.durable = durable AND s.id <> ALL (members);
         PERFORM outbox.check_room_for_partitions();
     END IF;
     PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
