@@ -2,9 +2,11 @@
  * consumer_apply.c
  *	  The transactions of a consumer.
  *
- * Several messages go into one transaction, each in a subtransaction with its
- * entry in the inbox. What fails is undone, and the failure recorded in the same
- * transaction; so is the position. Acknowledgements follow the commit.
+ * Several messages go into one transaction. They are handled in groups, each in
+ * one subtransaction with one statement for the inbox. Usually the whole batch is
+ * one group. If the handler fails, the group is undone, the messages before the
+ * failed one are handled again, and those after it go back to the queue. The failure
+ * and the position are recorded in the same transaction. Acknowledgements follow the commit.
  *
  * When a transaction can't commit, nobody knows whose fault it is: its messages
  * get one each, and deferred constraints are checked before its end. When a
@@ -19,7 +21,6 @@
 
 #include "access/xact.h"
 #include "catalog/pg_type.h"
-#include "executor/executor.h"
 #include "executor/spi.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
@@ -42,21 +43,15 @@
 /* A transaction takes no more messages after this time. */
 #define BATCH_US INT64CONST(250000)
 
-typedef enum Outcome
+/* Messages that share a subtransaction. */
+typedef struct MessageGroup
 {
-	APPLIED,
-	DUPLICATE,
-	FAILED,
-	PARKED,
-	SCHEDULED					/* no event yet: the stream delivers it in its time */
-} Outcome;
-
-typedef struct Handled
-{
-	QueuedMessage *message;
-	Outcome		result;
-	bool		counted;		/* FAILED: it used up an attempt */
-} Handled;
+	Handled	   *items;
+	int			count;
+	int64		deadline;		/* after this time the group ends early */
+	bool		checked;		/* deferred constraints are checked after each message */
+	int			culprit;		/* the message that the handler has, or -1 */
+} MessageGroup;
 
 static SPIPlanPtr handler_plan = NULL;
 
@@ -65,29 +60,35 @@ static SPIPlanPtr handler_plan = NULL;
 static void
 prepare_handler(const Consumer *consumer)
 {
-	char	   *query = psprintf("SELECT %s($1)", consumer->handler);
 	Oid			type = consumer->message_type;
 
 	if (handler_plan != NULL)
 		return;
-	handler_plan = SPI_prepare(query, 1, &type);
+	handler_plan = SPI_prepare(psprintf("SELECT %s($1)", consumer->handler), 1, &type);
 	if (handler_plan == NULL || SPI_keepplan(handler_plan) != 0)
-		elog(ERROR, "could not prepare \"%s\"", query);
+		elog(ERROR, "could not prepare the call of handler \"%s\"", consumer->handler);
 }
 
 /* As the role whose session this is; its statement_timeout and lock_timeout count. */
 static void
-call_handler(const Consumer *consumer, Datum message)
+call_handler(const Consumer *consumer, Datum message, bool checked)
 {
-	outbox_lock_waits_limit(false);
+	int			settings = NewGUCNestLevel();
+
 	prepare_handler(consumer);
-	pgstat_report_activity(STATE_RUNNING, consumer->handler);
 	if (StatementTimeout > 0)
 		enable_timeout_after(STATEMENT_TIMEOUT, StatementTimeout);
 	if (SPI_execute_plan(handler_plan, &message, NULL, false, 0) < 0)
 		elog(ERROR, "could not call handler \"%s\"", consumer->handler);
-	if (StatementTimeout > 0)
-		disable_timeout(STATEMENT_TIMEOUT, false);
+	SPI_freetuptable(SPI_tuptable);
+	if (get_timeout_active(STATEMENT_TIMEOUT))
+		disable_timeout(STATEMENT_TIMEOUT, true);
+	if (checked && SPI_execute("SET CONSTRAINTS ALL IMMEDIATE", false, 0) < 0)
+		elog(ERROR, "could not check constraints");
+	/* A timeout that has just fired must not hit the next message. */
+	CHECK_FOR_INTERRUPTS();
+	/* What the handler has set with SET ends with it. */
+	AtEOXact_GUC(false, settings);
 }
 
 /*
@@ -137,92 +138,150 @@ take_error(MemoryContext context)
 	return failure;
 }
 
-/* The event's id, out of a message. */
-static Datum
-event_id_of(Datum message)
-{
-	bool		isnull;
-
-	return GetAttributeByNum(DatumGetHeapTupleHeader(message), 1, &isnull);
-}
+/* ----------------------------------------------------------------- a group */
 
 /*
- * Runs the handler in a subtransaction, if the inbox doesn't know the event.
- * received is NULL for a parked message, which is in the inbox already.
- * checked: with deferred constraints. FAILED: failure says why.
+ * Whether the transaction should take no more messages. More subtransactions than
+ * PostgreSQL caches would slow all sessions, so half of the cache is left for the next call.
  */
-static Outcome
-try_message(const Consumer *consumer, Datum message, const BrokerReceived *received, bool checked, OutboxConsumerFailure *failure)
+static bool
+is_full(int64 deadline)
+{
+	return MyProc->subxidStatus.count >= PGPROC_MAX_CACHED_SUBXIDS / 2 || outbox_clock_now() > deadline;
+}
+
+/* Calls the handler for each message that the inbox doesn't know. If the transaction fills up, the group is shortened. */
+static void
+run_group(const Consumer *consumer, MessageGroup *group)
+{
+	Handled	   *items = group->items;
+	int			done = 0;
+
+	/* A parked message is in the inbox already. */
+	if (items[0].message != NULL)
+		outbox_consumer_accept(consumer, items, group->count);
+	outbox_lock_waits_limit(false);
+	pgstat_report_activity(STATE_RUNNING, consumer->handler);
+	do
+	{
+		group->culprit = done;
+		if (items[done].result == APPLIED)
+			call_handler(consumer, items[done].value, group->checked);
+	} while (++done < group->count && !is_full(group->deadline));
+	group->culprit = -1;
+	outbox_lock_waits_limit(true);
+	if (done < group->count)
+		outbox_consumer_unaccept(consumer, items + done, group->count - done);
+	group->count = done;
+}
+
+/* Runs the group in a subtransaction. False: all of it is undone, and failure says why. */
+static bool
+try_group(const Consumer *consumer, MessageGroup *group, OutboxConsumerFailure *failure)
 {
 	MemoryContext context = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
-	volatile Outcome result = FAILED;
-	int			settings = NewGUCNestLevel();
+	volatile bool succeeded = false;
 
+	group->culprit = -1;
 	BeginInternalSubTransaction(NULL);
 	MemoryContextSwitchTo(context);
 	PG_TRY();
 	{
-		if (received != NULL && !outbox_consumer_accept(consumer, received, event_id_of(message)))
-			result = DUPLICATE;
-		else
-		{
-			call_handler(consumer, message);
-			if (checked && SPI_execute("SET CONSTRAINTS ALL IMMEDIATE", false, 0) < 0)
-				elog(ERROR, "could not check constraints");
-			result = APPLIED;
-		}
+		run_group(consumer, group);
 		ReleaseCurrentSubTransaction();
+		succeeded = true;
 	}
 	PG_CATCH();
 	{
 		disable_timeout(STATEMENT_TIMEOUT, false);
 		*failure = take_error(context);
 		RollbackAndReleaseCurrentSubTransaction();
-		result = FAILED;
+		outbox_lock_waits_limit(true);
 	}
 	PG_END_TRY();
 	MemoryContextSwitchTo(context);
 	CurrentResourceOwner = owner;
-	/* What the handler has set with SET ends with it. */
-	AtEOXact_GUC(false, settings);
-	outbox_lock_waits_limit(true);
-	if (result == FAILED && failure->counted && strncmp(failure->code, "42", 2) == 0)
+	if (!succeeded && failure->counted && strncmp(failure->code, "42", 2) == 0)
 		failure->counted = handler_is_usable(consumer);
-	return result;
+	return succeeded;
 }
 
-/* One message within the transaction: handled, or its failure recorded. */
+/* Decides what becomes of a message that has failed, and records it. All earlier messages of its aggregate are done. */
 static Outcome
-handle(Consumer *consumer, QueuedMessage *queued, bool alone, bool counted_before, bool *counted)
+fail(const Consumer *consumer, Handled *item, bool counted_before, const OutboxConsumerFailure *failure)
 {
-	Datum		message;
-	OutboxConsumerFailure failure = {0};
-	Outcome		result;
+	QueuedMessage *queued = item->message;
 
-	*counted = false;
-	if (outbox_consumer_header(queued->message, "Nats-Schedule") != NULL && outbox_consumer_header(queued->message, "Nats-Schedule-Target") != NULL)
-		return SCHEDULED;
-	message = outbox_consumer_message(consumer, queued);
-	result = try_message(consumer, message, queued->message, alone, &failure);
-	if (result != FAILED)
+	item->counted = failure->counted && !counted_before;
+	if (failure->counted && queued->attempts + (item->counted ? 1 : 0) >= consumer->max_attempts)
 	{
-		if (queued->attempts > 0)
-			outbox_consumer_record_recovery(consumer, queued->sequence);
-		return result;
-	}
-	*counted = failure.counted && !counted_before;
-	if (failure.counted && queued->attempts + (*counted ? 1 : 0) >= consumer->max_attempts)
-	{
-		outbox_consumer_park(consumer, message, queued->attempts + (*counted ? 1 : 0), &failure);
+		outbox_consumer_park(consumer, item->value, queued->attempts + (item->counted ? 1 : 0), failure);
 		ereport(WARNING,
 				(errmsg("message %llu of stream \"%s\" can't be handled and is parked", (unsigned long long) queued->sequence, consumer->stream),
-				 errdetail("%s", failure.text),
+				 errdetail("%s", failure->text),
 				 errhint("See outbox.parked_messages. See docs/failures.md, \"Message parked\".")));
 		return PARKED;
 	}
-	outbox_consumer_record_failure(consumer, queued->sequence, *counted, &failure);
+	outbox_consumer_record_failure(consumer, queued->sequence, item->counted, failure);
 	return FAILED;
+}
+
+/* Handles the group up to its first failure. Returns how many messages have a result, which is at least one. */
+static int
+handle(const Consumer *consumer, MessageGroup *group, bool counted_before)
+{
+	OutboxConsumerFailure failure = {0};
+	int			failed = -1;
+
+	while (group->count > 0 && !try_group(consumer, group, &failure))
+	{
+		/* If a statement of our own has failed, the first message is tried alone. */
+		failed = group->count == 1 ? 0 : group->culprit;
+		group->count = failed < 0 ? 1 : failed;
+		/* The failure is recorded only after the messages before it, however long it took. */
+		group->deadline = PG_INT64_MAX;
+	}
+	if (group->count > 0 && group->items[0].message->attempts > 0)
+		outbox_consumer_record_recovery(consumer, group->items[0].message->sequence);
+	if (failed != group->count)
+		return group->count;
+	group->items[failed].result = fail(consumer, &group->items[failed], counted_before, &failure);
+	return failed + 1;
+}
+
+/* Decides whether a message is for the handler, which APPLIED says. It may be asked more than once. */
+static Outcome
+screen(const Handled *item)
+{
+	const BrokerReceived *received = item->message->message;
+
+	if (outbox_consumer_header(received, "Nats-Schedule") != NULL && outbox_consumer_header(received, "Nats-Schedule-Target") != NULL)
+		return SCHEDULED;
+	return APPLIED;
+}
+
+/*
+ * Takes the next group from the queue and returns its size. A message that is not for the
+ * handler is a group of its own. So is one that has failed before, as it is likely to fail again.
+ */
+static int
+gather(Consumer *consumer, Handled *items, int max, int64 now)
+{
+	int64		next;
+	int			count = 0;
+	bool		alone = false;
+	QueuedMessage *queued;
+
+	while (!alone && count < max && (queued = consumer_queue_next(&consumer->queue, now, &next)) != NULL)
+	{
+		items[count] = (Handled) {.message = queued, .value = outbox_consumer_message(consumer, queued)};
+		items[count].result = screen(&items[count]);
+		alone = items[count].result != APPLIED || queued->attempts > 0 || queued->not_before != 0;
+		if (!alone || count == 0)
+			consumer_queue_assume_done(items[count++].message);
+	}
+	return count;
 }
 
 /* ----------------------------------------------------------------- a batch */
@@ -246,7 +305,6 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 		pg_atomic_fetch_add_u64(counters[item->result], 1);
 	if (item->result == FAILED)
 	{
-		queued->provisional = false;
 		queued->attempts += item->counted ? 1 : 0;
 		queued->not_before = now + retry_delay(Max(queued->attempts, 1));
 		return;
@@ -261,25 +319,28 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 static int
 apply(Consumer *consumer, Handled *items, int max, bool counted_before, int64 now)
 {
-	int64		next;
+	/* Groups shrink when they end early, so that a slow or failing handler wastes little work. */
+	static int	group_size = INT_MAX;
 	int			count = 0;
-	QueuedMessage *queued;
+	int			taken;
+	bool		full = false;
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
-	while (count < max && (queued = consumer_queue_next(&consumer->queue, now, &next)) != NULL)
+	while (!full && (taken = gather(consumer, items + count, Min(group_size, max - count), now)) > 0)
 	{
-		Handled	   *item = &items[count];
+		MessageGroup group = {.items = items + count, .count = taken, .deadline = now + BATCH_US, .checked = max == 1};
+		int			done = group.items[0].result == APPLIED ? handle(consumer, &group, counted_before) : 1;
 
-		item->message = queued;
-		item->result = handle(consumer, queued, max == 1, counted_before, &item->counted);
-		count++;
-		if (item->result == FAILED)
-			queued->not_before = PG_INT64_MAX;	/* not in this transaction again */
-		else
-			consumer_queue_assume_done(queued);
-		if (outbox_clock_now() - now > BATCH_US)
-			break;
-		CHECK_FOR_INTERRUPTS();
+		for (int i = 0; i < taken; i++)
+			group.items[i].message->provisional = i < done && group.items[i].result != FAILED;
+		count += done;
+		if (items[count - 1].result == FAILED)
+			items[count - 1].message->not_before = now + 1;	/* not in this transaction again */
+		full = is_full(now + BATCH_US);
+		if (done < taken)
+			group_size = done;
+		else if (!full && group_size < max)
+			group_size *= 2;
 	}
 	outbox_consumer_record_position(consumer);
 	OUTBOX_TEST_POINT("consumer-applied");
@@ -294,11 +355,6 @@ note_failed_transaction(Consumer *consumer, int max, QueuedMessage *first, const
 	ereport(LOG,
 			(errmsg("outbox consumer \"%s\" could not commit: %s", consumer->name, failure->text)));
 	consumer_queue_forget_assumptions(&consumer->queue);
-	for (QueuedMessage *at = consumer->queue.head; at != NULL; at = at->next)
-	{
-		if (at->not_before == PG_INT64_MAX)
-			at->not_before = now;
-	}
 	if (max > 1)
 	{
 		consumer->singly = max;
@@ -320,7 +376,7 @@ announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 {
 	static const char text[] = "a process ended while it handled the message";
 	OutboxConsumerFailure failure = {"57P02", (char *) text, true};
-	Handled		item = {queued, PARKED, false};
+	Handled		item = {.message = queued, .result = PARKED};
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
 	if (queued->attempts < consumer->max_attempts)
@@ -421,9 +477,10 @@ outbox_consumer_retry_parked(Consumer *consumer)
 	if (found)
 	{
 		int64		id = DatumGetInt64(outbox_consumer_column(0, 1, &isnull));
-		Datum		message = datumCopy(outbox_consumer_column(0, 2, &isnull), false, -1);
+		Handled		item = {.value = datumCopy(outbox_consumer_column(0, 2, &isnull), false, -1), .result = APPLIED};
+		MessageGroup group = {.items = &item, .count = 1, .checked = true};
 		OutboxConsumerFailure failure = {0};
-		Outcome		result = try_message(consumer, message, NULL, true, &failure);
+		Outcome		result = try_group(consumer, &group, &failure) ? APPLIED : FAILED;
 
 		finish_parked(id, result, &failure);
 		pg_atomic_fetch_add_u64(result == APPLIED ? &consumer->self->applied : &consumer->self->failures, 1);

@@ -11,6 +11,7 @@
 #include "access/xact.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_type.h"
+#include "executor/executor.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -155,19 +156,53 @@ was_accepted_formerly(const Consumer *consumer, const BrokerReceived *received, 
 	return false;
 }
 
-/* True: new for this subscription. */
-bool
-outbox_consumer_accept(const Consumer *consumer, const BrokerReceived *received, Datum event_id)
+static Datum
+event_id_of(const Handled *item)
 {
-	static SPIPlanPtr plan = NULL;
-	Oid			types[2] = {TEXTOID, UUIDOID};
-	Datum		values[2] = {CStringGetTextDatum(consumer->inbox_name), event_id};
 	bool		isnull;
 
-	if (was_accepted_formerly(consumer, received, DatumGetUUIDP(event_id)))
-		return false;
-	outbox_consumer_run_own(&plan, "SELECT outbox.inbox_accept($1, $2)", 2, types, values);
-	return DatumGetBool(outbox_consumer_column(0, 1, &isnull));
+	return GetAttributeByNum(DatumGetHeapTupleHeader(item->value), 1, &isnull);
+}
+
+/* Runs a statement on the inbox's name and the event ids of the messages whose result is APPLIED. */
+static void
+run_on_inbox(SPIPlanPtr *plan, const char *query, const Consumer *consumer, const Handled *items, int count)
+{
+	ArrayBuildState *ids = initArrayResult(UUIDOID, CurrentMemoryContext, false);
+	Oid			types[2] = {TEXTOID, UUIDARRAYOID};
+	Datum		values[2] = {CStringGetTextDatum(consumer->inbox_name)};
+
+	for (int i = 0; i < count; i++)
+	{
+		if (items[i].result == APPLIED)
+			(void) accumArrayResult(ids, event_id_of(&items[i]), false, UUIDOID, CurrentMemoryContext);
+	}
+	values[1] = makeArrayResult(ids, CurrentMemoryContext);
+	outbox_consumer_run_own(plan, query, 2, types, values);
+}
+
+void
+outbox_consumer_accept(const Consumer *consumer, Handled *items, int count)
+{
+	static SPIPlanPtr plan = NULL;
+	bool		isnull;
+
+	for (int i = 0; i < count; i++)
+		items[i].result = was_accepted_formerly(consumer, items[i].message->message, DatumGetUUIDP(event_id_of(&items[i]))) ? DUPLICATE : APPLIED;
+	run_on_inbox(&plan, "SELECT unnest(outbox.inbox_accept_many($1, $2))", consumer, items, count);
+	for (int i = 0, row = 0; i < count; i++)
+	{
+		if (items[i].result == APPLIED && !DatumGetBool(outbox_consumer_column(row++, 1, &isnull)))
+			items[i].result = DUPLICATE;
+	}
+}
+
+void
+outbox_consumer_unaccept(const Consumer *consumer, const Handled *items, int count)
+{
+	static SPIPlanPtr plan = NULL;
+
+	run_on_inbox(&plan, "DELETE FROM outbox.inbox i WHERE i.consumer = $1 AND i.event_id = ANY ($2)", consumer, items, count);
 }
 
 /* Returns the sequences that were received and will not be done when the transaction commits. */

@@ -17,6 +17,24 @@ typedef struct OutboxConsumerFailure
 	bool		counted;
 } OutboxConsumerFailure;
 
+typedef enum Outcome
+{
+	APPLIED,
+	DUPLICATE,
+	FAILED,
+	PARKED,
+	SCHEDULED					/* no event yet: the stream delivers it in its time */
+} Outcome;
+
+/* A message in a transaction. */
+typedef struct Handled
+{
+	QueuedMessage *message;		/* NULL for a parked one */
+	Datum		value;			/* the outbox.message */
+	Outcome		result;
+	bool		counted;		/* FAILED: it used up an attempt */
+} Handled;
+
 /* A transaction, with a snapshot and SPI. False: the extension is gone, or another one by now. */
 extern bool outbox_consumer_begin(const Consumer *consumer);
 extern void outbox_consumer_commit(void);
@@ -31,8 +49,9 @@ extern bool outbox_consumer_lock(const Consumer *consumer);
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
 extern Datum outbox_consumer_column(int row, int number, bool *isnull);
 
-/* True: the event is new for this subscription. */
-extern bool outbox_consumer_accept(const Consumer *consumer, const BrokerReceived *received, Datum event_id);
+/* Puts the events into the inbox, and sets each result to APPLIED or DUPLICATE. unaccept takes the new ones out again. */
+extern void outbox_consumer_accept(const Consumer *consumer, Handled *items, int count);
+extern void outbox_consumer_unaccept(const Consumer *consumer, const Handled *items, int count);
 extern void outbox_consumer_record_position(const Consumer *consumer);
 extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure);
 extern void outbox_consumer_record_recovery(const Consumer *consumer, uint64 sequence);
