@@ -3,9 +3,9 @@
  *	  The messages that a consumer has received, in the stream's order.
  *
  * A queue holds some hundred messages at most, so it is a list, and a look
- * through it is cheap. Messages that are done stay in it as long as one before
- * them isn't: the floor must not pass that one, and a copy that is delivered
- * again must be known.
+ * through it is cheap. A message that is done leaves the list at once, however long
+ * an earlier one waits. That one's done_up_to stands for it: the floor must not pass
+ * the earlier one, and a copy that is delivered again must be known.
  */
 #include "consume/consumer_queue.h"
 
@@ -42,7 +42,7 @@ consumer_queue_knows(const ConsumerQueue *queue, uint64_t sequence)
 {
 	const QueuedMessage *at = find(queue, sequence);
 
-	return sequence <= queue->floor || (at != NULL && at->sequence == sequence);
+	return sequence <= queue->floor || (at != NULL && sequence <= at->done_up_to);
 }
 
 QueuedMessage *
@@ -54,6 +54,7 @@ consumer_queue_add(ConsumerQueue *queue, uint64_t sequence, uint64_t key, void *
 	if (added == NULL)
 		return NULL;
 	added->sequence = sequence;
+	added->done_up_to = sequence;
 	added->key = key;
 	added->message = message;
 	added->previous = at;
@@ -69,7 +70,7 @@ consumer_queue_add(ConsumerQueue *queue, uint64_t sequence, uint64_t key, void *
 	queue->waiting++;
 	if (key == 0)
 		return added;
-	while (at != NULL && (at->done || at->key != key))
+	while (at != NULL && at->key != key)
 		at = at->previous;
 	added->ahead = at;
 	/* One behind it, should it be there already, waits for it. */
@@ -91,7 +92,7 @@ consumer_queue_next(const ConsumerQueue *queue, int64_t now, int64_t *next)
 		bool		any = at->key == CONSUMER_QUEUE_ANY_AGGREGATE;
 		bool		waits = any ? !is_first : at->ahead != NULL && !at->ahead->provisional;
 
-		if (at->done || at->provisional)
+		if (at->provisional)
 			continue;
 		if (!waits && at->not_before <= now)
 			return at;
@@ -120,9 +121,6 @@ consumer_queue_forget_assumptions(ConsumerQueue *queue)
 void
 consumer_queue_done(ConsumerQueue *queue, QueuedMessage *message)
 {
-	message->done = true;
-	message->provisional = false;
-	message->message = NULL;
 	queue->waiting--;
 	for (QueuedMessage *at = message->next; at != NULL; at = at->next)
 	{
@@ -130,18 +128,21 @@ consumer_queue_done(ConsumerQueue *queue, QueuedMessage *message)
 		if (at->ahead == message)
 			at->ahead = message->ahead;
 	}
-	while (queue->head != NULL && queue->head->done)
+	if (message->previous != NULL)
 	{
-		QueuedMessage *gone = queue->head;
-
-		queue->floor = gone->sequence;
-		queue->head = gone->next;
-		if (queue->head != NULL)
-			queue->head->previous = NULL;
-		else
-			queue->tail = NULL;
-		free(gone);
+		message->previous->done_up_to = message->done_up_to;
+		message->previous->next = message->next;
 	}
+	else
+	{
+		queue->floor = message->done_up_to;
+		queue->head = message->next;
+	}
+	if (message->next != NULL)
+		message->next->previous = message->previous;
+	else
+		queue->tail = message->previous;
+	free(message);
 }
 
 uint64_t
@@ -149,8 +150,8 @@ consumer_queue_assumed_floor(const ConsumerQueue *queue)
 {
 	uint64_t	floor = queue->floor;
 
-	for (const QueuedMessage *at = queue->head; at != NULL && (at->done || at->provisional); at = at->next)
-		floor = at->sequence;
+	for (const QueuedMessage *at = queue->head; at != NULL && at->provisional; at = at->next)
+		floor = at->done_up_to;
 	return floor;
 }
 

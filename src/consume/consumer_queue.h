@@ -26,7 +26,7 @@ typedef struct QueuedMessage
 	struct QueuedMessage *previous;
 	struct QueuedMessage *ahead;	/* the one of the same aggregate that comes first; NULL: none is left */
 	bool		provisional;	/* done, if the transaction commits */
-	bool		done;
+	uint64_t	done_up_to;		/* the later messages up to this sequence are done */
 } QueuedMessage;
 
 typedef struct ConsumerQueue
@@ -57,7 +57,7 @@ extern QueuedMessage *consumer_queue_next(const ConsumerQueue *queue, int64_t no
 extern void consumer_queue_assume_done(QueuedMessage *message);
 extern void consumer_queue_forget_assumptions(ConsumerQueue *queue);
 
-/* It is done for good; it may be freed by this call. */
+/* It is done for good; this call frees it. */
 extern void consumer_queue_done(ConsumerQueue *queue, QueuedMessage *message);
 
 /* The floor as it will be when all that is provisional is done. */

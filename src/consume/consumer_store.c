@@ -215,7 +215,7 @@ open_sequences(const Consumer *consumer)
 
 	for (const QueuedMessage *at = consumer->queue.head; at != NULL; at = at->next)
 	{
-		if (!at->done && !at->provisional)
+		if (!at->provisional)
 			items[count++] = Int64GetDatum((int64) at->sequence);
 	}
 	for (int i = account->awaited_next; i < account->awaited_count; i++)

@@ -154,11 +154,29 @@ test_any_aggregate(void)
 	consumer_queue_reset(&queue, 0);
 }
 
+static void
+test_long_wait(void)
+{
+	QueuedMessage *first;
+
+	consumer_queue_reset(&queue, 0);
+	first = consumer_queue_add(&queue, 2, 7, NULL);
+	for (uint64_t sequence = 4; sequence <= 1000; sequence += 2)
+		consumer_queue_done(&queue, consumer_queue_add(&queue, sequence, 8, NULL));
+	ok(queue.head == first && queue.tail == first, "messages that pass a waiting one are not kept");
+	ok(consumer_queue_knows(&queue, 500) && !consumer_queue_knows(&queue, 1001) && queue.floor == 0, "but they are known");
+	consumer_queue_assume_done(first);
+	ok(consumer_queue_assumed_floor(&queue) == 1000, "the floor will pass them");
+	consumer_queue_done(&queue, first);
+	ok(queue.floor == 1000 && queue.head == NULL, "and it does");
+}
+
 int
 main(void)
 {
 	test_order();
 	test_any_aggregate();
+	test_long_wait();
 	test_random();
 	return unit_done();
 }
