@@ -2820,8 +2820,9 @@ BEGIN
 END $$;
 CREATE OR REPLACE FUNCTION outbox.consumer_account(subscription integer, stream_created_ns bigint, stream_sequence bigint, reached bigint, delivery bigint, open bigint[],
     mark_sequence bigint, mark_stored_ns bigint)
-RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
     INSERT INTO outbox.subscription_position VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
     ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
         reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
@@ -2829,7 +2830,7 @@ BEGIN ATOMIC
     -- A message that was reached and is not open is done, set aside or gone.
     DELETE FROM outbox.subscription_failure f
     WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);
-END;
+END $$;
 CREATE FUNCTION outbox.consumer_failure(
     subscription integer, stream_sequence bigint, counts boolean, error_code text, error text)
 RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
