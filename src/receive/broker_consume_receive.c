@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "receive/broker_consume_internal.h"
+#include "wire/delivery.h"
 
 static bool
 is_space(char c)
@@ -62,13 +63,12 @@ read_headers(const char *block, size_t size, BrokerHeader *headers, char *to)
 	return count;
 }
 
-/* Copies a message into one piece of memory; the headers, subject and data follow the struct. */
+/* Copies a message into one piece of memory; the headers and data follow the struct. The copy takes over the delivery's texts. */
 static BrokerReceived *
-copy_message(const natsMsg *msg, const char *block, size_t block_size)
+copy_message(const natsMsg *msg, const OutboxDelivery *delivery, const char *block, size_t block_size)
 {
-	const char *subject = natsMsg_GetSubject(msg);
 	size_t data_len = (size_t) natsMsg_GetDataLength(msg);
-	size_t size = strlen(subject) + block_size + data_len;
+	size_t size = block_size + data_len;
 	size_t lines = 0;
 	BrokerReceived *message;
 	BrokerHeader *headers;
@@ -76,24 +76,21 @@ copy_message(const natsMsg *msg, const char *block, size_t block_size)
 
 	for (size_t i = 0; i < block_size; i++)
 		lines += block[i] == '\n';
-	message = calloc(1, sizeof(BrokerReceived) + lines * sizeof(BrokerHeader) + size + 2);
+	message = calloc(1, sizeof(BrokerReceived) + lines * sizeof(BrokerHeader) + size + 1);
 	if (message == NULL)
 		return NULL;
-	message->reply = strdup(natsMsg_GetReply(msg));
-	if (message->reply == NULL)
-	{
-		free(message);
-		return NULL;
-	}
+	message->reply = delivery->reply;
+	message->subject = delivery->subject;
+	message->sequence = delivery->sequence;
+	message->pending = delivery->pending;
+	message->published_ns = delivery->stored_ns;
 	headers = (BrokerHeader *) (message + 1);
 	at = (char *) (headers + lines);
 	message->headers = headers;
 	message->header_count = read_headers(block, block_size, headers, at);
-	message->subject = at + block_size;
-	at = stpcpy(at + block_size, subject) + 1;
-	message->data = memcpy(at, broker_payload(msg), data_len);
+	message->data = memcpy(at + block_size, broker_payload(msg), data_len);
 	message->data_len = (int) data_len;
-	message->size = (int64_t) (size + strlen(message->reply));
+	message->size = (int64_t) (size + strlen(message->subject) + strlen(message->reply));
 	return message;
 }
 
@@ -170,28 +167,24 @@ keep(BrokerConsumer *consumer, BrokerReceived *message)
 static bool
 receive(BrokerConsumer *consumer, natsMsg *msg, const char *block, size_t block_size)
 {
-	jsMsgMetaData *meta = NULL;
-	BrokerReceived *message;
-	uint64_t expected;
+	OutboxDelivery delivery;
+	BrokerReceived *message = NULL;
 
-	if (natsMsg_GetMetaData(&meta, msg) != NATS_OK)
-		return false;
-	pthread_mutex_lock(&consumer->lock);
-	expected = consumer->last_delivery + 1;
-	consumer->last_delivery = meta->Sequence.Consumer;
-	pthread_mutex_unlock(&consumer->lock);
-	message = expected == meta->Sequence.Consumer ? copy_message(msg, block, block_size) : NULL;
-	if (message != NULL)
+	if (outbox_delivery_read(natsMsg_GetSubject(msg), natsMsg_GetReply(msg), consumer->inbox, &delivery))
 	{
-		message->sequence = meta->Sequence.Stream;
-		message->pending = meta->NumPending;
-		message->published_ns = meta->Timestamp;
+		uint64_t expected;
+
+		pthread_mutex_lock(&consumer->lock);
+		expected = consumer->last_delivery + 1;
+		consumer->last_delivery = delivery.number;
+		pthread_mutex_unlock(&consumer->lock);
+		message = expected == delivery.number ? copy_message(msg, &delivery, block, block_size) : NULL;
 	}
-	jsMsgMetaData_Destroy(meta);
-	if (message == NULL)
-		return false;
-	keep(consumer, message);
-	return true;
+	if (message != NULL)
+		keep(consumer, message);
+	else
+		free(delivery.reply);
+	return message != NULL;
 }
 
 /*

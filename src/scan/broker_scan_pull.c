@@ -14,6 +14,7 @@
 
 #include "scan/broker_scan_internal.h"
 #include "wire/buffer.h"
+#include "wire/delivery.h"
 
 #define BATCH 2048
 #define BATCH_BYTES (4 << 20)
@@ -115,11 +116,11 @@ typedef struct Request
 
 /* The header Nats-Msg-Size is not stored. A file has no length of the headers for a message without any. */
 static void
-note_size(BrokerScanResult *result, const natsMsg *msg, const char *block, size_t size, bool is_replayed)
+note_size(BrokerScanResult *result, const char *subject, const char *block, size_t size, bool is_replayed)
 {
 	int64_t payload = outbox_sighting_payload_size(block, size) & INT32_MAX;
 	int64_t headers = (int64_t) size - snprintf(NULL, 0, "Nats-Msg-Size: %d\r\n", (int) payload);
-	int64_t bytes = OUTBOX_RECORD_BYTES(result->facts.in_memory) + (int64_t) strlen(natsMsg_GetSubject(msg)) + payload;
+	int64_t bytes = OUTBOX_RECORD_BYTES(result->facts.in_memory) + (int64_t) strlen(subject) + payload;
 
 	bytes += headers > OUTBOX_HEADER_FRAME_BYTES ? headers : (result->facts.in_memory ? 0 : -4);
 	if (bytes > result->largest)
@@ -132,11 +133,10 @@ note_size(BrokerScanResult *result, const natsMsg *msg, const char *block, size_
 static BrokerPull
 take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 {
+	OutboxDelivery delivery;
 	OutboxSighting *sighting = &request->sightings[request->count];
-	jsMsgMetaData *meta = NULL;
 	const char *block;
 	size_t size;
-	bool follows;
 	bool is_ours;
 
 	if (!broker_find_headers(msg, &block, &size))
@@ -144,31 +144,28 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 		broker_text(scan->result.text, "this version of libnats is not supported: its messages have an unknown layout");
 		return BROKER_PULL_FAILED;
 	}
-	follows = natsMsg_GetMetaData(&meta, msg) == NATS_OK && meta->Sequence.Consumer == ++scan->delivered &&
-		(int64_t) meta->Sequence.Stream > scan->sequence;
-	if (follows)
+	if (!outbox_delivery_read(natsMsg_GetSubject(msg), natsMsg_GetReply(msg), broker_inbox_subject(scan->inbox), &delivery) ||
+		delivery.number != ++scan->delivered || (int64_t) delivery.sequence <= scan->sequence)
 	{
-		scan->sequence = (int64_t) meta->Sequence.Stream;
-		scan->caught_up = meta->NumPending == 0;
-		sighting->stored_at = meta->Timestamp / 1000;
-	}
-	jsMsgMetaData_Destroy(meta);
-	if (!follows)
-	{
+		free(delivery.reply);
 		broker_text(scan->result.text, "messages of stream \"%s\" got lost on their way", scan->settings->config.stream);
 		return BROKER_PULL_BROKEN;
 	}
+	scan->sequence = (int64_t) delivery.sequence;
+	scan->caught_up = delivery.pending == 0;
+	sighting->stored_at = delivery.stored_ns / 1000;
 	if (atomic_fetch_add(&scan->messages, 1) == 0)
 		scan->result.first_read = scan->sequence;
 	is_ours = outbox_sighting_read(block, size, sighting);
-	note_size(&scan->result, msg, block, size, is_ours && sighting->kind == OUTBOX_COPY_REPLAYED);
+	note_size(&scan->result, delivery.subject, block, size, is_ours && sighting->kind == OUTBOX_COPY_REPLAYED);
 	sighting->through = scan->result.read;
 	sighting->sequence = scan->sequence;
-	sighting->subject = outbox_sighting_hash(natsMsg_GetSubject(msg), strlen(natsMsg_GetSubject(msg)));
+	sighting->subject = outbox_sighting_hash(delivery.subject, strlen(delivery.subject));
 	request->count += is_ours;
 	request->left--;
 	/* The server says nothing when a message takes exactly the last byte of a request. */
-	request->bytes_left -= (int64_t) (strlen(natsMsg_GetSubject(msg)) + strlen(natsMsg_GetReply(msg)) + size);
+	request->bytes_left -= (int64_t) (strlen(delivery.subject) + strlen(delivery.reply) + size);
+	free(delivery.reply);
 	if (request->bytes_left == 0)
 		request->left = 0;
 	return scan->caught_up ? BROKER_PULL_NONE : BROKER_PULL_SOME;
