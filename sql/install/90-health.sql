@@ -78,6 +78,8 @@ FROM (VALUES
     ('adoption_disabled', 'critical', 'Adoption disabled', 'an adopted table''s rows are not forwarded', 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;'),
     ('subscription_stopped', 'critical', 'Consumer not connected', 'a subscription has no worker or no connection, or it hangs',
      'If the subscription does not recover, see the server log, and check that one of max_worker_processes is free.'),
+    ('subscription_denied', 'warning', 'Consumer not connected', 'NATS denies a subscription a permission',
+     'Permit the NATS user to publish to that subject. The warning ends when the next message is acknowledged.'),
     ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
     ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
      'Repair the handler, which is called again automatically. Its role sees the whole error in outbox.subscriptions.'),
@@ -277,6 +279,10 @@ BEGIN
                    'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
             FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
             WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)

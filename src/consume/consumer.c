@@ -61,6 +61,12 @@ static volatile sig_atomic_t terminated = false;
 static int64 connect_at = 0;	/* when the next connection is due */
 static int	failed_connections = 0;
 
+/*
+ * What NATS did not permit a running connection. The next one starts as if all were well,
+ * so this is shown until the server has confirmed an acknowledgement.
+ */
+static char denial[BROKER_TEXT_SIZE];
+
 /* ------------------------------------------------------- the broker's side */
 
 static void
@@ -188,6 +194,7 @@ start_connection(int64 now)
 		return;
 	}
 	config.window = Max(MIN_WINDOW, WINDOW_BATCHES * consumer.batch_size);
+	config.confirm_ack = denial[0] != '\0';
 	/* This comes last: whatever time passes before the client is started moves the beginning past messages that are wanted. */
 	if (config.start_new)
 		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
@@ -215,7 +222,7 @@ note_running(const BrokerConsumeStatus *status)
 	failed_connections = 0;
 	outbox_complaint_begin(&complaint);
 	set_state(OUTBOX_CONSUMER_ACTIVE, status->server);
-	outbox_consumer_say(&consumer, "");
+	outbox_consumer_say(&consumer, denial);
 	if (status->stream_is_new)
 		ereport(LOG,
 				(errmsg("outbox consumer \"%s\" begins at the beginning of its stream", consumer.name),
@@ -227,6 +234,8 @@ end_connection(const char *reason, int64 now)
 {
 	int			failures;
 
+	if (consumer.running && strstr(reason, "Violation for Publish") != NULL)
+		strlcpy(denial, reason, sizeof(denial));
 	close_connection(0);
 	consumer_queue_reset(&consumer.queue, 0);
 	pg_atomic_write_u64(&consumer.self->held, 0);
@@ -295,6 +304,11 @@ look_after_connection(int64 now)
 	get_status(&status);
 	if (!consumer.running && status.state == BROKER_CONSUME_RUNNING)
 		note_running(&status);
+	if (status.ack_confirmed && denial[0] != '\0')
+	{
+		denial[0] = '\0';
+		outbox_consumer_say(&consumer, "");
+	}
 	if (status.state == BROKER_CONSUME_ENDED)
 		end_connection(status.text, now);
 	else if (consumer.running)

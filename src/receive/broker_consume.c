@@ -35,7 +35,11 @@ acknowledge(BrokerConsumer *consumer, BrokerReceived *message)
 	{
 		BrokerReceived *next = message->next_in_queue;
 
-		(void) natsConnection_PublishString(consumer->nc, message->reply, "+ACK");
+		if (consumer->config.confirm_ack)
+			(void) natsConnection_PublishRequestString(consumer->nc, message->reply, consumer->inbox, "+ACK");
+		else
+			(void) natsConnection_PublishString(consumer->nc, message->reply, "+ACK");
+		consumer->config.confirm_ack = false;
 		broker_consume_free(message);
 		message = next;
 	}
