@@ -5,6 +5,7 @@
  *
  * A message is certainly missed if an earlier connection had received it and it
  * does not come again, or if a subscription without a filter skips its sequence.
+ * Neither holds in a key-value bucket, where a later value may have replaced it.
  * What is only in doubt is found by broker_consume_watch.c. A loss is recorded in
  * the transaction that moves the account past it, so it is counted once.
  */
@@ -28,16 +29,23 @@ add_range(ConsumerAccount *account, uint64 first, uint64 last)
 
 /* No message up to this sequence will come any more. */
 static void
-pass(ConsumerAccount *account, bool contiguous, uint64 sequence)
+pass(ConsumerAccount *account, const BrokerConsumeStatus *status, uint64 sequence)
 {
 	for (; account->awaited_next < account->awaited_count && account->awaited[account->awaited_next] <= sequence; account->awaited_next++)
 	{
+		account->unsaved = true;
+		if (status->is_bucket && status->stream_max_age_ms == 0)
+			continue;
 		add_range(account, account->awaited[account->awaited_next], account->awaited[account->awaited_next]);
-		account->missed++;
+		/* In a bucket whose values expire, nobody can tell which of the two has happened. */
+		if (status->is_bucket)
+			account->doubts++;
+		else
+			account->missed++;
 	}
 	if (sequence <= account->reached)
 		return;
-	if (contiguous)
+	if (status->contiguous)
 	{
 		add_range(account, account->reached + 1, sequence);
 		account->missed += (int64) (sequence - account->reached);
@@ -85,7 +93,7 @@ outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *sta
 	if (status->stream_is_new)
 	{
 		add_range(account, 1, Max(account->reached, 1));
-		pass(account, false, account->reached);
+		pass(account, status, account->reached);
 		account->doubts++;
 	}
 	account->reached = status->reached;
@@ -98,7 +106,7 @@ outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *stat
 {
 	ConsumerAccount *account = &consumer->account;
 
-	pass(account, status->contiguous, sequence - 1);
+	pass(account, status, sequence - 1);
 	if (account->awaited_next < account->awaited_count && account->awaited[account->awaited_next] == sequence)
 		account->awaited_next++;
 	account->reached = Max(account->reached, sequence);
@@ -111,7 +119,7 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 	uint64 reached = account->reached;
 	MemoryContext context = CurrentMemoryContext;
 
-	pass(account, status->contiguous, status->drained_up_to);
+	pass(account, status, status->drained_up_to);
 	if (status->doubts > account->doubts_seen)
 	{
 		add_range(account, status->doubt_first, status->doubt_last);

@@ -78,6 +78,7 @@ typedef struct BrokerConsumeStatus
 	uint64_t	tried_up_to;	/* earlier connections may have received messages up to it */
 	bool		stream_is_new;	/* not the one of the position: from its beginning */
 	bool		contiguous;		/* every sequence of the stream is for this consumer, so a gap is a loss */
+	bool		is_bucket;		/* a key-value bucket, where a value that was replaced is no loss */
 	bool		ack_confirmed;
 	uint64_t	reached;		/* where the owner's account begins */
 	uint64_t	drained_up_to;	/* no message up to this sequence will come any more; 0: unknown */

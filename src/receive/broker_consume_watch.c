@@ -10,6 +10,9 @@
  * is doubt only about a time without a request: if the beginning of the stream
  * has passed the last message received, if there is a hole after that message, or
  * if the backlog has shrunk by itself.
+ *
+ * A key-value bucket has gaps for the values that were replaced. Only its beginning
+ * is watched, and only if a value can have gone without a successor.
  */
 #include "receive/broker_consume_internal.h"
 
@@ -36,8 +39,10 @@ broker_consume_doubt(BrokerConsumer *consumer, uint64_t first, uint64_t last)
 
 /* In other streams than those with limits retention, the beginning also moves by acknowledgements. */
 static bool
-removes_by_limits(const OutboxStreamFacts *facts)
+removes_by_limits(const OutboxStreamFacts *facts, bool is_bucket)
 {
+	if (is_bucket && facts->max_age_ns == 0 && facts->messages > 0 && (facts->discards_new || (facts->max_bytes == 0 && facts->max_messages == 0)))
+		return false;
 	if (!facts->interest_retention && !facts->workqueue_retention)
 		return true;
 	if (facts->discards_new || facts->messages == 0)
@@ -116,7 +121,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 		broker_consume_end(consumer, "the durable consumer was deleted");
 	if (sight != BROKER_SIGHT_SEEN)
 		return;
-	if (!contiguous && backlog_has_shrunk(consumer, info, exhausted) && last > consumer->accounted)
+	if (!contiguous && !consumer->status.is_bucket && backlog_has_shrunk(consumer, info, exhausted) && last > consumer->accounted)
 		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 	pthread_mutex_lock(&consumer->lock);
 	/*
@@ -161,9 +166,9 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 		return;
 	}
 	consumer->failed_looks = 0;
-	if (exposed && (uint64_t) extent->first_sequence > consumer->accounted + 1 && removes_by_limits(&consumer->stream.facts))
+	if (exposed && (uint64_t) extent->first_sequence > consumer->accounted + 1 && removes_by_limits(&consumer->stream.facts, consumer->status.is_bucket))
 		broker_consume_doubt(consumer, consumer->accounted + 1, extent->first_sequence - 1);
-	if (exposed)
+	if (exposed && !consumer->status.is_bucket)
 		look_for_holes(consumer);
 	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0))
 		look_at_consumer(consumer, exhausted);
