@@ -92,6 +92,35 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.warn_of_old_streams IS 'part of outbox.route(): warns if a stream of the replaced route keeps the new one from working';
 
+-- The route has changed already. Each stream has a worker of its own, so the new one does not wait for the old one.
+CREATE FUNCTION outbox.warn_of_overtaking(aggregate_type text, old_streams text[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    unrouted text[] := ARRAY[current_setting('outbox.stream', true)];
+    new_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    behind text;
+BEGIN
+    old_streams := coalesce(old_streams, unrouted);
+    IF old_streams = coalesce(new_streams, unrouted) THEN
+        RETURN;
+    END IF;
+    -- Only a subscription that is connected knows that nothing waits for it.
+    SELECT string_agg(s.stream || '/' || s.durable, ', ' ORDER BY s.stream, s.durable) INTO behind
+    FROM outbox.subscription s LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+    WHERE s.ordered AND s.stream = ANY (old_streams)
+      AND ((NOT s.paused AND w.state = 'active' AND w.pending = 0 AND w.held = 0) IS NOT TRUE
+           OR EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = s.id));
+    IF behind IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = format('events of type "%s" may be handled out of order', aggregate_type),
+            DETAIL = format('Aggregates move to other streams, but these subscriptions may still have older events to '
+                            'handle: %s.', behind),
+            HINT = 'Pause the type with outbox.pause() until they have caught up. See docs/routes.md.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.warn_of_overtaking IS
+'part of outbox.route() and unroute(): warns if aggregates leave a stream on which an ordered subscription is behind';
+
 -- The route is in the table already. The default stream takes part as a route without a type.
 CREATE FUNCTION outbox.check_route_fits(route outbox.routing) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -133,6 +162,7 @@ RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_c
 DECLARE
     wanted outbox.routing := ROW(aggregate_type, stream, subject_template, partitions, nullif(stream_config, 'null'), session_user, clock_timestamp());
     replaced outbox.route_partitions[];
+    old_streams text[];
 BEGIN
     IF num_nulls(aggregate_type, stream, partitions) > 0 THEN
         RAISE null_value_not_allowed USING MESSAGE = 'aggregate_type, stream and partitions must not be null',
@@ -152,10 +182,12 @@ BEGIN
     PERFORM outbox.check_route(wanted);
     LOCK TABLE outbox.routing IN SHARE ROW EXCLUSIVE MODE;
     replaced := ARRAY(SELECT p FROM outbox.route_partitions p WHERE p.aggregate_type = aggregate_type);
+    old_streams := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
     DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
     INSERT INTO outbox.routing SELECT wanted.*;
     PERFORM outbox.check_route_fits(wanted);
     PERFORM outbox.warn_of_old_streams(replaced);
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
     PERFORM outbox.tell_relays();
     RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
 END $$;
@@ -166,11 +198,14 @@ It replaces an existing route of the type, and returns the names of the streams.
 CREATE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
+DECLARE
+    old_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
 BEGIN
     DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
     PERFORM outbox.tell_relays();
     RETURN true;
 END $$;
@@ -182,3 +217,4 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'SELECT', 'route_partitions', '1.1.0'), ('reader', 'EXECUTE', 'template_subjects', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routing, route_complaint, check_route, check_route_fits, subjects_collide, warn_of_old_streams}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'warn_of_overtaking', '1.2.0');

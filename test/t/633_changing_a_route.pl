@@ -1,0 +1,91 @@
+# Changing a route warns while an ordered subscription is behind on a stream that aggregates leave,
+# and the manual's steps keep their order.
+use strict;
+use warnings;
+
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 12\noutbox.retry_max_delay = 200ms");
+my $db = 'postgres';
+
+sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+sub await { my ($query) = @_; return wait_for_query($node, $db, $query) || die "timed out: $query" }
+sub await_idle { return await(q{SELECT bool_and(state = 'active' AND pending = 0 AND held = 0) FROM outbox.subscriptions}) }
+
+# Returns the subscriptions that an operator's call warns of, and undoes the call.
+sub warned_of
+{
+	my ($call) = @_;
+	my ($code, undef, $messages) = $node->psql($db, "SET ROLE operator; BEGIN; SELECT outbox.$call; ROLLBACK");
+
+	die $messages if $code != 0;
+	return $messages =~ /WARNING: .*out of order\n(DETAIL: .*)/ ? join(' ', $1 =~ m{\w+/\w+}g) : '';
+}
+
+# The aggregate of each of the four partitions gets an event.
+sub place
+{
+	my ($version) = @_;
+
+	return sql("SELECT outbox.enqueue('order', min(i)::text, 'changed', '$version') FROM generate_series(1, 50) i GROUP BY outbox.partition_of(i::text, 4)");
+}
+
+sql(<<'SQL');
+CREATE ROLE operator;
+SELECT outbox.grant_operator('operator');
+CREATE TABLE effects (n serial, id text, version integer);
+CREATE TABLE failing (stream text, code text);
+CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	code text := (SELECT f.code FROM public.failing f WHERE f.stream = m.stream);
+BEGIN
+	IF code IS NOT NULL THEN
+		RAISE USING ERRCODE = code;
+	END IF;
+	INSERT INTO public.effects (id, version) VALUES (m.aggregate_id, m.payload::integer);
+END $$;
+SELECT outbox.route('order', 'ORDERS', partitions => 4);
+SQL
+
+my $fewer = q{route('order', 'ORDERS', partitions => 2)};
+
+is(warned_of($fewer), '', 'no warning without a subscription');
+place(1);
+sql(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle', max_attempts => 1)});
+await('SELECT count(*) = 4 FROM effects');
+await_idle();
+is(warned_of($fewer), '', 'nor while it has nothing to do');
+
+sql(q{INSERT INTO failing VALUES ('ORDERS_3', 'lock_not_available')});
+place(2);
+await('SELECT count(*) = 7 FROM effects');
+await(q{SELECT bool_and(held = (stream = 'ORDERS_3')::integer) FROM outbox.subscriptions});
+is(warned_of($_), 'ORDERS_3/d', "a partition is behind: $_ warns")
+  foreach $fewer, q{route('order', 'ORDERS', partitions => 5)}, q{route('order', 'OTHER')}, q{unroute('order')};
+is(warned_of($_), '', "no aggregate leaves it: $_ does not")
+  foreach q{route('order', 'ORDERS', partitions => 4, stream_config => '{"max_msgs": 9}')}, q{route('invoice', 'BILLING')};
+
+sql(q{UPDATE failing SET code = 'raise_exception'});
+await('SELECT count(*) = 1 FROM outbox.parked_messages');
+await_idle();
+is(warned_of($fewer), 'ORDERS_3/d', 'a parked message counts, too');
+
+sql(q{SELECT outbox.pause('order')});
+sql(q{DELETE FROM failing; SELECT outbox.retry_parked('ORDERS', 'd')});
+await('SELECT count(*) = 8 FROM effects');
+await_idle();
+is(warned_of($fewer), '', 'the type is paused and the subscription has caught up: no warning');
+sql("SELECT outbox.$fewer");
+place(3);
+sql(q{SELECT outbox.resume('order')});
+await('SELECT count(*) = 12 FROM effects');
+is(sql(q{SELECT DISTINCT string_agg(version::text, ' ' ORDER BY n) FROM effects GROUP BY id}), '1 2 3', 'and each aggregate is in order');
+
+sql(q{SELECT outbox.unsubscribe('ORDERS', 'd'); SELECT outbox.subscribe('OUTBOX', 'e', 'public.handle', ordered => false), outbox.subscribe('OUTBOX', 'f', 'public.handle');
+	SELECT outbox.pause_subscription('OUTBOX', 'e'), outbox.pause_subscription('OUTBOX', 'f')});
+is(warned_of(q{route('invoice', 'BILLING')}), 'OUTBOX/f', 'a first route warns of the default stream\'s ordered subscription that does not know its backlog');
+
+check_no_crash($node);
+done_testing();
