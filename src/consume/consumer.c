@@ -194,7 +194,6 @@ start_connection(int64 now)
 		return;
 	}
 	config.window = Max(MIN_WINDOW, WINDOW_BATCHES * consumer.batch_size);
-	config.confirm_ack = denial[0] != '\0';
 	/* This comes last: whatever time passes before the client is started moves the beginning past messages that are wanted. */
 	if (config.start_new)
 		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
@@ -307,7 +306,7 @@ look_after_connection(int64 now)
 	if (status.ack_confirmed && denial[0] != '\0')
 	{
 		denial[0] = '\0';
-		outbox_consumer_say(&consumer, "");
+		outbox_consumer_say(&consumer, denial);
 	}
 	if (status.state == BROKER_CONSUME_ENDED)
 		end_connection(status.text, now);

@@ -35,11 +35,7 @@ acknowledge(BrokerConsumer *consumer, BrokerReceived *message)
 	{
 		BrokerReceived *next = message->next_in_queue;
 
-		if (consumer->config.confirm_ack)
-			(void) natsConnection_PublishRequestString(consumer->nc, message->reply, consumer->inbox, "+ACK");
-		else
-			(void) natsConnection_PublishString(consumer->nc, message->reply, "+ACK");
-		consumer->config.confirm_ack = false;
+		(void) natsConnection_PublishString(consumer->nc, message->reply, "+ACK");
 		broker_consume_free(message);
 		message = next;
 	}

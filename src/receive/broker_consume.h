@@ -38,7 +38,6 @@ typedef struct BrokerConsumeConfig
 	uint64_t	delivery;		/* the durable consumer's last delivery that the owner has on record; 0: unknown */
 	BrokerStreamMark mark;		/* the last one that the owner has on record */
 	int			window;			/* messages received and not finished, at most */
-	bool		confirm_ack;	/* the server is asked to confirm the first acknowledgement */
 } BrokerConsumeConfig;
 
 typedef struct BrokerReceived
@@ -79,7 +78,7 @@ typedef struct BrokerConsumeStatus
 	bool		stream_is_new;	/* not the one of the position: from its beginning */
 	bool		contiguous;		/* every sequence of the stream is for this consumer, so a gap is a loss */
 	bool		is_bucket;		/* a key-value bucket, where a value that was replaced is no loss */
-	bool		ack_confirmed;
+	bool		ack_confirmed;	/* the server has an acknowledgement of a message after the position */
 	uint64_t	reached;		/* where the owner's account begins */
 	uint64_t	drained_up_to;	/* no message up to this sequence will come any more; 0: unknown */
 	uint64_t	delivery;		/* the number of the last delivery */

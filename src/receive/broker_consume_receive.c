@@ -194,22 +194,15 @@ receive(BrokerConsumer *consumer, natsMsg *msg, const char *block, size_t block_
 static void
 take_status(BrokerConsumer *consumer, natsMsg *msg)
 {
-	const char *status;
+	const char *status = "none";
 	const char *description = "no reason given";
 	const char *value;
 	char text[BROKER_TEXT_SIZE];
 	bool expired;
 	bool full;
 
-	/* Only the answer to an acknowledgement has no status. */
-	if (natsMsgHeader_Get(msg, "Status", &status) != NATS_OK)
-	{
-		pthread_mutex_lock(&consumer->lock);
-		consumer->status.ack_confirmed = true;
-		pthread_mutex_unlock(&consumer->lock);
-		broker_wake(consumer->post->wake_fd);
-		return;
-	}
+	if (natsMsgHeader_Get(msg, "Status", &value) == NATS_OK)
+		status = value;
 	if (natsMsgHeader_Get(msg, "Description", &value) == NATS_OK)
 		description = value;
 	/* The last message of a batch has ended its request already, and the next request may be out. */

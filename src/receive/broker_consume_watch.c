@@ -124,6 +124,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	if (!contiguous && !consumer->status.is_bucket && backlog_has_shrunk(consumer, info, exhausted) && last > consumer->accounted)
 		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 	pthread_mutex_lock(&consumer->lock);
+	consumer->status.ack_confirmed |= info->AckFloor.Consumer > 0 && info->AckFloor.Stream > consumer->status.position;
 	/*
 	 * The server's count can lag behind the stream, so a loss is declared only of what the previous look saw.
 	 * In a cluster it comes from a replica that can lag for longer, so the stream's leader must agree.
@@ -148,9 +149,11 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 	BrokerSight sight;
 	bool exhausted;
 	bool exposed;
+	bool awaits_ack;
 
 	pthread_mutex_lock(&consumer->lock);
 	exhausted = consumer->exhausted;
+	awaits_ack = consumer->last_sequence > consumer->status.position && !consumer->status.ack_confirmed;
 	if (consumer->last_sequence > consumer->accounted)
 		consumer->accounted = consumer->last_sequence;
 	pthread_mutex_unlock(&consumer->lock);
@@ -170,7 +173,7 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 		broker_consume_doubt(consumer, consumer->accounted + 1, extent->first_sequence - 1);
 	if (exposed && !consumer->status.is_bucket)
 		look_for_holes(consumer);
-	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0))
+	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0 || awaits_ack))
 		look_at_consumer(consumer, exhausted);
 	if (thorough)
 		consumer->last_at_look = extent->last_sequence;

@@ -10,6 +10,7 @@
  */
 #include "wire/delivery.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,16 +19,6 @@
 #define DOTS 8
 #define MAX_DOTS (DOTS + 2)
 
-/* The token begins after the dot. */
-static bool
-read_number(const char *dot, uint64_t *number)
-{
-	char *end;
-
-	*number = strtoull(dot + 1, &end, 10);
-	return end > dot + 1 && (*end == '.' || *end == '@') && *number <= INT64_MAX;
-}
-
 bool
 outbox_delivery_read(const char *subject, const char *reply, const char *inbox, OutboxDelivery *delivery)
 {
@@ -35,7 +26,6 @@ outbox_delivery_read(const char *subject, const char *reply, const char *inbox, 
 	char *at = delivery->reply = malloc(size);
 	const char *dots[MAX_DOTS];
 	int count = 0;
-	uint64_t stored_ns;
 
 	if (at == NULL)
 		return false;
@@ -46,11 +36,9 @@ outbox_delivery_read(const char *subject, const char *reply, const char *inbox, 
 		if (*at == '.' && count < MAX_DOTS)
 			dots[count++] = at;
 	}
-	if (*at != '@' || count == DOTS + 1 || !read_number(dots[count - 4], &delivery->sequence) || !read_number(dots[count - 3], &delivery->number) ||
-		!read_number(dots[count - 2], &stored_ns) || !read_number(dots[count - 1], &delivery->pending))
+	if (*at != '@' || count == DOTS + 1)
 		return false;
 	*at = '\0';
 	delivery->subject = at + 1;
-	delivery->stored_ns = (int64_t) stored_ns;
-	return true;
+	return sscanf(dots[count - 4], ".%19" SCNu64 ".%19" SCNu64 ".%19" SCNd64 ".%19" SCNu64, &delivery->sequence, &delivery->number, &delivery->stored_ns, &delivery->pending) == 4;
 }

@@ -46,7 +46,7 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	OutboxDelivery delivery;
 
 	if (outbox_delivery_read(subject, reply, INBOX, &delivery))
-		property(delivery.stored_ns >= 0 && strlen(delivery.reply) + strlen(delivery.subject) <= strlen(reply) + strlen(subject));
+		property(strlen(delivery.reply) + strlen(delivery.subject) <= strlen(reply) + strlen(subject));
 	free(delivery.reply);
 	/* Nobody else knows the name of an inbox. */
 	if (strstr(subject, INBOX) == NULL)

@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxDocs qw(blocks);
+use OutboxHealth;
 use OutboxStreams qw(ask);
 use OutboxSubscribe qw(prepare_handler handled shows sql);
 use OutboxTest;
@@ -30,17 +31,15 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 	my $count = 0;
 	my $handle = sub { sql(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')}); return handled(++$count) };
 	my $permit = sub { $nats->write_config(authorization => $_[0]); $nats->restart };
-	my $is_named = sub {
-		wait_for_query($node, 'postgres', "SELECT bool_or(detail ~ '$_[0]') FROM outbox.health() WHERE reason = 'subscription_denied'", timeout => 20);
-	};
 
 	prepare_handler($node);
+	create_health_waits($node, 'postgres');
 	sql(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle')});
 	shows(q{state = 'active'}, "$name: connected");
 	my $before = sql('SELECT now()');
 	ok($handle->(), "$name: a message is handled, but may not be acknowledged");
 	shows("state = 'active' AND since > '$before'", "$name: the subscription connects again");
-	ok($is_named->('JS.ACK'), "$name: health() names the refused subject");
+	reason('warning', 'subscription_denied', 'JS.ACK');
 	ok($handle->(), "$name: later messages are handled all the same");
 
 	$permit->(users($documented));
@@ -52,7 +51,7 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 	unlike(substr($nats->log_content, $offset), qr/Violation/, "$name: nothing is refused any more");
 
 	$permit->(without('MSG.NEXT'));
-	ok($is_named->('MSG.NEXT'), "$name: health() also names a refused request for messages");
+	reason('warning', 'subscription_denied', 'MSG.NEXT');
 	check_no_crash($node);
 	$node->stop;
 	$nats->stop;
