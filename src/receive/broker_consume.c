@@ -33,7 +33,7 @@ acknowledge(BrokerConsumer *consumer, BrokerReceived *message)
 {
 	while (message != NULL)
 	{
-		BrokerReceived *next = message->next_in_queue;
+		BrokerReceived *next = message->next;
 
 		(void) natsConnection_PublishString(consumer->nc, message->reply, "+ACK");
 		broker_consume_free(message);
@@ -275,7 +275,7 @@ broker_consume_finish(BrokerConsumer *consumer, BrokerReceived *message)
 		message->next->previous = message->previous;
 	consumer->unfinished_count--;
 	consumer->unfinished_bytes -= message->size;
-	message->next_in_queue = consumer->finished;
+	message->next = consumer->finished;
 	consumer->finished = message;
 	pthread_cond_signal(&consumer->work);
 	pthread_mutex_unlock(&consumer->lock);

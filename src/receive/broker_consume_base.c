@@ -40,13 +40,7 @@ broker_consume_release(BrokerConsumer *consumer)
 	if (atomic_fetch_sub(&consumer->holders, 1) > 1)
 		return;
 	free_list(consumer->unfinished);
-	while (consumer->finished != NULL)
-	{
-		BrokerReceived *next = consumer->finished->next_in_queue;
-
-		broker_consume_free(consumer->finished);
-		consumer->finished = next;
-	}
+	free_list(consumer->finished);
 	free((char *) consumer->config.durable);
 	free((char *) consumer->config.filter);
 	pthread_cond_destroy(&consumer->work);
