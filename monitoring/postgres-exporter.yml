@@ -99,6 +99,31 @@ outbox_subscription:
     - failures_total: {usage: "COUNTER", description: "calls of the handler that failed"}
     - parked_messages_total: {usage: "COUNTER", description: "messages given up"}
 
+outbox_subscription_state:
+  query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions"
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - stream: {usage: "LABEL", description: "JetStream stream"}
+    - durable: {usage: "LABEL", description: "durable consumer"}
+    - state: {usage: "LABEL", description: "as in outbox.subscriptions"}
+    - info: {usage: "GAUGE", description: "1, with the state as a label"}
+
+outbox_subscription_lag:
+  query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions"
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - stream: {usage: "LABEL", description: "JetStream stream"}
+    - durable: {usage: "LABEL", description: "durable consumer"}
+    - seconds: {usage: "GAUGE", description: "age of the oldest unhandled message; NaN if it is not known"}
+
+outbox_subscription_parked:
+  query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) GROUP BY stream, durable"
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - stream: {usage: "LABEL", description: "JetStream stream"}
+    - durable: {usage: "LABEL", description: "durable consumer"}
+    - now: {usage: "GAUGE", description: "parked messages that wait for an operator"}
+
 outbox_latency:
   query: "SELECT current_database() AS datname, replace(stage, ' ', '_') AS stage, le AS seconds, bucket AS seconds_bucket, sum AS seconds_sum, count AS seconds_count FROM outbox.latency_buckets()"
   metrics:

@@ -35,6 +35,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the oldest pending event of database {{ $labels.datname }} is {{ $value | humanizeDuration }} old"
+      - alert: OutboxSubscriptionLate
+        expr: outbox_subscription_lag_seconds > 300 and on (datname) outbox_health_reason_active{reason="subscription_late"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "subscription {{ $labels.stream }}/{{ $labels.durable }} of database {{ $labels.datname }} is {{ $value | humanizeDuration }} behind"
+          description: "SELECT * FROM outbox.health() there says why, and what to do."
+      - alert: OutboxSubscriptionStopped
+        expr: outbox_subscription_state_info{state!~"active|paused"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "subscription {{ $labels.stream }}/{{ $labels.durable }} of database {{ $labels.datname }} is {{ $labels.state }}, so its lag may be unknown"
+          description: "SELECT * FROM outbox.subscriptions there shows its last error."
       - alert: OutboxDeadLetters
         expr: increase(outbox_stream_dead_letters_total[15m]) > 0
         labels: {severity: warning}

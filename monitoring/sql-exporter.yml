@@ -156,6 +156,21 @@ jobs:
         labels: [datname, stream, durable]
         values: [parked_messages_total]
         query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+      - name: outbox_subscription_state_info
+        help: "1, with the state as a label"
+        labels: [datname, stream, durable, state]
+        values: [info]
+        query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions"
+      - name: outbox_subscription_lag_seconds
+        help: "age of the oldest unhandled message; NaN if it is not known"
+        labels: [datname, stream, durable]
+        values: [seconds]
+        query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions"
+      - name: outbox_subscription_parked_now
+        help: "parked messages that wait for an operator"
+        labels: [datname, stream, durable]
+        values: [now]
+        query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) GROUP BY stream, durable"
       - name: outbox_latency_quantile_seconds
         help: "time that events took in this stage since the last reset"
         labels: [datname, stage, quantile]

@@ -456,6 +456,9 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/35-status.sql
 
+CREATE OR REPLACE FUNCTION outbox.library_fits() RETURNS boolean
+LANGUAGE sql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURN outbox.library_version() = (SELECT e.extversion FROM pg_catalog.pg_extension e WHERE e.extname = 'outbox');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'library_fits');
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
     unnest('{library_version, relay_counters, group_counters, code_counters, latency_figures, latency_buckets, minute_counts, stats_reset_at}'::name[]);
@@ -2605,7 +2608,8 @@ ALTER TABLE outbox.parked_message
     ADD waits boolean NOT NULL DEFAULT false,
     ADD holds boolean NOT NULL DEFAULT false,
     ADD due_at timestamptz,
-    ADD unfinished integer NOT NULL DEFAULT 0;
+    ADD unfinished integer NOT NULL DEFAULT 0,
+    ADD taken_at timestamptz NOT NULL DEFAULT pg_catalog.now();
 
 -- ---- sql/install/66-subscribe.sql
 
@@ -2613,10 +2617,25 @@ ALTER TABLE outbox.subscription ADD CONSTRAINT subscription_limits
     CHECK (max_attempts >= 1 AND batch_size BETWEEN 1 AND 1000 AND ack_wait BETWEEN '1 s' AND '1 hour') NOT VALID;
 CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
 CREATE INDEX parked_message_due ON outbox.parked_message (subscription, due_at, id) WHERE due_at IS NOT NULL;
+CREATE INDEX parked_message_waits ON outbox.parked_message (subscription, taken_at) WHERE waits;
 COMMENT ON TABLE outbox.parked_message IS
 'messages that were taken from the stream and are not handled yet; outbox.parked_messages shows those that are parked';
 COMMENT ON FUNCTION outbox.subscription_states() IS
 'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
+CREATE FUNCTION outbox.subscription_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_subscription_progress'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'subscription_progress' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.subscription_progress() IS
+'the lag and rate of the subscriptions that outbox.subscription_states() shows the caller';
+CREATE FUNCTION outbox.known_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE sql VOLATILE ROWS 32 SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT p.id, p.lag, p.rate FROM outbox.subscription_progress() p;
+END;
+COMMENT ON FUNCTION outbox.known_progress() IS 'outbox.subscription_progress(), looked up only when it is called';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
 CREATE FUNCTION outbox.owns_subscription(caller oid, run_as name) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce((SELECT outbox.may_act_as($1, r.rolname) FROM pg_roles r WHERE r.rolname = $2),
@@ -2832,8 +2851,15 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
            ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
-       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       greatest(g.lag, (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                        FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                        ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
+       g.rate
 FROM outbox.subscription s
+LEFT JOIN (SELECT * FROM outbox.known_progress() WHERE outbox.library_fits() OFFSET 0) g ON g.id = s.id
 LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
 LEFT JOIN outbox.subscription_states() w ON w.id = s.id
 LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
@@ -2937,7 +2963,7 @@ INSERT INTO outbox.privileges VALUES
     ('consumer', 'SELECT', 'subscriptions',
      '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
        server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
-       poison_policy, inbox, skip_markers}',
+       poison_policy, inbox, skip_markers, lag, waiting, rate}',
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
@@ -3502,6 +3528,9 @@ FROM (VALUES
     ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
     ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
      'Repair the handler, which is called again automatically. Its role sees the whole error in outbox.subscriptions.'),
+    ('subscription_late', 'warning', 'Subscription is late', 'a message is unhandled after outbox.lag_warning',
+     'Look for another reason in this list. If there is none, check that the consumer is not paused in NATS, '
+     'and make the handler faster.'),
     ('messages_missed', 'critical', 'Messages missed', 'a stream removed messages before a subscription handled them',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
@@ -3627,6 +3656,11 @@ BEGIN
             SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
             FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
             WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
@@ -3783,9 +3817,60 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 -- ---- sql/install/92-report-html.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
+CREATE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    -- The view's last_error is left out, because this function's owner would see the data that it quotes.
+    SELECT outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
+                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
+                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
+                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
+                          outbox.html_number(coalesce(p.count, 0))],
+                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
+                          coalesce(p.count, 0)]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
+         FROM outbox.subscriptions s
+         LEFT JOIN (SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2) p
+              USING (stream, durable)),
+        'This database has no subscriptions.')
+    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_subscriptions() IS 'each subscription''s state, lag, rate and parked messages';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
 
 -- ---- sql/install/93-report-page.sql
 
+CREATE OR REPLACE FUNCTION outbox.html_header() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT '<header><h1>outbox <span>' || outbox.html_text(current_database()) || '</span></h1><p>' ||
+        concat_ws(' &middot; ', outbox.html_time(clock_timestamp()) || ' ' || outbox.html_text(current_setting('TimeZone')),
+                  'on ' || outbox.html_text(nullif(current_setting('cluster_name'), '')),
+                  'PostgreSQL ' || outbox.html_text(current_setting('server_version')), 'outbox ' || outbox.html_text(outbox.library_version()),
+                  'counters since ' || outbox.html_time(coalesce(outbox.stats_reset_at(), pg_postmaster_start_time()))) || '</p><nav>' ||
+        (SELECT string_agg(format('<a href="#%s">%s</a>', id, name), '' ORDER BY i)
+         FROM unnest('{flow,latency,backlog,dead-letters,blocked,relays,subscriptions,types,settings}'::text[],
+                     '{Flow,Latency,Backlog,Dead letters,Blocked,Relays and broker,Subscriptions,Types,Settings}'::text[])
+              WITH ORDINALITY n(id, name, i)) || '</nav></header>';
+END;
+CREATE OR REPLACE FUNCTION outbox.report_html() RETURNS text LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+BEGIN ATOMIC
+    SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
+        '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
+        encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
+        outbox.html_section('latency', 'Latency', 'Since the counters began; a percentile is at most an eighth too high.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Committed and not published yet; estimated from a sample where there is much of it.', outbox.html_backlog()),
+        outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
+        outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            outbox.html_subscriptions()),
+        outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
+        outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is complete in itself; payloads are not in it.</footer><script>',
+        outbox.html_script(), '</script></body></html>', E'\n');
+END;
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table, html_section, html_name, html_error, html_health, html_tile,
@@ -4055,6 +4140,10 @@ sha256 :: the checksum of the compressed file'),
             ('server', 'the NATS server it is connected to, without credentials'),
             ('subscriptions.position', 'everything up to this sequence number of the stream is done'),
             ('pending', 'messages in the stream that have not been received yet'),
+            ('subscriptions.lag', 'the age of the oldest message that is neither handled nor parked; '
+                                  'zero if there is none, and null if that is not known'),
+            ('subscriptions.waiting', 'messages that are known to wait, in the stream, in memory or for a retry'),
+            ('subscriptions.rate', 'messages handled per second, over the last few seconds'),
             ('held', 'messages in memory'),
             ('applied', 'messages handled since the server started'),
             ('duplicates', 'messages that the inbox has skipped since the server started'),

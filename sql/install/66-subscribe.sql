@@ -93,10 +93,12 @@ CREATE TABLE outbox.parked_message (
     waits           boolean NOT NULL DEFAULT false,  -- it is not parked, but waits here for its next attempt
     holds           boolean NOT NULL DEFAULT false,  -- later messages of its aggregate must not pass it
     due_at          timestamptz,                     -- its next attempt; null: none, or another message comes first
-    unfinished      integer NOT NULL DEFAULT 0       -- attempts in a row during which the worker ended
+    unfinished      integer NOT NULL DEFAULT 0,      -- attempts in a row during which the worker ended
+    taken_at        timestamptz NOT NULL DEFAULT pg_catalog.now()  -- unlike parked_at, no attempt changes it
 );
 CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
 CREATE INDEX parked_message_due ON outbox.parked_message (subscription, due_at, id) WHERE due_at IS NOT NULL;
+CREATE INDEX parked_message_waits ON outbox.parked_message (subscription, taken_at) WHERE waits;
 CREATE INDEX parked_message_subscription ON outbox.parked_message (subscription) WHERE retry;
 COMMENT ON TABLE outbox.parked_message IS
 'messages that were taken from the stream and are not handled yet; outbox.parked_messages shows those that are parked';
@@ -128,6 +130,21 @@ CREATE FUNCTION outbox.subscription_states(
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_states';
 COMMENT ON FUNCTION outbox.subscription_states() IS
 'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
+
+CREATE FUNCTION outbox.subscription_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_progress';
+COMMENT ON FUNCTION outbox.subscription_progress() IS
+'the lag and rate of the subscriptions that outbox.subscription_states() shows the caller';
+
+-- A query looks up its C functions even if it does not call them, so an older library would fail the whole view.
+CREATE FUNCTION outbox.known_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE sql VOLATILE ROWS 32 SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT p.id, p.lag, p.rate FROM outbox.subscription_progress() p;
+END;
+COMMENT ON FUNCTION outbox.known_progress() IS 'outbox.subscription_progress(), looked up only when it is called';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
 
 -- May the one run code as the other? An error if there is no such role.
 CREATE FUNCTION outbox.may_act_as(caller oid, role name) RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -406,8 +423,15 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
            ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
-       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       greatest(g.lag, (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                        FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                        ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
+       g.rate
 FROM outbox.subscription s
+LEFT JOIN (SELECT * FROM outbox.known_progress() WHERE outbox.library_fits() OFFSET 0) g ON g.id = s.id
 LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
 LEFT JOIN outbox.subscription_states() w ON w.id = s.id
 LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
@@ -595,7 +619,7 @@ INSERT INTO outbox.privileges VALUES
     ('consumer', 'SELECT', 'subscriptions',
      '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
        server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
-       poison_policy, inbox, skip_markers}',
+       poison_policy, inbox, skip_markers, lag, waiting, rate}',
      '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,

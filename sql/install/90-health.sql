@@ -83,6 +83,9 @@ FROM (VALUES
     ('subscription_paused', 'warning', 'Paused', 'a subscription is paused', 'SELECT outbox.resume_subscription(...);'),
     ('subscription_failing', 'warning', 'Handler fails', 'a handler fails, and is retried',
      'Repair the handler, which is called again automatically. Its role sees the whole error in outbox.subscriptions.'),
+    ('subscription_late', 'warning', 'Subscription is late', 'a message is unhandled after outbox.lag_warning',
+     'Look for another reason in this list. If there is none, check that the consumer is not paused in NATS, '
+     'and make the handler faster.'),
     ('messages_missed', 'critical', 'Messages missed', 'a stream removed messages before a subscription handled them',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
@@ -283,6 +286,11 @@ BEGIN
             SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
             FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
             WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)

@@ -313,6 +313,27 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.html_relays() IS 'relays, streams, and errors by code';
 
+CREATE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    -- The view's last_error is left out, because this function's owner would see the data that it quotes.
+    SELECT outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
+                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
+                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
+                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
+                          outbox.html_number(coalesce(p.count, 0))],
+                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
+                          coalesce(p.count, 0)]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
+         FROM outbox.subscriptions s
+         LEFT JOIN (SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2) p
+              USING (stream, durable)),
+        'This database has no subscriptions.')
+    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_subscriptions() IS 'each subscription''s state, lag, rate and parked messages';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+
 -- A report is passed on: what logs in stays here, and so do the paths of files.
 CREATE FUNCTION outbox.html_setting(name text, value text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC

@@ -134,8 +134,9 @@ BEGIN ATOMIC
                   'PostgreSQL ' || outbox.html_text(current_setting('server_version')), 'outbox ' || outbox.html_text(outbox.library_version()),
                   'counters since ' || outbox.html_time(coalesce(outbox.stats_reset_at(), pg_postmaster_start_time()))) || '</p><nav>' ||
         (SELECT string_agg(format('<a href="#%s">%s</a>', id, name), '' ORDER BY i)
-         FROM unnest('{flow,latency,backlog,dead-letters,blocked,relays,types,settings}'::text[],
-                     '{Flow,Latency,Backlog,Dead letters,Blocked,Relays and broker,Types,Settings}'::text[]) WITH ORDINALITY n(id, name, i)) || '</nav></header>';
+         FROM unnest('{flow,latency,backlog,dead-letters,blocked,relays,subscriptions,types,settings}'::text[],
+                     '{Flow,Latency,Backlog,Dead letters,Blocked,Relays and broker,Subscriptions,Types,Settings}'::text[])
+              WITH ORDINALITY n(id, name, i)) || '</nav></header>';
 END;
 COMMENT ON FUNCTION outbox.html_header() IS 'the head of the page: which database, when, which versions';
 
@@ -151,6 +152,8 @@ BEGIN ATOMIC
         outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
         outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
         outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            outbox.html_subscriptions()),
         outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
         outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
         '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is complete in itself; payloads are not in it.</footer><script>',

@@ -7,4 +7,5 @@ ALTER TABLE outbox.parked_message
     ADD waits boolean NOT NULL DEFAULT false,
     ADD holds boolean NOT NULL DEFAULT false,
     ADD due_at timestamptz,
-    ADD unfinished integer NOT NULL DEFAULT 0;
+    ADD unfinished integer NOT NULL DEFAULT 0,
+    ADD taken_at timestamptz NOT NULL DEFAULT pg_catalog.now();

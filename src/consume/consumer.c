@@ -55,6 +55,9 @@
 #define WINDOW_BATCHES 3
 #define MIN_WINDOW 64
 
+/* The rate is taken over at least this time. With IDLE_MS it must stay well below FROZEN_US. */
+#define RATE_US INT64CONST(2000000)
+
 static Consumer consumer;
 static OutboxComplaint complaint;
 static volatile sig_atomic_t terminated = false;
@@ -137,6 +140,46 @@ set_state(OutboxConsumerState state, const char *server)
 	self->state = state;
 	if (server != NULL)
 		strlcpy(self->server, server, sizeof(self->server));
+	LWLockRelease(&consumer.database->status_lock);
+}
+
+/*
+ * Shows the backlog and the rate. The lag is kept as a point in time, so that it grows while this process hangs or is
+ * gone. A message's age is taken on the NATS server's clock, which need not agree with ours.
+ */
+static void
+show_progress(void)
+{
+	OutboxSubscription *self = consumer.self;
+	const BrokerReceived *oldest = consumer.queue.head == NULL ? NULL : consumer.queue.head->message;
+	uint64		applied = pg_atomic_read_u64(&self->applied);
+	BrokerConsumeStatus status;
+	int64		now;
+
+	get_status(&status);
+	now = outbox_clock_now();
+	if (status.counted && status.pending_after == status.delivery)
+		pg_atomic_write_u64(&self->pending, status.pending);
+	pg_atomic_write_u64(&self->held, consumer.queue.waiting);
+	LWLockAcquire(&consumer.database->status_lock, LW_EXCLUSIVE);
+	if (oldest != NULL)
+	{
+		int64		stored = now - Max(status.server_time_us - oldest->published_ns / 1000, 0);
+
+		/* The age is never overestimated, so an earlier connection may have known it better. */
+		self->waiting_since = oldest->published_ns == self->oldest_ns ? Min(self->waiting_since, stored) : stored;
+		self->oldest_ns = oldest->published_ns;
+	}
+	else if (status.counted && pg_atomic_read_u64(&self->pending) == 0)
+		self->waiting_since = self->oldest_ns = 0;
+	else if (self->waiting_since == 0)
+		self->waiting_since = now;
+	if (now - self->rate_at >= RATE_US)
+	{
+		self->rate = (double) (applied - self->applied_then) * USECS_PER_SEC / (double) (now - self->rate_at);
+		self->rate_at = now;
+		self->applied_then = applied;
+	}
 	LWLockRelease(&consumer.database->status_lock);
 }
 
@@ -283,8 +326,8 @@ take_arrived(const BrokerConsumeStatus *status)
 	if (after.drained_up_to != status->drained_up_to)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
+	show_progress();
 	outbox_consumer_account_settle(&consumer, &after);
-	pg_atomic_write_u64(&consumer.self->held, consumer.queue.waiting);
 }
 
 /* Looks after the connection, and takes what it has brought. */
@@ -459,7 +502,10 @@ work(void)
 
 	look_after_connection(now);
 	if (consumer.running && outbox_consumer_apply(&consumer, now, &next))
+	{
+		show_progress();
 		next = now;
+	}
 	if (consumer.parked_left || parked != consumer.parked_seen)
 	{
 		consumer.parked_seen = parked;
@@ -467,7 +513,6 @@ work(void)
 		if (consumer.parked_left)
 			next = now;
 	}
-	pg_atomic_write_u64(&consumer.self->held, consumer.queue.waiting);
 	return next;
 }
 

@@ -41,6 +41,7 @@
 PG_FUNCTION_INFO_V1(outbox_tell_consumers);
 PG_FUNCTION_INFO_V1(outbox_subscription_changed);
 PG_FUNCTION_INFO_V1(outbox_subscription_states);
+PG_FUNCTION_INFO_V1(outbox_subscription_progress);
 
 #define LOOK_US INT64CONST(5000000)
 #define RETRY_US INT64CONST(1000000)
@@ -112,22 +113,51 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
+/* Only a worker that is connected and has just looked can vouch that no message waits. */
+static void
+put_progress(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *subscription)
+{
+	Interval	lag = {0};
+	Datum		values[3] = {0, IntervalPGetDatum(&lag)};
+	bool		nulls[3] = {false};
+	int64		now = outbox_clock_now();
+	bool		is_current;
+
+	LWLockAcquire(&database->status_lock, LW_SHARED);
+	is_current = subscription->state == OUTBOX_CONSUMER_ACTIVE && now - subscription->rate_at <= FROZEN_US;
+	if (subscription->waiting_since != 0)
+		lag.time = Max(now - subscription->waiting_since, 0);
+	nulls[1] = subscription->waiting_since == 0 && !is_current;
+	values[0] = Int32GetDatum(subscription->id);
+	values[2] = Float8GetDatum(is_current ? subscription->rate : 0);
+	LWLockRelease(&database->status_lock);
+	if (DatumGetInt32(values[0]) != 0)
+		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+}
+
+/* This needs no USAGE on the schema, which the reader of an administrator's view may lack. */
+static Oid
+find_function(const char *name, const Oid *arguments, int count)
+{
+	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(buildoidvector(arguments, count)),
+						   ObjectIdGetDatum(get_namespace_oid(OUTBOX_SCHEMA, false)));
+}
+
 /* The SQL objects of earlier versions lack the function, and let only monitors ask. */
 static bool
 may_read_all(void)
 {
 	Oid argument = NAMEOID;
-	Oid function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("may_read_all"), PointerGetDatum(buildoidvector(&argument, 1)),
-								   ObjectIdGetDatum(get_namespace_oid(OUTBOX_SCHEMA, false)));
+	Oid function = find_function("may_read_all", &argument, 1);
 	NameData view;
 
 	namestrcpy(&view, "subscriptions");
 	return !OidIsValid(function) || DatumGetBool(OidFunctionCall1(function, NameGetDatum(&view)));
 }
 
-/* outbox.subscription_states(), which shows a role the same subscriptions as the view does. */
-Datum
-outbox_subscription_states(PG_FUNCTION_ARGS)
+/* Shows a role the same subscriptions as the view does. */
+static Datum
+put_visible(FunctionCallInfo fcinfo, void (*put) (ReturnSetInfo *, OutboxDatabase *, OutboxSubscription *))
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
@@ -139,9 +169,27 @@ outbox_subscription_states(PG_FUNCTION_ARGS)
 		OutboxSubscription *subscription = &database->consumers->subscriptions[i];
 
 		if (sees_all || has_privs_of_role(GetUserId(), subscription->role))
-			put_state(result, database, subscription);
+			put(result, database, subscription);
 	}
 	return (Datum) 0;
+}
+
+/* outbox.subscription_states() */
+Datum
+outbox_subscription_states(PG_FUNCTION_ARGS)
+{
+	return put_visible(fcinfo, put_state);
+}
+
+/* outbox.subscription_progress() is public, so that whoever was granted the view by hand can still read it. */
+Datum
+outbox_subscription_progress(PG_FUNCTION_ARGS)
+{
+	Oid states = find_function("subscription_states", NULL, 0);
+
+	if (!DatumGetBool(DirectFunctionCall2(has_function_privilege_id, ObjectIdGetDatum(states), CStringGetTextDatum("EXECUTE"))))
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, "subscription_states");
+	return put_visible(fcinfo, put_progress);
 }
 
 /* -------------------------------------------------------------- the launcher */
@@ -270,6 +318,8 @@ find_place(OutboxDatabase *database, int id)
 	free->id = id;
 	free->revision = 0;
 	free->since = 0;
+	free->waiting_since = free->oldest_ns = free->rate_at = 0;
+	free->applied_then = 0;
 	free->server[0] = free->last_error[0] = '\0';
 	pg_atomic_write_u64(&free->applied, 0);
 	pg_atomic_write_u64(&free->duplicates, 0);

@@ -284,8 +284,14 @@ broker_consume_finish(BrokerConsumer *consumer, BrokerReceived *message)
 void
 broker_consume_get_status(BrokerConsumer *consumer, BrokerConsumeStatus *status)
 {
+	int64_t		now_us = broker_now_us();
+
 	pthread_mutex_lock(&consumer->lock);
+	/* A message that the server has stored is not from its future. */
+	if (consumer->status.mark.stored_ns / 1000 > now_us + consumer->clock_offset_us)
+		consumer->clock_offset_us = consumer->status.mark.stored_ns / 1000 - now_us;
 	*status = consumer->status;
+	status->server_time_us = now_us + consumer->clock_offset_us;
 	status->delivery = consumer->last_delivery;
 	pthread_mutex_unlock(&consumer->lock);
 }

@@ -88,6 +88,11 @@ typedef struct BrokerConsumeStatus
 	int			doubts;
 	uint64_t	doubt_first;
 	uint64_t	doubt_last;
+	int64_t		server_time_us;	/* the server's clock shows at least this, since 1970 */
+	/* Once counted: so many messages waited in the stream when the last delivery had that number. */
+	bool		counted;
+	uint64_t	pending;
+	uint64_t	pending_after;
 } BrokerConsumeStatus;
 
 /* NULL: out of memory, descriptors or threads. Both configurations are copied. */

@@ -63,6 +63,7 @@ struct BrokerConsumer
 	int64_t		max_wait_ns;
 	uint64_t	last_delivery;	/* number of the last one; they are given out without a gap */
 	uint64_t	last_sequence;	/* the highest one that was received */
+	int64_t		clock_offset_us; /* the server's clock is at least so far ahead of broker_now_us() */
 	bool		exhausted;		/* the server has no request of ours, so messages wait in the stream */
 };
 

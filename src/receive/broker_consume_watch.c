@@ -106,6 +106,21 @@ may_be_gone(const BrokerStream *stream, uint64_t after, uint64_t last)
 	return stream->facts.messages == 0 || last < first || last + 1 - first <= stream->extent.last_sequence + 1 - beginning - stream->facts.messages;
 }
 
+/*
+ * Notes what the owner needs to tell its lag. nats-server 2.9 does not say what time it is, but every version says when
+ * it has last delivered. If there was a delivery since the previous look, that is within a second of its time.
+ * The caller holds the lock.
+ */
+static void
+note_backlog(BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	if (info->Delivered.Consumer != consumer->status.pending_after)
+		consumer->clock_offset_us = info->Delivered.Last / 1000 - broker_now_us();
+	consumer->status.counted = true;
+	consumer->status.pending = info->NumPending;
+	consumer->status.pending_after = info->Delivered.Consumer;
+}
+
 /* The stream's state is from just before. */
 static void
 look_at_consumer(BrokerConsumer *consumer, bool exhausted)
@@ -125,6 +140,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.ack_confirmed |= info->AckFloor.Consumer > 0 && info->AckFloor.Stream > consumer->status.position;
+	note_backlog(consumer, info);
 	/*
 	 * The server's count can lag behind the stream, so a loss is declared only of what the previous look saw.
 	 * In a cluster it comes from a replica that can lag for longer, so the stream's leader must agree.
@@ -136,8 +152,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	jsConsumerInfo_Destroy(info);
 	if (drained > consumer->accounted)
 		consumer->accounted = drained;
-	if (drained > 0)
-		broker_wake(consumer->post->wake_fd);
+	broker_wake(consumer->post->wake_fd);
 }
 
 /* The thread calls this before each request for messages, and at intervals with thorough. */
@@ -173,7 +188,7 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 		broker_consume_doubt(consumer, consumer->accounted + 1, extent->first_sequence - 1);
 	if (exposed && !consumer->status.is_bucket)
 		look_for_holes(consumer);
-	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0 || awaits_ack))
+	if (thorough && ((uint64_t) extent->last_sequence != consumer->status.drained_up_to || extent->consumers == 0 || awaits_ack || !consumer->status.counted))
 		look_at_consumer(consumer, exhausted);
 	if (thorough)
 		consumer->last_at_look = extent->last_sequence;

@@ -34,6 +34,11 @@ typedef struct OutboxSubscription
 	TimestampTz since;
 	char		server[OUTBOX_TEXT_SIZE];
 	char		last_error[OUTBOX_TEXT_SIZE];
+	int64		waiting_since;	/* when the oldest unhandled message was stored, by outbox_clock_now(); 0: there is none */
+	int64		oldest_ns;		/* the same by the NATS server's clock, which identifies that message */
+	double		rate;			/* messages applied per second, in the seconds before rate_at */
+	int64		rate_at;		/* by outbox_clock_now() */
+	uint64		applied_then;
 
 	pg_atomic_uint32 pid;		/* of its consumer; 0: none */
 	pg_atomic_uint32 procno;	/* valid while pid is set */

@@ -361,7 +361,7 @@ define_relay_settings(void)
 							   "The announcement is a plain NATS message without an acknowledgement. Empty turns it off.",
 							   &outbox_dead_letter_subject, "", PGC_SUSET, 0, check_dead_letter_subject, NULL, NULL);
 	DefineCustomIntVariable("outbox.lag_warning", "Time that an event may wait before the relay logs a warning.",
-							"outbox.health() uses the same limit. The wait of a scheduled event begins at its not_before. With -1, nothing is logged and outbox.health() uses 5 minutes.",
+							"outbox.health() uses the same limit, also for subscriptions. The wait of a scheduled event begins at its not_before. With -1, nothing is logged and outbox.health() uses 5 minutes.",
 							&outbox_lag_warning, 300000, -1, INT_MAX, PGC_SUSET, GUC_UNIT_MS, NULL, NULL, NULL);
 	DefineCustomIntVariable("outbox.relay_memory", "Memory for events that a relay has read and not yet published.",
 							"A relay may exceed it by one event.",

@@ -138,8 +138,9 @@ like($sql_metrics, qr/^sql_outbox_stream_published_events_total\{.*stream="OUTBO
 # --- Prometheus, with rules that don't wait
 my $rules = slurp_file("$monitoring/prometheus-rules.yml");
 my ($out, $err) = run_command([ 'promtool', 'check', 'rules', "$monitoring/prometheus-rules.yml" ]);
-like("$out$err", qr/SUCCESS: 7 rules found/, 'promtool accepts the rules');
+like("$out$err", qr/SUCCESS: 9 rules found/, 'promtool accepts the rules');
 $rules =~ s/for: \d+m/for: 0s/g;
+$rules =~ s/lag_seconds > 300/lag_seconds > 1/;
 append_to_file("$dir/rules.yml", $rules);
 append_to_file("$dir/prometheus.yml", <<"EOC");
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -184,8 +185,17 @@ ok(wait_until(60, sub { grep { $_ eq 'OutboxWarning' } alerts() }), 'a dead lett
 ok(!(grep { $_ eq 'OutboxStuck' } alerts()), 'and nothing is stuck');
 $nats->stop;
 ok(wait_until(60, sub { grep { $_ eq 'OutboxStuck' } alerts() }), 'without a broker, OutboxStuck fires');
+ok(wait_until(60, sub { grep { $_ eq 'OutboxSubscriptionStopped' } alerts() }), 'and an alert for the subscription');
 $nats->restart;
 ok(wait_until(60, sub { !grep { $_ eq 'OutboxStuck' } alerts() }), 'and is over with it');
+
+$node->safe_psql($db, q{ALTER SYSTEM SET outbox.lag_warning = '1s'; SELECT pg_reload_conf()});
+$node->safe_psql($db, q{
+	CREATE OR REPLACE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS 'BEGIN RAISE lock_not_available; END';
+	SELECT outbox.enqueue('order', '1', 'placed', '{}')});
+ok(wait_until(60, sub { join(' ', map { $_->{metric}{durable} } @{ ask('ALERTS{alertname="OutboxSubscriptionLate", alertstate="firing"}') // [] }) eq 'metrics' }),
+	'an alert names the subscription that is late');
+$node->safe_psql($db, q{SELECT outbox.pause_subscription('OUTBOX', 'metrics')});
 
 $nats->tool('create', 'FULL', 'full.>', '--max-msgs', 1, '--discard-new');
 $node->safe_psql($db, q{SELECT outbox.route('full', 'FULL'); SELECT outbox.enqueue('full', '1', 'placed', '{}') FROM generate_series(1, 2)});

@@ -143,7 +143,7 @@ sub start_top
 start_top;
 screen_is(qr/^outbox-top  postgres  [\d:]+  every 0\.5s/, 'title');
 screen_is(qr/^Published\/min, to \d+ +[▁-█ ]+\|$/m, 'bars');
-screen_is(qr/^1 Types  2 Streams  3 Subjects  4 Relays  5 Dead  6 Blocked  7 Errors  8 Health$/m, 'views');
+screen_is(qr/^1 Types 2 Streams 3 Subjects 4 Relays 5 Dead 6 Blocked 7 Errors 8 Health 9 Subs$/m, 'views');
 screen_is(qr/^order +0 /m, 'rows');
 is($terminal->restored, '', 'a screen of its own');
 $terminal->settle;
@@ -183,7 +183,7 @@ $terminal->type('escape');
 screen_is(qr/^TYPE/m, 'and back');
 
 # views, help
-my %head = (2 => 'STREAM', 3 => 'SUBJECT', 4 => 'RELAY', 5 => 'AGO', 6 => 'TYPE +ID', 7 => 'CLASS', 8 => 'VERDICT');
+my %head = (2 => 'STREAM', 3 => 'SUBJECT', 4 => 'RELAY', 5 => 'AGO', 6 => 'TYPE +ID', 7 => 'CLASS', 8 => 'VERDICT', 9 => 'SUBSCRIPTION');
 foreach my $key (sort keys %head)
 {
 	$terminal->type($key);
@@ -217,7 +217,7 @@ $terminal->resize(60, 20);
 screen_is(qr/^outbox-top(?:.*\n){19}q quit/, 'another size');
 is(scalar($terminal->lines), 20, '20 lines');
 screen_is(qr/^TYPE.*WAITING.*PUB\/S.*PUBLISHED/m, '60 columns have the most important ones');
-screen_is(qr/^1 Types 2 Stre 3 Subj 4 Rela 5 Dead 6 Bloc 7 Erro 8 Heal$/m, 'and all views');
+screen_is(qr/^1Types 2Stre 3Subj 4Rela 5Dead 6Bloc 7Erro 8Heal 9Subs$/m, 'and all views');
 $terminal->resize(25, 5);
 screen_is(qr/too small/, 'too small');
 $terminal->resize(200, 50);

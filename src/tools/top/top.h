@@ -36,10 +36,11 @@ typedef enum TopViewId
 	TOP_DEAD,
 	TOP_BLOCKED,
 	TOP_ERRORS,
-	TOP_HEALTH
+	TOP_HEALTH,
+	TOP_SUBSCRIPTIONS
 } TopViewId;
 
-#define TOP_VIEWS (TOP_HEALTH + 1)
+#define TOP_VIEWS (TOP_SUBSCRIPTIONS + 1)
 
 typedef struct TopOptions
 {

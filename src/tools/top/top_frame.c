@@ -121,6 +121,9 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 
 	top_number(backlog, number, sizeof(number));
 	put(&parts, "Waiting " TOP_BOLD "%s", number);
+	top_number(top_double(now, TOP_SUMMARY, 0, 13), number, sizeof(number));
+	if (top_double(now, TOP_SUMMARY, 0, 13) > 0)
+		put(&parts, "unhandled " TOP_BOLD "%s", number);
 	for (int i = 0; i < 3; i++)
 	{
 		double		rate = top_flow_rate(now, before, i + 1);
@@ -242,19 +245,17 @@ static void
 add_tabs(TopFrame *frame, const TopState *state)
 {
 	char		line[TOP_LINE] = "";
-	int			needed = -2;
+	int			needed = -1;
 
 	for (int i = 0; i < TOP_VIEWS; i++)
-		needed += 4 + (int) strlen(top_views[i].title);
+		needed += 3 + (int) strlen(top_views[i].title);
 	for (int i = 0; i < TOP_VIEWS; i++)
 	{
 		bool		chosen = (int) state->view == i;
 		bool		narrow = needed > frame->width;
 		size_t		used = strlen(line);
 
-		snprintf(line + used, sizeof(line) - used, "%s%s%d %.*s%s", i == 0 ? "" : narrow ? " " :
-																						   "  ",
-				 chosen ? TOP_CHOSEN : "", i + 1,
+		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s%s", i == 0 ? "" : " ", chosen ? TOP_CHOSEN : "", i + 1, narrow ? "" : " ",
 				 narrow && !chosen ? 4 : 16, top_views[i].title, chosen ? TOP_PLAIN : "");
 	}
 	top_frame_add(frame, line);
@@ -271,8 +272,8 @@ add_plain_title(TopFrame *frame, const TopState *state)
 
 static const char *const help_lines[] = {
 	TOP_BOLD "Keys",			/* NOLINT(bugprone-suspicious-missing-comma): one line, a mark and its text */
-	"1 to 8       types, streams, subjects, relays, dead letters, blocked,",
-	"             errors, health",
+	"1 to 9       types, streams, subjects, relays, dead letters, blocked,",
+	"             errors, health, subscriptions",
 	"Tab, arrows  the next view, the one before",
 	"up, down, PgUp, PgDn, Home, End, j, k   choose a row",
 	"Enter        types: its subjects; subjects: its dead letters; else all of a row",
@@ -286,6 +287,7 @@ static const char *const help_lines[] = {
 	"",
 	TOP_BOLD "Figures",
 	"Waiting      committed and not published yet",
+	"unhandled    messages that are known to wait for subscriptions",
 	"in, out      events committed, and published, in a second",
 	"Commit to ack, enqueue to commit, ack to settle: see outbox.latency",
 	"What waits, by type and subject, is estimated where it is much.",

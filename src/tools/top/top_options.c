@@ -19,7 +19,7 @@ static const char help[] =
 	"  -h, --host HOST, -p, --port PORT, -U, --username USER\n"
 	"  -i, --interval TIME     between two looks, such as 0.5 or 500ms; default 2s\n"
 	"  -n, --count N           end after so many; 0: never\n"
-	"  -v, --view NAME         types, streams, subjects, relays, dead, blocked, errors or health\n"
+	"  -v, --view NAME         types, streams, subjects, relays, dead, blocked, errors, health or subscriptions\n"
 	"  -s, --sort COLUMN       the column of that view by which it is sorted at first, as in its head\n"
 	"      --plain             print lines, as when the output is no terminal\n"
 	"      --ascii             nothing beyond ASCII\n"
@@ -65,7 +65,7 @@ read_view(const char *text, TopViewId *view)
 			return true;
 		}
 	}
-	return cli_complain("there is no view \"%s\": types, streams, subjects, relays, dead, blocked, errors or health", text);
+	return cli_complain("there is no view \"%s\": types, streams, subjects, relays, dead, blocked, errors, health or subscriptions", text);
 }
 
 static bool

@@ -177,6 +177,28 @@ const TopView top_views[TOP_VIEWS] = {
 			{"REMEDY", 3, TOP_TEXT, 20, 2},
 		},
 	},
+	[TOP_SUBSCRIPTIONS] = {
+		.name = "subscriptions",
+		.title = "Subs",
+		/* Two columns are read through JSON, because a database that is not updated yet lacks them. */
+		.query = "SELECT stream || '/' || durable AS subscription, state, extract(epoch FROM (pg_catalog.to_jsonb(s) ->> 'lag')::interval) AS lag,"
+				 " pg_catalog.to_jsonb(s) ->> 'waiting' AS waiting, applied, failures, coalesce(p.count, 0) AS parked, last_error FROM outbox.subscriptions s"
+				 " LEFT JOIN (SELECT stream, durable, count(*) FROM outbox.parked_messages GROUP BY 1, 2) p USING (stream, durable)",
+		.keys = 1,
+		.sort = 2,
+		.down = true,
+		.drill = -1,
+		.columns = {
+			{"SUBSCRIPTION", 0, TOP_TEXT, 16, 0},
+			{"STATE", 1, TOP_TEXT, 13, 0},
+			{"LAG", 2, TOP_AGE, 0, 0},
+			{"WAITING", 3, TOP_COUNT, 0, 1},
+			{"DONE/S", 4, TOP_RATE, 0, 1},
+			{"FAIL/S", 5, TOP_RATE, 0, 3},
+			{"PARKED", 6, TOP_COUNT, 0, 2},
+			{"LAST ERROR", 7, TOP_TEXT, 16, 4},
+		},
+	},
 };
 
 int
