@@ -459,7 +459,6 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 CREATE OR REPLACE FUNCTION outbox.library_fits() RETURNS boolean
 LANGUAGE sql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN outbox.library_version() = (SELECT e.extversion FROM pg_catalog.pg_extension e WHERE e.extname = 'outbox');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'library_fits');
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
     unnest('{library_version, relay_counters, group_counters, code_counters, latency_figures, latency_buckets, minute_counts, stats_reset_at}'::name[]);
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{stat_relays, stat_streams, stat_aggregate_types, stat_errors, latency, throughput}'::name[]);

@@ -8,7 +8,6 @@ CREATE FUNCTION outbox.library_fits() RETURNS boolean
 LANGUAGE sql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN outbox.library_version() = (SELECT e.extversion FROM pg_catalog.pg_extension e WHERE e.extname = 'outbox');
 COMMENT ON FUNCTION outbox.library_fits() IS 'whether the loaded library has the version of the SQL objects; if not, it may lack functions that they name';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'library_fits');
 
 CREATE FUNCTION outbox.relay_counters(
     OUT relay integer, OUT pid integer, OUT late_since timestamptz, OUT published bigint, OUT bytes bigint, OUT failed bigint,
