@@ -105,28 +105,6 @@ connect_to_broker(const BrokerConsumeConfig *config)
 	return consumer.connection != NULL;
 }
 
-static void
-get_status(BrokerConsumeStatus *status)
-{
-	sigset_t	saved;
-
-	outbox_signals_block(&saved);
-	broker_consume_get_status(consumer.connection, status);
-	outbox_signals_restore(&saved);
-}
-
-static BrokerReceived *
-take(void)
-{
-	sigset_t	saved;
-	BrokerReceived *received;
-
-	outbox_signals_block(&saved);
-	received = broker_consume_take(consumer.connection);
-	outbox_signals_restore(&saved);
-	return received;
-}
-
 /* ------------------------------------------------------------------ status */
 
 static void
@@ -156,7 +134,7 @@ show_progress(void)
 	BrokerConsumeStatus status;
 	int64		now;
 
-	get_status(&status);
+	broker_consume_get_status(consumer.connection, &status);
 	now = outbox_clock_now();
 	if (status.counted && status.pending_after == status.delivery)
 		pg_atomic_write_u64(&self->pending, status.pending);
@@ -299,7 +277,7 @@ take_arrived(const BrokerConsumeStatus *status)
 	BrokerReceived *received;
 	BrokerConsumeStatus after;
 
-	while ((received = take()) != NULL)
+	while ((received = broker_consume_take(consumer.connection)) != NULL)
 	{
 		QueuedMessage *message;
 
@@ -307,11 +285,7 @@ take_arrived(const BrokerConsumeStatus *status)
 		outbox_consumer_account_note(&consumer, status, received->sequence);
 		if (consumer_queue_knows(&consumer.queue, received->sequence))
 		{
-			sigset_t	saved;
-
-			outbox_signals_block(&saved);
 			broker_consume_finish(consumer.connection, received);
-			outbox_signals_restore(&saved);
 			continue;
 		}
 		message = consumer_queue_add(&consumer.queue, received->sequence, consumer.ordered ? outbox_consumer_order_key(received) : 0, received);
@@ -322,7 +296,7 @@ take_arrived(const BrokerConsumeStatus *status)
 		message->attempts = outbox_consumer_attempts(&consumer, received->sequence);
 	}
 	/* The delivery number must cover all that was taken, and what is drained must be older than the taking. */
-	get_status(&after);
+	broker_consume_get_status(consumer.connection, &after);
 	if (after.drained_up_to != status->drained_up_to)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
@@ -343,7 +317,7 @@ look_after_connection(int64 now)
 	MemoryContextSwitchTo(context);
 	if (consumer.connection == NULL)
 		return;
-	get_status(&status);
+	broker_consume_get_status(consumer.connection, &status);
 	if (!consumer.running && status.state == BROKER_CONSUME_RUNNING)
 		note_running(&status);
 	if (status.ack_confirmed && denial[0] != '\0')

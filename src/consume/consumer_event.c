@@ -161,7 +161,7 @@ outbox_consumer_event(const BrokerReceived *received)
 	{
 		const char *value = outbox_consumer_header(received, header_names[i]);
 
-		event.attributes[i] = value == NULL ? NULL : decode(value);
+		event.attributes[i] = value == NULL || strpbrk(value, "%\"") == NULL ? value : decode(value);
 	}
 	if (event.attributes[CONSUMER_ID] != NULL || !may_be_structured(received) || !read_body(received, &body))
 		return event;

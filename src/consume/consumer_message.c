@@ -69,17 +69,16 @@ convert(const char *text)
 	return converted;
 }
 
-/* Returns a copy that is valid in the database's encoding. Text that is not UTF-8 gets question marks. */
-static char *
+/* Returns the text, or a copy that is valid in the database's encoding. Text that is not UTF-8 gets question marks. */
+static const char *
 safe_text(const char *text)
 {
-	bool is_utf8 = outbox_decode_is_utf8(text, strlen(text));
 	char *copy;
 
-	if (is_utf8 && GetDatabaseEncoding() != PG_UTF8 && GetDatabaseEncoding() != PG_SQL_ASCII && !pg_is_ascii(text))
-		return convert(text);
+	if (outbox_decode_is_utf8(text, strlen(text)))
+		return GetDatabaseEncoding() == PG_UTF8 || GetDatabaseEncoding() == PG_SQL_ASCII || pg_is_ascii(text) ? text : convert(text);
 	copy = pstrdup(text);
-	for (char *c = copy; !is_utf8 && *c != '\0'; c++)
+	for (char *c = copy; *c != '\0'; c++)
 	{
 		if (IS_HIGHBIT_SET(*c))
 			*c = '?';
@@ -103,7 +102,7 @@ push_text(JsonbParseState **state, JsonbIteratorToken token, const char *text)
 {
 	JsonbValue value = {.type = jbvString};
 
-	value.val.string.val = safe_text(text);
+	value.val.string.val = (char *) safe_text(text);
 	value.val.string.len = (int) strlen(value.val.string.val);
 	(void) pushJsonbValue(state, token, &value);
 }
@@ -115,22 +114,21 @@ headers_datum(const BrokerReceived *received)
 	int count = received->header_count;
 	BrokerHeader *headers = memcpy(palloc(count * sizeof(BrokerHeader)), received->headers, count * sizeof(BrokerHeader));
 	JsonbParseState *state = NULL;
-	StringInfoData values;
 
 	qsort(headers, count, sizeof(BrokerHeader), compare_headers);
-	initStringInfo(&values);
 	(void) pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
 	for (int i = 0; i < count; i++)
 	{
-		appendStringInfoString(&values, headers[i].value);
-		if (i + 1 < count && strcmp(headers[i].key, headers[i + 1].key) == 0)
+		const char *first = headers[i].value;
+		StringInfo more = NULL;
+
+		while (i + 1 < count && strcmp(headers[i].key, headers[i + 1].key) == 0)
 		{
-			appendStringInfoString(&values, ", ");
-			continue;
+			more = more != NULL ? more : makeStringInfo();
+			appendStringInfo(more, ", %s", headers[++i].value);
 		}
 		push_text(&state, WJB_KEY, headers[i].key);
-		push_text(&state, WJB_VALUE, values.data);
-		resetStringInfo(&values);
+		push_text(&state, WJB_VALUE, more == NULL ? first : psprintf("%s%s", first, more->data));
 	}
 	return JsonbPGetDatum(JsonbValueToJsonb(pushJsonbValue(&state, WJB_END_OBJECT, NULL)));
 }

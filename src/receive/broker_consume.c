@@ -248,10 +248,11 @@ broker_consume_take(BrokerConsumer *consumer)
 	uint64_t	wakes;
 	ssize_t		got;
 
-	got = read(consumer->post->wake_fd, &wakes, sizeof(wakes));
-	(void) got;
 	pthread_mutex_lock(&consumer->lock);
 	message = consumer->arrived_head;
+	/* The descriptor stays readable while messages wait, so only the first of them has to wake the owner. */
+	got = message == NULL ? read(consumer->post->wake_fd, &wakes, sizeof(wakes)) : 0;
+	(void) got;
 	if (message != NULL)
 	{
 		consumer->arrived_head = message->next_in_queue;

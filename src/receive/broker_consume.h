@@ -4,8 +4,9 @@
  *	  its end, the messages of one durable pull consumer in the stream's order,
  *	  and their acknowledgements.
  *
- * As broker.h: plain C, no postgres.h; called from one thread, with all signals
- * blocked; nothing here blocks on the network, a thread behind this header does.
+ * As broker.h: plain C, no postgres.h; called from one thread. Start and stop reach
+ * the library, so they need all signals blocked. Nothing here blocks on the network,
+ * a thread behind this header does.
  * When the connection ends, for whatever reason, its owner forgets what was
  * received and starts another one: everything behind the position comes again.
  */

@@ -131,10 +131,12 @@ note_history(BrokerConsumer *consumer, const BrokerReceived *message)
 static void
 keep(BrokerConsumer *consumer, BrokerReceived *message)
 {
-	bool running;
+	bool must_wake;
+	bool is_copy;
 
 	pthread_mutex_lock(&consumer->lock);
-	running = consumer->status.state == BROKER_CONSUME_RUNNING;
+	must_wake = consumer->status.state == BROKER_CONSUME_RUNNING && consumer->arrived_head == NULL;
+	is_copy = message->sequence <= consumer->last_sequence && is_unfinished(consumer, message->sequence);
 	/* The server says nothing when a message takes exactly the last byte of a request. */
 	consumer->pull_bytes_left -= message->size;
 	if (consumer->pull_left > 0 && (--consumer->pull_left == 0 || consumer->pull_bytes_left <= 0))
@@ -142,7 +144,7 @@ keep(BrokerConsumer *consumer, BrokerReceived *message)
 	if (message->sequence > consumer->last_sequence)
 		consumer->last_sequence = message->sequence;
 	note_history(consumer, message);
-	if (is_unfinished(consumer, message->sequence) || consumer->stop || consumer->dead)
+	if (is_copy || consumer->stop || consumer->dead)
 		broker_consume_free(message);
 	else
 	{
@@ -159,7 +161,7 @@ keep(BrokerConsumer *consumer, BrokerReceived *message)
 		consumer->arrived_tail = message;
 	}
 	pthread_mutex_unlock(&consumer->lock);
-	if (running)
+	if (must_wake)
 		broker_wake(consumer->post->wake_fd);
 }
 
