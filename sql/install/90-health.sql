@@ -295,10 +295,15 @@ BEGIN
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
                                   ORDER BY f.failed_at DESC))[1]), NULL
-            FROM outbox.subscription_failure f JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
-            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription GROUP BY s.stream, s.durable;
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.rule_findings() IS 'captures, guards, adoptions and subscriptions that don''t work, for outbox.health()';

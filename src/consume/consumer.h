@@ -48,12 +48,13 @@ typedef struct Consumer
 	int			id;
 	int			revision;
 	char	   *name;			/* in messages */
-	char	   *inbox_name;		/* which all partitions of a route share */
+	char	   *inbox_name;		/* which other subscriptions may share */
 	char	   *stream;
 	char	   *durable;
 	char	   *subject;		/* in UTF-8 */
 	char	   *handler;
 	bool		ordered;
+	bool		skip_markers;
 	int			max_attempts;
 	int			ack_wait_ms;
 	int			batch_size;
@@ -68,9 +69,12 @@ typedef struct Consumer
 	ConsumerAccount account;
 	uint64		careful_up_to;	/* messages up to it may have ended a consumer before: see consumer_apply.c */
 	int			singly;			/* so many transactions are of one message each: a larger one couldn't commit */
-	int64		retry_at;		/* when what failed as a whole may be tried again */
-	uint32		parked_seen;	/* OutboxSubscriptions.parked_changes, when parked messages were looked at */
-	bool		parked_left;	/* there are more of them */
+
+	/* Its messages in outbox.parked_message. */
+	bool		holds;			/* some may hold back their aggregates */
+	int64		retry_at;		/* when the next one is due */
+	uint32		parked_seen;	/* OutboxSubscriptions.parked_changes, when they were last looked at */
+	bool		parked_left;	/* more of them were due then */
 } Consumer;
 
 /* consumer_apply.c: each a transaction of its own, or several. */
@@ -84,7 +88,7 @@ extern int	outbox_consumer_attempts(const Consumer *consumer, uint64 sequence);
 /* Handles what can be handled now, in one transaction. False: nothing; *next says when to come again. */
 extern bool outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next);
 
-/* Handles one parked message that is to be retried. False: there is none. */
+/* Handles the messages of outbox.parked_message that are due, for a limited time. True: more are due. */
 extern bool outbox_consumer_retry_parked(Consumer *consumer);
 
 /* consumer_account.c: call begin for each connection, note for each new message in order, and settle when all that has arrived is noted. */

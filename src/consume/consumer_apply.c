@@ -27,7 +27,6 @@
 #include "pgstat.h"
 #include "storage/proc.h"
 #include "utils/builtins.h"
-#include "utils/datum.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
 #include "utils/resowner.h"
@@ -42,6 +41,10 @@
 
 /* A transaction takes no more messages after this time. */
 #define BATCH_US INT64CONST(250000)
+
+/* So many messages behind one that keeps failing can stop the reception of all others, being half of the smallest window. */
+#define MANY_FOLLOWERS 32
+#define FEW_ATTEMPTS 3
 
 /* Messages that share a subtransaction. */
 typedef struct MessageGroup
@@ -207,29 +210,35 @@ try_group(const Consumer *consumer, MessageGroup *group, OutboxConsumerFailure *
 	return succeeded;
 }
 
+/* Returns the number of later messages of its aggregate, or 0 if that is unknown or their order does not matter. */
+static int
+count_followers(const QueuedMessage *queued)
+{
+	int			count = 0;
+
+	for (const QueuedMessage *at = queued->next; at != NULL; at = at->next)
+		count += at->key == queued->key;
+	return queued->key == 0 || queued->key == CONSUMER_QUEUE_ANY_AGGREGATE ? 0 : count;
+}
+
 /* Decides what becomes of a message that has failed, and records it. All earlier messages of its aggregate are done. */
 static Outcome
-fail(const Consumer *consumer, Handled *item, bool counted_before, const OutboxConsumerFailure *failure)
+fail(Consumer *consumer, Handled *item, bool counted_before, const OutboxConsumerFailure *failure)
 {
 	QueuedMessage *queued = item->message;
+	int			attempts;
 
 	item->counted = failure->counted && !counted_before;
-	if (failure->counted && queued->attempts + (item->counted ? 1 : 0) >= consumer->max_attempts)
-	{
-		outbox_consumer_park(consumer, item->value, queued->attempts + (item->counted ? 1 : 0), failure);
-		ereport(WARNING,
-				(errmsg("message %llu of stream \"%s\" can't be handled and is parked", (unsigned long long) queued->sequence, consumer->stream),
-				 errdetail("%s", failure->text),
-				 errhint("See outbox.parked_messages. See docs/failures.md, \"Message parked\".")));
-		return PARKED;
-	}
+	attempts = queued->attempts + (item->counted ? 1 : 0);
+	if (failure->counted && (attempts >= consumer->max_attempts || (attempts >= FEW_ATTEMPTS && count_followers(queued) >= MANY_FOLLOWERS)))
+		return outbox_consumer_set_aside(consumer, item, attempts, failure);
 	outbox_consumer_record_failure(consumer, queued->sequence, item->counted, failure);
 	return FAILED;
 }
 
 /* Handles the group up to its first failure. Returns how many messages have a result, which is at least one. */
 static int
-handle(const Consumer *consumer, MessageGroup *group, bool counted_before)
+handle(Consumer *consumer, MessageGroup *group, bool counted_before)
 {
 	OutboxConsumerFailure failure = {0};
 	int			failed = -1;
@@ -242,8 +251,6 @@ handle(const Consumer *consumer, MessageGroup *group, bool counted_before)
 		/* The failure is recorded only after the messages before it, however long it took. */
 		group->deadline = PG_INT64_MAX;
 	}
-	if (group->count > 0 && group->items[0].message->attempts > 0)
-		outbox_consumer_record_recovery(consumer, group->items[0].message->sequence);
 	if (failed != group->count)
 		return group->count;
 	group->items[failed].result = fail(consumer, &group->items[failed], counted_before, &failure);
@@ -252,13 +259,15 @@ handle(const Consumer *consumer, MessageGroup *group, bool counted_before)
 
 /* Decides whether a message is for the handler, which APPLIED says. It may be asked more than once. */
 static Outcome
-screen(const Handled *item)
+screen(const Consumer *consumer, const Handled *item)
 {
 	const BrokerReceived *received = item->message->message;
 
 	if (outbox_consumer_header(received, "Nats-Schedule") != NULL && outbox_consumer_header(received, "Nats-Schedule-Target") != NULL)
-		return SCHEDULED;
-	return APPLIED;
+		return SKIPPED;
+	if (consumer->skip_markers && outbox_consumer_header(received, "Nats-Marker-Reason") != NULL)
+		return SKIPPED;
+	return outbox_consumer_is_held(consumer, item->message) ? HELD : APPLIED;
 }
 
 /*
@@ -276,7 +285,7 @@ gather(Consumer *consumer, Handled *items, int max, int64 now)
 	while (!alone && count < max && (queued = consumer_queue_next(&consumer->queue, now, &next)) != NULL)
 	{
 		items[count] = (Handled) {.message = queued, .value = outbox_consumer_message(consumer, queued)};
-		items[count].result = screen(&items[count]);
+		items[count].result = screen(consumer, &items[count]);
 		alone = items[count].result != APPLIED || queued->attempts > 0 || queued->not_before != 0;
 		if (!alone || count == 0)
 			consumer_queue_assume_done(items[count++].message);
@@ -301,7 +310,7 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 		&consumer->self->applied, &consumer->self->duplicates, &consumer->self->failures, &consumer->self->parked};
 	sigset_t	saved;
 
-	if (item->result != SCHEDULED)
+	if (item->result <= PARKED)
 		pg_atomic_fetch_add_u64(counters[item->result], 1);
 	if (item->result == FAILED)
 	{
@@ -321,6 +330,7 @@ apply(Consumer *consumer, Handled *items, int max, bool counted_before, int64 no
 {
 	/* Groups shrink when they end early, so that a slow or failing handler wastes little work. */
 	static int	group_size = INT_MAX;
+	static const OutboxConsumerFailure follows = {"55000", "an earlier message of its aggregate has failed", false};
 	int			count = 0;
 	int			taken;
 	bool		full = false;
@@ -329,8 +339,11 @@ apply(Consumer *consumer, Handled *items, int max, bool counted_before, int64 no
 	while (!full && (taken = gather(consumer, items + count, Min(group_size, max - count), now)) > 0)
 	{
 		MessageGroup group = {.items = items + count, .count = taken, .deadline = now + BATCH_US, .checked = max == 1};
+		bool		held = group.items[0].result == HELD;
 		int			done = group.items[0].result == APPLIED ? handle(consumer, &group, counted_before) : 1;
 
+		if (held)
+			group.items[0].result = outbox_consumer_set_aside(consumer, group.items, 0, &follows);
 		for (int i = 0; i < taken; i++)
 			group.items[i].message->provisional = i < done && group.items[i].result != FAILED;
 		count += done;
@@ -370,13 +383,13 @@ note_failed_transaction(Consumer *consumer, int max, QueuedMessage *first, const
 	first->not_before = now + retry_delay(Max(first->attempts, 1));
 }
 
-/* Before an attempt on which the process may end. False: it had enough of them, and is parked. */
+/* Before an attempt on which the process may end. False: it had enough of them, and is set aside. */
 static bool
 announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 {
 	static const char text[] = "a process ended while it handled the message";
 	OutboxConsumerFailure failure = {"57P02", (char *) text, true};
-	Handled		item = {.message = queued, .result = PARKED};
+	Handled		item = {.message = queued};
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
 	if (queued->attempts < consumer->max_attempts)
@@ -387,7 +400,8 @@ announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 		queued->attempts++;
 		return true;
 	}
-	outbox_consumer_park(consumer, outbox_consumer_message(consumer, queued), queued->attempts, &failure);
+	item.value = outbox_consumer_message(consumer, queued);
+	item.result = outbox_consumer_set_aside(consumer, &item, queued->attempts, &failure);
 	consumer_queue_assume_done(queued);
 	outbox_consumer_record_position(consumer);
 	outbox_consumer_commit();
@@ -398,7 +412,7 @@ announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 bool
 outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
 {
-	QueuedMessage *first = consumer_queue_next(&consumer->queue, now, next);
+	QueuedMessage *first;
 	MemoryContext context = CurrentMemoryContext;
 	bool		careful;
 	int			max;
@@ -406,6 +420,14 @@ outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
 	volatile int count = -1;
 	OutboxConsumerFailure failure = {0};
 
+	/* This also precedes a process's first message, and finds out whether aggregates are held. */
+	if (now >= consumer->retry_at)
+	{
+		(void) outbox_consumer_retry_parked(consumer);
+		now = outbox_clock_now();
+	}
+	first = consumer_queue_next(&consumer->queue, now, next);
+	*next = Min(*next, consumer->retry_at);
 	if (first == NULL)
 		return false;
 	careful = first->sequence <= consumer->careful_up_to;
@@ -441,50 +463,36 @@ outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
 
 /* --------------------------------------------------------- parked messages */
 
-static void
-finish_parked(int64 id, Outcome result, const OutboxConsumerFailure *failure)
+/* Handles a message of outbox.parked_message in a transaction of its own. Returns whether that succeeded. */
+static bool
+retry(const Consumer *consumer, int64 id)
 {
-	static SPIPlanPtr delete_plan = NULL;
-	static SPIPlanPtr update_plan = NULL;
-	Oid			types[3] = {INT8OID, TEXTOID, TEXTOID};
-	Datum		values[3] = {Int64GetDatum(id), (Datum) 0, (Datum) 0};
+	Handled		item = {.result = APPLIED};
+	MessageGroup group = {.items = &item, .count = 1, .checked = true};
+	OutboxConsumerFailure failure = {.text = ""};
+	bool		succeeded = false;
 
-	if (result == APPLIED)
+	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
+	if (outbox_consumer_read_retry(id, &item.value))
 	{
-		outbox_consumer_run_own(&delete_plan, "DELETE FROM outbox.parked_message WHERE id = $1", 1, types, values);
-		return;
+		succeeded = try_group(consumer, &group, &failure);
+		pg_atomic_fetch_add_u64(&consumer->self->parked, outbox_consumer_record_retry(id, &failure));
+		pg_atomic_fetch_add_u64(succeeded ? &consumer->self->applied : &consumer->self->failures, 1);
 	}
-	values[1] = CStringGetTextDatum(failure->code);
-	values[2] = CStringGetTextDatum(failure->text);
-	outbox_consumer_run_own(&update_plan, "UPDATE outbox.parked_message SET retry = false, attempts = attempts + 1, error_code = $2, last_error = $3"
-										  " WHERE id = $1",
-							3, types, values);
+	outbox_consumer_commit();
+	return succeeded;
 }
 
+/* Retries go on for as long as a batch may take, so that a busy aggregate catches up with its new messages. */
 bool
 outbox_consumer_retry_parked(Consumer *consumer)
 {
-	static SPIPlanPtr plan = NULL;
-	Oid			type = INT4OID;
-	Datum		value = Int32GetDatum(consumer->id);
-	bool		isnull;
-	bool		found;
+	MemoryContext context = CurrentMemoryContext;
+	int64		deadline = outbox_clock_now() + BATCH_US;
+	int64		id;
 
-	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer));
-	outbox_consumer_run_own(&plan, "SELECT p.id, p.message FROM outbox.parked_message p WHERE p.subscription = $1 AND p.retry ORDER BY p.id LIMIT 1 FOR UPDATE",
-							1, &type, &value);
-	found = SPI_processed > 0;
-	if (found)
-	{
-		int64		id = DatumGetInt64(outbox_consumer_column(0, 1, &isnull));
-		Handled		item = {.value = datumCopy(outbox_consumer_column(0, 2, &isnull), false, -1), .result = APPLIED};
-		MessageGroup group = {.items = &item, .count = 1, .checked = true};
-		OutboxConsumerFailure failure = {0};
-		Outcome		result = try_group(consumer, &group, &failure) ? APPLIED : FAILED;
-
-		finish_parked(id, result, &failure);
-		pg_atomic_fetch_add_u64(result == APPLIED ? &consumer->self->applied : &consumer->self->failures, 1);
-	}
-	outbox_consumer_commit();
-	return found;
+	while (outbox_consumer_next_retry(consumer, &id) && retry(consumer, id) && outbox_clock_now() < deadline)
+		CHECK_FOR_INTERRUPTS();
+	MemoryContextSwitchTo(context);
+	return consumer->retry_at <= outbox_clock_now();
 }

@@ -248,27 +248,6 @@ outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool c
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_failure($1, $2, $3, $4, $5)", 5, types, values);
 }
 
-void
-outbox_consumer_record_recovery(const Consumer *consumer, uint64 sequence)
-{
-	static SPIPlanPtr plan = NULL;
-	Oid			types[2] = {INT4OID, INT8OID};
-	Datum		values[2] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) sequence)};
-
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_recovered($1, $2)", 2, types, values);
-}
-
-void
-outbox_consumer_park(const Consumer *consumer, Datum message, int count, const OutboxConsumerFailure *failure)
-{
-	static SPIPlanPtr plan = NULL;
-	Oid			types[6] = {INT4OID, TEXTOID, consumer->message_type, INT4OID, TEXTOID, TEXTOID};
-	Datum		values[6] = {Int32GetDatum(consumer->id), CStringGetTextDatum(consumer->inbox_name), message, Int32GetDatum(count),
-					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
-
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_park($1, $2, $3, $4, $5, $6)", 6, types, values);
-}
-
 /*
  * Keeps the subscription's row from being changed until the end of the
  * transaction. False: it is gone, or says something else by now.
@@ -356,6 +335,7 @@ read_subscription(Consumer *consumer)
 	consumer->handler = text_column(4);
 	consumer->name = text_column(5);
 	consumer->inbox_name = text_column(12);
+	consumer->skip_markers = DatumGetBool(outbox_consumer_column(0, 13, &isnull));
 	consumer->ordered = DatumGetBool(outbox_consumer_column(0, 6, &isnull));
 	consumer->max_attempts = DatumGetInt32(outbox_consumer_column(0, 7, &isnull));
 	consumer->ack_wait_ms = DatumGetInt32(outbox_consumer_column(0, 8, &isnull));
@@ -377,7 +357,7 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 		return false;
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, COALESCE(s.route, s.stream) || '/' || s.durable"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	if (SPI_processed == 0)

@@ -23,7 +23,8 @@ typedef enum Outcome
 	DUPLICATE,
 	FAILED,
 	PARKED,
-	SCHEDULED					/* no event yet: the stream delivers it in its time */
+	HELD,						/* it waits in outbox.parked_message for its turn */
+	SKIPPED						/* no event: a schedule that the stream delivers in its time, or a marker */
 } Outcome;
 
 /* A message in a transaction. */
@@ -54,8 +55,23 @@ extern void outbox_consumer_accept(const Consumer *consumer, Handled *items, int
 extern void outbox_consumer_unaccept(const Consumer *consumer, const Handled *items, int count);
 extern void outbox_consumer_record_position(const Consumer *consumer);
 extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure);
-extern void outbox_consumer_record_recovery(const Consumer *consumer, uint64 sequence);
-extern void outbox_consumer_park(const Consumer *consumer, Datum message, int count, const OutboxConsumerFailure *failure);
+
+/* consumer_parked.c */
+
+/* Whether an earlier message of its aggregate was set aside, so that this one must follow it. */
+extern bool outbox_consumer_is_held(const Consumer *consumer, const QueuedMessage *queued);
+
+/* Stores the message and returns PARKED or HELD, unless it is a DUPLICATE. A message that only follows another has 0 attempts. */
+extern Outcome outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const OutboxConsumerFailure *failure);
+
+/* In a transaction of its own, records that the retry of a message begins, and sets holds and retry_at. False: none is due. */
+extern bool outbox_consumer_next_retry(Consumer *consumer, int64 *id);
+
+/* Locks and reads that message. False: it was discarded. */
+extern bool outbox_consumer_read_retry(int64 id, Datum *message);
+
+/* A failure without a code is a success. Returns how many messages were parked. */
+extern int64 outbox_consumer_record_retry(int64 id, const OutboxConsumerFailure *failure);
 
 /* Monitors read this text, so it must not quote a message or a handler's error. */
 extern void outbox_consumer_say(Consumer *consumer, const char *error);

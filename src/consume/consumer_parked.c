@@ -1,0 +1,95 @@
+/*
+ * consumer_parked.c
+ *	  Messages that leave the worker's memory for outbox.parked_message.
+ *
+ * The functions of sql/install/68-subscribe-policies.sql apply the poison policy. They decide
+ * whether a message is parked or waits for another attempt, and which one is retried next.
+ */
+#include "consume/consumer_store.h"
+
+#include "catalog/pg_type.h"
+#include "utils/builtins.h"
+#include "utils/datum.h"
+
+#include "runtime/clock.h"
+
+bool
+outbox_consumer_is_held(const Consumer *consumer, const QueuedMessage *queued)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid types[2] = {INT4OID, INT8OID};
+	Datum values[2] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) queued->key)};
+
+	if (!consumer->holds)
+		return false;
+	outbox_consumer_run_own(&plan, "SELECT FROM outbox.consumer_holder($1, $2) h WHERE h.held_key IS NOT NULL", 2, types, values);
+	return SPI_processed > 0;
+}
+
+Outcome
+outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const OutboxConsumerFailure *failure)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid types[6] = {INT4OID, consumer->message_type, INT8OID, INT4OID, TEXTOID, TEXTOID};
+	Datum values[6] = {Int32GetDatum(consumer->id), item->value, Int64GetDatum((int64) item->message->key), Int32GetDatum(attempts),
+					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
+	bool isnull;
+
+	/* The inbox takes it as if it were done, so that a repetition is a duplicate. */
+	outbox_consumer_accept(consumer, item, 1);
+	if (item->result == DUPLICATE)
+		return DUPLICATE;
+	consumer->holds = true;
+	consumer->retry_at = 0;
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_set_aside($1, $2, $3, $4, $5, $6)", 6, types, values);
+	return DatumGetBool(outbox_consumer_column(0, 1, &isnull)) ? PARKED : HELD;
+}
+
+bool
+outbox_consumer_next_retry(Consumer *consumer, int64 *id)
+{
+	static SPIPlanPtr plan = NULL;
+	/* All rows are reviewed when a process starts, and when somebody has retried or discarded some. */
+	static int64 reviewed = -1;
+	Oid types[2] = {INT4OID, BOOLOID};
+	Datum values[2] = {Int32GetDatum(consumer->id), BoolGetDatum(reviewed != consumer->parked_seen)};
+	bool isnull;
+	int64 delay;
+
+	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
+	outbox_consumer_run_own(&plan, "SELECT n.holds, n.delay_us, n.id FROM outbox.consumer_next_retry($1, $2) n", 2, types, values);
+	consumer->holds = DatumGetBool(outbox_consumer_column(0, 1, &isnull));
+	delay = DatumGetInt64(outbox_consumer_column(0, 2, &isnull));
+	consumer->retry_at = isnull ? PG_INT64_MAX : outbox_clock_now() + delay;
+	*id = DatumGetInt64(outbox_consumer_column(0, 3, &isnull));
+	outbox_consumer_commit();
+	reviewed = consumer->parked_seen;
+	return !isnull;
+}
+
+bool
+outbox_consumer_read_retry(int64 id, Datum *message)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid type = INT8OID;
+	Datum value = Int64GetDatum(id);
+	bool isnull;
+
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retry_message($1)", 1, &type, &value);
+	value = outbox_consumer_column(0, 1, &isnull);
+	if (!isnull)
+		*message = datumCopy(value, false, -1);
+	return !isnull;
+}
+
+int64
+outbox_consumer_record_retry(int64 id, const OutboxConsumerFailure *failure)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid types[4] = {INT8OID, BOOLOID, TEXTOID, TEXTOID};
+	Datum values[4] = {Int64GetDatum(id), BoolGetDatum(failure->counted), CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
+	bool isnull;
+
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retried($1, $2, NULLIF($3, ''), $4)", 4, types, values);
+	return DatumGetInt64(outbox_consumer_column(0, 1, &isnull));
+}

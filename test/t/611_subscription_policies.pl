@@ -1,0 +1,129 @@
+# What a failing message does to the later messages of its aggregate under each poison_policy,
+# and that other aggregates go on however many of those there are.
+
+use strict;
+use warnings;
+
+use OutboxTest;
+use Test::More;
+
+my $db = 'postgres';
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
+jit = off
+outbox.retry_base_delay = 10ms
+outbox.retry_max_delay = 100ms
+CONF
+
+sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+sub alter { my ($arguments) = @_; return sql("SELECT outbox.alter_subscription('OUTBOX', 'd', $arguments)") }
+sub retry { my ($id) = @_; return sql("SELECT outbox.retry_parked('OUTBOX', 'd', " . ($id // 'NULL') . ')') }
+sub refuse { my @events = @_; return sql("DELETE FROM refused; INSERT INTO refused SELECT unnest('{" . join(',', @events) . "}'::text[])") }
+
+# The event a1 has the type a1 and the aggregate a.
+sub enqueue
+{
+	my @events = @_;
+
+	return sql("SELECT count(outbox.enqueue('order', left(e, 1), e, '{}', subject => 'outbox.' || e)) FROM unnest('{" . join(',', @events) . "}'::text[]) e");
+}
+
+# Waits for these effects, in the order of each aggregate, and these parked messages.
+sub shows
+{
+	my ($effects, $parked, $name) = @_;
+	my $query = q{
+		SELECT (SELECT string_agg(event, ' ' ORDER BY left(event, 1), n) FROM effects),
+		       (SELECT string_agg(substr(subject, 8) || CASE WHEN retry THEN '?' ELSE '' END, ' ' ORDER BY stream_sequence) FROM outbox.parked_messages)};
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	return ok(wait_for_query($node, $db, $query, expected => "$effects|$parked", timeout => 30), $name) || diag(sql($query));
+}
+
+sub begin_case
+{
+	my ($options, @refused) = @_;
+
+	alter($options);
+	sql('DELETE FROM effects');
+	return refuse(@refused);
+}
+
+sql(q{
+	CREATE TABLE effects (n serial, event text);
+	CREATE TABLE refused (event text);
+	CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+	BEGIN
+		INSERT INTO effects (event) VALUES (substr(m.subject, 8));
+		IF 'end' IN (TABLE refused) AND m.event_type = 'a1' THEN
+			PERFORM pg_terminate_backend(pg_backend_pid());
+		ELSIF substr(m.subject, 8) IN (TABLE refused) THEN
+			RAISE 'refused';
+		END IF;
+	END $$;
+	SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', max_attempts => 2, batch_size => 10)});
+
+begin_case(q{poison_policy => 'park'}, qw(a1 a3));
+enqueue(qw(a1 a2 b1));
+shows('b1', 'a1 a2', 'park: the later message is parked too');
+$node->restart;
+enqueue(qw(a3 a4 b2));
+shows('b1 b2', 'a1 a2 a3 a4', '... also after a restart');
+is(retry(q{(SELECT id FROM outbox.parked_messages WHERE event_type = 'a2')}), 4, 'one message is retried with its aggregate');
+shows('b1 b2', 'a1 a2 a3 a4', '... and does not pass the one that still fails');
+refuse('a3');
+retry();
+shows('a1 a2 b1 b2', 'a3 a4', 'a retry stops at the message that fails');
+sql(q{SELECT outbox.discard_parked('OUTBOX', 'd', id) FROM outbox.parked_messages WHERE event_type = 'a3'});
+retry();
+enqueue('a5');
+shows('a1 a2 a4 a5 b1 b2', '', 'the aggregate goes on when that one is discarded');
+
+# The worker holds 64 messages in memory.
+my @many = map { "a$_" } 2 .. 100;
+begin_case(q{poison_policy => 'block'}, 'a1');
+enqueue('a1', @many, 'b1');
+shows('b1', '', 'block: the aggregate waits, nothing is parked, and others go on');
+$node->restart;
+enqueue(qw(a101 b2));
+shows('b1 b2', '', '... also after a restart');
+is(sql(q{SELECT string_agg(reason, ' ') FROM outbox.health() WHERE reason IN ('subscription_failing', 'messages_parked')}),
+	'subscription_failing', 'health() says that the handler fails');
+is(sql('SELECT last_error FROM outbox.subscriptions'), 'refused', '... and the view says why');
+is(sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')}), 0, 'waiting messages are not discarded');
+is((sqlstates($node, $db, q{SELECT outbox.unsubscribe('OUTBOX', 'd')}))[0][0], '55000', '... or dropped by unsubscribe()');
+refuse();
+shows("a1 @many a101 b1 b2", '', 'they are handled in order when the handler succeeds');
+is(sql('SELECT last_error FROM outbox.subscriptions'), '', '... and the error is gone');
+
+begin_case(q{poison_policy => 'block'}, 'a1');
+enqueue(qw(a1 a2));
+wait_for_query($node, $db, 'SELECT count(*) = 2 FROM outbox.parked_message') or die 'nothing waits';
+refuse('end');
+shows('', 'a1', 'block: a message that keeps ending the worker is parked');
+sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')});
+shows('a2', '', '... and its aggregate waits until it is discarded');
+
+begin_case(q{poison_policy => 'skip', max_attempts => 100000}, 'a1');
+enqueue('a1', @many, 'b1');
+shows('b1', '', 'skip: other aggregates go on while a message with many followers is retried');
+alter('max_attempts => 2');
+shows("@many b1", 'a1', '... and its followers go on when it is parked');
+alter(q{poison_policy => 'park'});
+enqueue('a101');
+shows("@many b1", 'a1 a101', 'a message that was parked before holds its aggregate under park');
+sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')});
+
+begin_case(q{poison_policy => 'park'}, 'a1');
+enqueue('a1');
+shows('', 'a1', 'a message of a known aggregate is parked');
+sql(q{ALTER SYSTEM SET outbox.envelope = 'bare'});
+$node->restart;
+enqueue(qw(a2 a3));
+shows('', 'a1 a2 a3', 'bare events may belong to it, and are parked behind it');
+refuse();
+retry();
+shows('a1 a2 a3', '', '... and are retried in order');
+
+check_no_crash($node);
+done_testing();
