@@ -56,7 +56,7 @@ sub load_evidence
 	load_forgotten($evidence, $_) foreach @{ $evidence->{forks} };
 	$evidence->{dumps} = [ map { restore($chaos, $_) } grep { $_ } (reverse @{ $chaos->{dumps} // [] })[ 0 .. $MOST_RESTORES - 1 ] ];
 	load_messages($evidence, $chaos);
-	wait_until(60, sub { load_effects($evidence, $chaos); !unhandled($evidence) });
+	wait_until(60, sub { $chaos->retry_parked; load_effects($evidence, $chaos); !unhandled($evidence) });
 	$evidence->{samples} = [ read_samples("$chaos->{folder}/health") ];
 	load_logs($evidence, $chaos);
 	note(join(', ', map { my $part = $evidence->{$_}; (ref($part) eq 'HASH' ? keys %$part : @$part) . " $_" }
@@ -196,7 +196,8 @@ sub restore
 	# It is the copy's relay that reports this, once it has started.
 	wait_for_query($node, $db, q{SELECT bool_or(reason = 'not_armed') FROM outbox.health()});
 	my ($facts) = rows($node, $db, q{
-		SELECT (SELECT string_agg(coalesce(reason, verdict), ' ') FROM outbox.health()), (SELECT count(*) FROM effects), (SELECT count(*) FROM outbox.inbox),
+		SELECT (SELECT string_agg(coalesce(reason, verdict), ' ') FROM outbox.health()), (SELECT count(*) FROM effects),
+			(SELECT count(*) FROM outbox.inbox) - (SELECT count(*) FROM outbox.parked_message),
 			(SELECT string_agg(file, ' ') FROM outbox.archive_files)}, qw(health effects inbox files));
 
 	return { %$dump, %$facts, name => $db, files => { map { basename($_) => 1 } split(' ', $facts->{files}) },

@@ -287,6 +287,23 @@ sub pause_subscription
 	return sub { $self->sql(q{SELECT outbox.resume_subscription('OUTBOX', 'chaos')}) };
 }
 
+# The handler fails for one event in 16, and an operator then retries what was parked.
+sub poison_handler
+{
+	my ($self, $fault) = @_;
+	my $digit = sprintf('%x', 16 * $fault->{numbers}[0]);
+
+	eval { $self->sql("INSERT INTO handler_fails VALUES ('$digit')") };
+	return sub { $self->sql('DELETE FROM handler_fails'); $self->retry_parked };
+}
+
+sub retry_parked
+{
+	my ($self) = @_;
+
+	return $self->sql('SELECT outbox.retry_parked(stream, durable) FROM outbox.subscriptions');
+}
+
 sub purge
 {
 	my ($self) = @_;

@@ -27,7 +27,7 @@ my $NEVER = 9**9**9;
 my @broker = qw(not_connected stream_trouble circuit_open);
 my @relay = (@broker, qw(backlog_late not_armed paused events_retried relay_missing relays_off relay_starting relay_frozen relay_waits_for_lock tables_locked));
 my @poison = qw(dead_letters aggregates_blocked);
-my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing));
+my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing messages_parked));
 
 # The silences that are long enough to matter, as [ first time, last time ].
 sub silences

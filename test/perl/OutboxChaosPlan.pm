@@ -61,6 +61,7 @@ sub shape_of
 		wal_writer_delay => pick($random, '200ms', '10s'),
 		poison => pick($random, 0.005, 0.03),
 		async => pick($random, 0.3, 0.99),
+		subscription_policy => pick($random, qw(skip block park)),
 	};
 }
 
@@ -150,6 +151,7 @@ my %lanes = (
 	],
 	routes => [ 8, [ 3, 'change_route', 0, 0 ], [ 1, 'share_stream', 1, 8 ], ],
 	consumer => [ 8, [ 2, 'terminate_consumer', 0, 0 ], [ 2, 'freeze_consumer', 0.2, 4 ], [ 1, 'pause_subscription', 0.5, 4 ], ],
+	handler => [ 5, [ 1, 'poison_handler', 1, 6 ], ],
 	upkeep => [ 8, [ 2, 'purge', 0, 0 ], [ 2, 'query_standby', 0, 0 ], ],
 	dumps => [ 30, [ 1, 'take_dump', 0, 0 ], ],
 	clock => [ 30, [ 1, 'step_clock', 1, 10 ], ],

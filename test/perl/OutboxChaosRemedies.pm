@@ -81,6 +81,7 @@ sub apply_remedies
 	my @wiped = keys %{ $self->{wiped} };
 
 	$self->follow('dead_letters') if $says{dead_letters};
+	eval { $self->retry_parked } if $says{messages_parked};
 	# Otherwise the relay takes 20 seconds to see that a stream has room again.
 	eval { $self->sql('SELECT pg_reload_conf()') } if $says{storage_nearly_full};
 	$self->follow('messages_missed|messages_in_doubt', @wiped) if @wiped && ($says{messages_missed} || $says{messages_in_doubt});

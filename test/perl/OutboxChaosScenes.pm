@@ -40,7 +40,7 @@ my %outages = (
 	no_relays => ['relays_off'],
 	pause_all => ['paused'],
 	pause_subscription => ['subscription_paused'],
-	break_handler => ['subscription_failing'],
+	break_handler => [qw(subscription_failing messages_parked)],
 	block_handler => [qw(subscription_stopped subscription_failing)],
 );
 

@@ -127,25 +127,27 @@ sub prepare_database
 {
 	my ($self) = @_;
 	my $partitions = $self->{deployment}{partitions};
-	my $options = q{max_attempts => 10000, ack_wait => '2 s'};
+	my $policy = $self->{shape}{subscription_policy};
+	# Under skip a parked message would lose its place, so none is parked.
+	my $options = "ack_wait => '2 s', max_attempts => " . ($policy eq 'skip' ? 10000 : 3);
 
 	$self->{node}->safe_psql(DATABASE, <<'SQL');
 SELECT outbox.grant_operator('operator');
 CREATE TABLE effects (n bigserial PRIMARY KEY, event_id uuid, stream text, stored timestamptz, body text);
 GRANT SELECT ON effects TO watcher;
-CREATE TABLE handler_fails ();
+CREATE TABLE handler_fails (ids text DEFAULT '');
 CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-	IF EXISTS (SELECT FROM public.handler_fails) THEN
+	IF EXISTS (SELECT FROM public.handler_fails WHERE md5(m.event_id::text) ^@ ids) THEN
 		RAISE 'the handler fails';
 	END IF;
 	INSERT INTO public.effects (event_id, stream, stored, body) VALUES (m.event_id, m.stream, m.published_at, md5(m.data));
 END $$;
 SQL
 	$self->{node}->safe_psql(DATABASE, "SELECT outbox.subscribe('$_', 'chaos', 'public.handle', $options)") foreach grep { !/^PARTS/ } @{ $self->{streams} };
-	return if !$partitions;
-	$self->{node}->safe_psql(DATABASE, "SELECT outbox.subscribe_partitions('PARTS', 'chaos', 'public.handle', 3, $options)");
-	$self->route('odd', $partitions);
+	$self->{node}->safe_psql(DATABASE, "SELECT outbox.subscribe_partitions('PARTS', 'chaos', 'public.handle', 3, $options)") if $partitions;
+	$self->{node}->safe_psql(DATABASE, "SELECT outbox.alter_subscription(stream, durable, poison_policy => '$policy') FROM outbox.subscriptions");
+	$self->route('odd', $partitions) if $partitions;
 	return;
 }
 
