@@ -2589,6 +2589,30 @@ ALTER TABLE outbox.subscription_failure ADD error_code text;
 
 -- ---- sql/install/65-inbox.sql
 
+CREATE OR REPLACE FUNCTION outbox.inbox_sweep(first_page bigint, pages integer) RETURNS bigint
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    now timestamptz := outbox.steady_time();
+    shortest interval := (SELECT least(outbox.inbox_default_retention(), min(c.retention)) FROM outbox.inbox_consumer c);
+    swept bigint;
+BEGIN
+    IF first_page = 0 THEN
+        DELETE FROM outbox.discarded_message d WHERE NOT d.accepted_at <@ (
+            SELECT outbox.stamps_since(
+                now - least(greatest(outbox.inbox_default_retention(), max(c.retention)), '1000 years'))
+            FROM outbox.inbox_consumer c);
+    END IF;
+    WITH own AS MATERIALIZED (
+        SELECT c.consumer, outbox.stamps_since(now - least(c.retention, '1000 years')) AS recent FROM outbox.inbox_consumer c WHERE c.retention IS NOT NULL
+    )
+    DELETE FROM outbox.inbox i
+    WHERE i.ctid >= format('(%s,0)', first_page)::tid AND i.ctid < format('(%s,0)', first_page + pages)::tid
+      AND NOT i.accepted_at <@ (SELECT outbox.stamps_since(now - shortest))
+      AND NOT i.accepted_at <@ coalesce((SELECT o.recent FROM own o WHERE o.consumer = i.consumer),
+                                        (SELECT outbox.stamps_since(now - outbox.inbox_default_retention())));
+    GET DIAGNOSTICS swept = ROW_COUNT;
+    RETURN swept;
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{inbox_configure, inbox_forget}'::name[]);
@@ -2774,7 +2798,7 @@ BEGIN
     -- A consumer locks its row here before it writes to any of the other tables.
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
-        DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own);
+        PERFORM outbox.discard_messages(own, NULL, true);
         -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
         PERFORM outbox.inbox_forget(name)
         FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
@@ -2904,8 +2928,7 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.waits;
-    GET DIAGNOSTICS chosen = ROW_COUNT;
+    chosen := outbox.discard_messages(own, id, false);
     -- Other messages may have waited for these. Without the library there is no worker to tell.
     IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
         PERFORM outbox.tell_consumers(false);
@@ -3518,6 +3541,68 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{consumer_holder, consumer_is_first, consumer_retry_at, consumer_warn_parked, consumer_set_aside,
              consumer_review, consumer_retried, consumer_next_retry, consumer_retry_message}'::name[]);
 
+-- ---- sql/install/69-handled-by.sql
+
+CREATE INDEX parked_message_event ON outbox.parked_message (((message).event_id));
+CREATE TABLE outbox.discarded_message (
+    event_id     uuid,
+    accepted_at  timestamptz,
+    discarded_at timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    PRIMARY KEY (event_id, accepted_at)
+);
+COMMENT ON TABLE outbox.discarded_message IS 'the entries of the inbox whose messages were parked and then discarded';
+SELECT pg_catalog.pg_extension_config_dump('outbox.discarded_message', '');
+CREATE FUNCTION outbox.discard_messages(subscriptions integer[], id bigint, also_waiting boolean) RETURNS bigint
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH gone AS (
+        DELETE FROM outbox.parked_message p
+        WHERE p.subscription = ANY ($1) AND ($2 IS NULL OR p.id = $2) AND ($3 OR NOT p.waits)
+        RETURNING p.subscription, (p.message).event_id
+    ), noted AS (
+        INSERT INTO outbox.discarded_message (event_id, accepted_at)
+        SELECT i.event_id, i.accepted_at
+        FROM gone g JOIN outbox.subscription s ON s.id = g.subscription,
+             LATERAL (SELECT * FROM outbox.inbox i
+                      WHERE i.consumer = outbox.inbox_of(s) AND i.event_id = g.event_id LIMIT 1) i
+        ON CONFLICT DO NOTHING
+    )
+    SELECT count(*) FROM gone
+$$;
+COMMENT ON FUNCTION outbox.discard_messages IS
+'part of outbox.discard_parked() and unsubscribe(): removes messages that were set aside, and returns their number';
+CREATE FUNCTION outbox.handled_by(event_id uuid)
+RETURNS TABLE (consumer text, state text, since timestamptz, parked_id bigint)
+LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    WITH set_aside AS (
+        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.parked_at, p.id
+        FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+        WHERE (p.message).event_id = $1
+    ), entries AS (
+        SELECT i.consumer, i.accepted_at
+        FROM outbox.inbox_consumers c,
+             LATERAL (SELECT * FROM outbox.inbox i WHERE i.consumer = c.consumer AND i.event_id = $1 LIMIT 1) i
+    )
+    SELECT e.consumer, CASE WHEN d.discarded_at IS NULL THEN 'accepted' ELSE 'discarded' END,
+           coalesce(d.discarded_at, e.accepted_at) AS since, NULL::bigint
+    FROM entries e LEFT JOIN outbox.discarded_message d ON d.event_id = $1 AND d.accepted_at = e.accepted_at
+    WHERE e.accepted_at NOT IN (SELECT o.accepted_at FROM entries o JOIN set_aside a USING (consumer))
+    UNION ALL
+    SELECT a.consumer, CASE WHEN a.waits THEN 'waiting' ELSE 'parked' END, a.parked_at,
+           CASE WHEN NOT a.waits THEN a.id END
+    FROM set_aside a
+    ORDER BY since, consumer
+$$;
+COMMENT ON FUNCTION outbox.handled_by(uuid) IS
+'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it.
+
+- `consumer` is the name in the inbox. A subscription''s name is the column `inbox` of outbox.subscriptions.
+- `state` is accepted, parked, discarded after it was parked, or waiting if the subscription has set it aside for a retry.
+- `since` is when that state began. An event that was accepted by a retry keeps the time when it was first set aside.
+- `parked_id` is the `id` in outbox.parked_messages';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
+
 -- ---- sql/install/70-reset.sql
 
 CREATE OR REPLACE FUNCTION outbox.reset() RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -3534,7 +3619,7 @@ BEGIN
     SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
     WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
       AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
-                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message,
                    inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
     IF emptied IS NOT NULL THEN
         EXECUTE 'TRUNCATE ' || emptied;

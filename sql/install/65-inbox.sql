@@ -245,6 +245,12 @@ DECLARE
     shortest interval := (SELECT least(outbox.inbox_default_retention(), min(c.retention)) FROM outbox.inbox_consumer c);
     swept bigint;
 BEGIN
+    IF first_page = 0 THEN
+        DELETE FROM outbox.discarded_message d WHERE NOT d.accepted_at <@ (
+            SELECT outbox.stamps_since(
+                now - least(greatest(outbox.inbox_default_retention(), max(c.retention)), '1000 years'))
+            FROM outbox.inbox_consumer c);
+    END IF;
     WITH own AS MATERIALIZED (
         SELECT c.consumer, outbox.stamps_since(now - least(c.retention, '1000 years')) AS recent FROM outbox.inbox_consumer c WHERE c.retention IS NOT NULL
     )

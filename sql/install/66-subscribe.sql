@@ -327,7 +327,7 @@ BEGIN
     -- A consumer locks its row here before it writes to any of the other tables.
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
-        DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own);
+        PERFORM outbox.discard_messages(own, NULL, true);
         -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
         PERFORM outbox.inbox_forget(name)
         FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
@@ -487,8 +487,7 @@ DECLARE
     own integer[] := outbox.managed_subscriptions(caller, stream, durable);
     chosen bigint;
 BEGIN
-    DELETE FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND (id IS NULL OR p.id = id) AND NOT p.waits;
-    GET DIAGNOSTICS chosen = ROW_COUNT;
+    chosen := outbox.discard_messages(own, id, false);
     -- Other messages may have waited for these. Without the library there is no worker to tell.
     IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
         PERFORM outbox.tell_consumers(false);
