@@ -2974,6 +2974,9 @@ RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 RETURN outbox.consumer_failure($1, $2, $3, NULL, $4);
 COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
 'unused; the grants in a dump of an earlier version may name it';
+COMMENT ON FUNCTION outbox.consumer_recovered(integer, bigint) IS
+'unused; the grants in a dump of an earlier version may name it';
+COMMENT ON FUNCTION outbox.consumer_park IS 'unused; the grants in a dump of an earlier version may name it';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');

@@ -583,7 +583,7 @@ BEGIN ATOMIC
     DELETE FROM outbox.subscription_failure f WHERE f.subscription = $1 AND f.stream_sequence = $2;
 END;
 COMMENT ON FUNCTION outbox.consumer_recovered(integer, bigint) IS
-'for a subscription''s worker: forgets the failures of a message that is done or parked';
+'unused; the grants in a dump of an earlier version may name it';
 
 CREATE FUNCTION outbox.handler_is_usable(role oid, handler text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -604,7 +604,7 @@ BEGIN
     END IF;
     PERFORM outbox.consumer_recovered(subscription, message.stream_sequence);
 END $$;
-COMMENT ON FUNCTION outbox.consumer_park IS 'for a subscription''s worker: parks a message';
+COMMENT ON FUNCTION outbox.consumer_park IS 'unused; the grants in a dump of an earlier version may name it';
 
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
