@@ -2645,12 +2645,14 @@ COMMENT ON TABLE outbox.parked_message IS
 'messages that were taken from the stream and are not handled yet; outbox.parked_messages shows those that are parked';
 COMMENT ON FUNCTION outbox.subscription_states() IS
 'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
-CREATE FUNCTION outbox.subscription_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+CREATE FUNCTION outbox.subscription_progress(
+    OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint,
+    OUT duplicates bigint, OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint,
+    OUT last_error text, OUT lag interval, OUT rate double precision)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_subscription_progress'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'subscription_progress' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.subscription_progress() IS
-'the lag and rate of the subscriptions that outbox.subscription_states() shows the caller';
+COMMENT ON FUNCTION outbox.subscription_progress() IS 'outbox.subscription_states() with the lag and the rate';
 CREATE FUNCTION outbox.known_progress(OUT id integer, OUT lag interval, OUT rate double precision)
 RETURNS SETOF record LANGUAGE sql VOLATILE ROWS 32 SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC

@@ -131,10 +131,12 @@ RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', '
 COMMENT ON FUNCTION outbox.subscription_states() IS
 'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
 
-CREATE FUNCTION outbox.subscription_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+CREATE FUNCTION outbox.subscription_progress(
+    OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint,
+    OUT duplicates bigint, OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint,
+    OUT last_error text, OUT lag interval, OUT rate double precision)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_progress';
-COMMENT ON FUNCTION outbox.subscription_progress() IS
-'the lag and rate of the subscriptions that outbox.subscription_states() shows the caller';
+COMMENT ON FUNCTION outbox.subscription_progress() IS 'outbox.subscription_states() with the lag and the rate';
 
 -- A query looks up its C functions even if it does not call them, so an older library would fail the whole view.
 CREATE FUNCTION outbox.known_progress(OUT id integer, OUT lag interval, OUT rate double precision)

@@ -49,7 +49,8 @@ PG_FUNCTION_INFO_V1(outbox_subscription_progress);
 /* An idle consumer shows every 5 seconds that it is alive. */
 #define FROZEN_US INT64CONST(12000000)
 
-#define STATES_COLUMNS 12
+/* outbox.subscription_states() has only the first 12. */
+#define STATES_COLUMNS 14
 
 /* --------------------------------------------------------------------- SQL */
 
@@ -85,6 +86,8 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 	int			pid = pg_atomic_read_u32(&subscription->pid);
 	int64 now = outbox_clock_now();
 	int64 alive_at = (int64) pg_atomic_read_u64(&subscription->alive_at);
+	Interval	lag = {0};
+	bool		is_current;
 
 	LWLockAcquire(&database->status_lock, LW_SHARED);
 	values[0] = Int32GetDatum(subscription->id);
@@ -95,6 +98,12 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 	nulls[4] = subscription->server[0] == '\0';
 	values[11] = outbox_text_datum(subscription->last_error);
 	nulls[11] = subscription->last_error[0] == '\0';
+	/* Only a worker that is connected and has just looked can vouch that no message waits. */
+	is_current = subscription->state == OUTBOX_CONSUMER_ACTIVE && now - subscription->rate_at <= FROZEN_US;
+	lag.time = subscription->waiting_since == 0 ? 0 : Max(now - subscription->waiting_since, 0);
+	values[12] = IntervalPGetDatum(&lag);
+	nulls[12] = subscription->waiting_since == 0 && !is_current;
+	values[13] = Float8GetDatum(is_current ? subscription->rate : 0);
 	LWLockRelease(&database->status_lock);
 	if (pid != 0 && alive_at != 0 && now - alive_at > FROZEN_US)
 	{
@@ -109,28 +118,6 @@ put_state(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *s
 	values[8] = Int64GetDatum(pg_atomic_read_u64(&subscription->parked));
 	values[9] = Int64GetDatum(pg_atomic_read_u64(&subscription->held));
 	values[10] = Int64GetDatum(pg_atomic_read_u64(&subscription->pending));
-	if (DatumGetInt32(values[0]) != 0)
-		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
-}
-
-/* Only a worker that is connected and has just looked can vouch that no message waits. */
-static void
-put_progress(ReturnSetInfo *result, OutboxDatabase *database, OutboxSubscription *subscription)
-{
-	Interval	lag = {0};
-	Datum		values[3] = {0, IntervalPGetDatum(&lag)};
-	bool		nulls[3] = {false};
-	int64		now = outbox_clock_now();
-	bool		is_current;
-
-	LWLockAcquire(&database->status_lock, LW_SHARED);
-	is_current = subscription->state == OUTBOX_CONSUMER_ACTIVE && now - subscription->rate_at <= FROZEN_US;
-	if (subscription->waiting_since != 0)
-		lag.time = Max(now - subscription->waiting_since, 0);
-	nulls[1] = subscription->waiting_since == 0 && !is_current;
-	values[0] = Int32GetDatum(subscription->id);
-	values[2] = Float8GetDatum(is_current ? subscription->rate : 0);
-	LWLockRelease(&database->status_lock);
 	if (DatumGetInt32(values[0]) != 0)
 		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
@@ -155,9 +142,9 @@ may_read_all(void)
 	return !OidIsValid(function) || DatumGetBool(OidFunctionCall1(function, NameGetDatum(&view)));
 }
 
-/* Shows a role the same subscriptions as the view does. */
-static Datum
-put_visible(FunctionCallInfo fcinfo, void (*put) (ReturnSetInfo *, OutboxDatabase *, OutboxSubscription *))
+/* outbox.subscription_states(), which shows a role the same subscriptions as the view does. */
+Datum
+outbox_subscription_states(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
@@ -169,16 +156,9 @@ put_visible(FunctionCallInfo fcinfo, void (*put) (ReturnSetInfo *, OutboxDatabas
 		OutboxSubscription *subscription = &database->consumers->subscriptions[i];
 
 		if (sees_all || has_privs_of_role(GetUserId(), subscription->role))
-			put(result, database, subscription);
+			put_state(result, database, subscription);
 	}
 	return (Datum) 0;
-}
-
-/* outbox.subscription_states() */
-Datum
-outbox_subscription_states(PG_FUNCTION_ARGS)
-{
-	return put_visible(fcinfo, put_state);
 }
 
 /* outbox.subscription_progress() is public, so that whoever was granted the view by hand can still read it. */
@@ -189,7 +169,7 @@ outbox_subscription_progress(PG_FUNCTION_ARGS)
 
 	if (!DatumGetBool(DirectFunctionCall2(has_function_privilege_id, ObjectIdGetDatum(states), CStringGetTextDatum("EXECUTE"))))
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, "subscription_states");
-	return put_visible(fcinfo, put_progress);
+	return outbox_subscription_states(fcinfo);
 }
 
 /* -------------------------------------------------------------- the launcher */

@@ -104,12 +104,20 @@ is(is_late(), 1, 'with a warning');
 $holder->quit;
 shows(q{lag = '0'}, 'until it goes on');
 
+# --- a blocked aggregate's messages wait in the database
+sql(q{
+	CREATE FUNCTION refuse(outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'no'; END$$;
+	SELECT outbox.alter_subscription('S', 'd', handler => 'public.refuse', max_attempts => 1, poison_policy => 'block')});
+publish('s.a', 's.a');
+shows(q{held = 0 AND waiting = 2 AND lag BETWEEN '1 s' AND '1 hour'}, 'the lag of a blocked aggregate grows over its retries');
+is(is_late(), 1, 'with a warning');
+sql(q{SELECT outbox.alter_subscription('S', 'd', handler => 'public.handle')});
+shows(q{waiting = 0 AND lag = '0'}, 'until the handler is repaired; parked messages do not count');
+
 # --- no connection
 $nats->stop;
 shows(q{state = 'not connected' AND lag IS NULL}, 'without a connection, nobody knows whether messages wait');
 like(as_role('watcher', 'SELECT outbox.report_html()'), qr/data-l="Lag"[^>]*>unknown</, 'which the report says');
-sql(q{UPDATE outbox.parked_message SET waits = true, taken_at = now() - interval '2 hours'});
-shows(q{lag BETWEEN '2 hours' AND '3 hours' AND waiting = 3}, 'messages that wait in the database for a retry are late, unlike parked ones');
 
 check_no_crash($node);
 done_testing();
