@@ -17,8 +17,6 @@
  */
 #include "consume/consumer_store.h"
 
-#include <signal.h>
-
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
@@ -32,7 +30,6 @@
 #include "utils/resowner.h"
 #include "utils/timeout.h"
 
-#include "broker/signals.h"
 #include "consume/consumer_event.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
@@ -56,32 +53,25 @@ typedef struct MessageGroup
 	int			culprit;		/* the message that the handler has, or -1 */
 } MessageGroup;
 
-static SPIPlanPtr handler_plan = NULL;
-
 /* ------------------------------------------------------------- the handler */
-
-static void
-prepare_handler(const Consumer *consumer)
-{
-	Oid			type = consumer->message_type;
-
-	if (handler_plan != NULL)
-		return;
-	handler_plan = SPI_prepare(psprintf("SELECT %s($1)", consumer->handler), 1, &type);
-	if (handler_plan == NULL || SPI_keepplan(handler_plan) != 0)
-		elog(ERROR, "could not prepare the call of handler \"%s\"", consumer->handler);
-}
 
 /* As the role whose session this is; its statement_timeout and lock_timeout count. */
 static void
 call_handler(const Consumer *consumer, Datum message, bool checked)
 {
+	static SPIPlanPtr plan = NULL;
+	Oid			type = consumer->message_type;
 	int			settings = NewGUCNestLevel();
 
-	prepare_handler(consumer);
+	if (plan == NULL)
+	{
+		plan = SPI_prepare(psprintf("SELECT %s($1)", consumer->handler), 1, &type);
+		if (plan == NULL || SPI_keepplan(plan) != 0)
+			elog(ERROR, "could not prepare the call of handler \"%s\"", consumer->handler);
+	}
 	if (StatementTimeout > 0)
 		enable_timeout_after(STATEMENT_TIMEOUT, StatementTimeout);
-	if (SPI_execute_plan(handler_plan, &message, NULL, false, 0) < 0)
+	if (SPI_execute_plan(plan, &message, NULL, false, 0) < 0)
 		elog(ERROR, "could not call handler \"%s\"", consumer->handler);
 	SPI_freetuptable(SPI_tuptable);
 	if (get_timeout_active(STATEMENT_TIMEOUT))
@@ -308,7 +298,6 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 	QueuedMessage *queued = item->message;
 	pg_atomic_uint64 *const counters[] = {
 		&consumer->self->applied, &consumer->self->duplicates, &consumer->self->failures, &consumer->self->parked};
-	sigset_t	saved;
 
 	if (item->result <= PARKED)
 		pg_atomic_fetch_add_u64(counters[item->result], 1);
@@ -318,9 +307,7 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 		queued->not_before = now + retry_delay(Max(queued->attempts, 1));
 		return;
 	}
-	outbox_signals_block(&saved);
 	broker_consume_finish(consumer->connection, queued->message);
-	outbox_signals_restore(&saved);
 	consumer_queue_done(&consumer->queue, queued);
 }
 
