@@ -168,7 +168,7 @@ prepare_subscribe() {
 
 run_subscribe() {
 	local name runs=0 published=0
-	events=$(pick 10000 40000 100000)
+	events=$(pick 10000 25000 100000)
 	inbox_rows=$(pick 100000 1000000 10000000)
 	live_seconds=$(pick 2 4 6)
 	prepare_subscribe
