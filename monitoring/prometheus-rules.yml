@@ -43,7 +43,7 @@ groups:
           summary: "subscription {{ $labels.stream }}/{{ $labels.durable }} of database {{ $labels.datname }} is {{ $value | humanizeDuration }} behind"
           description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxSubscriptionStopped
-        expr: outbox_subscription_state_info{state!~"active|paused"}
+        expr: outbox_subscription_state_info{state!~"active|paused"} and on (instance, datname) outbox_health_reason_active{reason="subscription_stopped"}
         for: 1m
         labels: {severity: critical}
         annotations:

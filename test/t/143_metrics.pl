@@ -139,6 +139,21 @@ like($sql_metrics, qr/^sql_outbox_stream_published_events_total\{.*stream="OUTBO
 my $rules = slurp_file("$monitoring/prometheus-rules.yml");
 my ($out, $err) = run_command([ 'promtool', 'check', 'rules', "$monitoring/prometheus-rules.yml" ]);
 like("$out$err", qr/SUCCESS: 9 rules found/, 'promtool accepts the rules');
+append_to_file("$dir/standby.yml", <<"EOC");
+rule_files: ["$monitoring/prometheus-rules.yml"]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'outbox_subscription_state_info{instance="primary", datname="d", state="not running"}', values: 1 1 1}
+      - {series: 'outbox_health_reason_active{instance="primary", datname="d", reason="subscription_stopped"}', values: 1 1 1}
+      - {series: 'outbox_subscription_state_info{instance="standby", datname="d", state="not running"}', values: 1 1 1}
+      - {series: 'outbox_health_reason_active{instance="standby", datname="d", reason="standby"}', values: 1 1 1}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OutboxSubscriptionStopped"})
+        eval_time: 2m
+        exp_samples: [{labels: '{instance="primary"}', value: 1}]
+EOC
+command_ok([ 'promtool', 'test', 'rules', "$dir/standby.yml" ], 'a standby runs no subscription, and that is no alert');
 $rules =~ s/for: \d+m/for: 0s/g;
 $rules =~ s/lag_seconds > 300/lag_seconds > 1/;
 append_to_file("$dir/rules.yml", $rules);
