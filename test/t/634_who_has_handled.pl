@@ -50,6 +50,14 @@ is(sql('SELECT outbox.inbox_sweep(0, 1); SELECT count(*) FROM outbox.discarded_m
 sql(q{UPDATE outbox.discarded_message SET accepted_at = accepted_at - interval '31 days'; SELECT outbox.inbox_sweep(0, 1)});
 is(sql('SELECT count(*) FROM outbox.discarded_message'), 0, 'for as long as the inbox remembers its event');
 
+sql(q{SELECT outbox.alter_subscription('OUTBOX', 'b', poison_policy => 'block')});
+my $blocked = sql(q{SELECT outbox.enqueue('order', '2', 'placed', '{}')});
+my $since = "SELECT since FROM outbox.handled_by('$blocked') WHERE state = 'waiting'";
+wait_for_query($node, $db, "SELECT EXISTS ($since)") or die 'the message does not wait';
+my ($first, $attempts) = split(/\|/, sql("SELECT ($since), attempts FROM outbox.parked_message"));
+wait_for_query($node, $db, "SELECT attempts > $attempts FROM outbox.parked_message") or die 'the message is not retried';
+is(sql($since), $first, 'a further attempt does not change since when a message waits');
+
 sql(q{INSERT INTO outbox.inbox (consumer, event_id) SELECT 'many' || i % 3, gen_random_uuid() FROM generate_series(1, 50000) i; ANALYZE outbox.inbox});
 my ($plan) = sql("SELECT count(*) FROM outbox.handled_by($event); SELECT count(*) FROM outbox.handled_by($event); EXPLAIN (ANALYZE, BUFFERS) SELECT * FROM outbox.handled_by($event)") =~ /Buffers: (.*)/;
 my $pages = 0;
