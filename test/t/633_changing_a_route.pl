@@ -12,7 +12,7 @@ my $db = 'postgres';
 
 sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub await { my ($query) = @_; return wait_for_query($node, $db, $query) || die "timed out: $query" }
-sub await_idle { return await(q{SELECT bool_and(state = 'active' AND pending = 0 AND held = 0) FROM outbox.subscriptions}) }
+sub await_idle { return await(q{SELECT bool_and((lag = '0') IS TRUE) FROM outbox.subscriptions}) }
 
 # Returns the subscriptions that an operator's call warns of, and undoes the call.
 sub warned_of
