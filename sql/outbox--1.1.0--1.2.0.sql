@@ -2761,7 +2761,7 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
 - `max_attempts` is the number of failures after which a message is parked.
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
-- `batch_size` is the most messages in one transaction. Each runs in a subtransaction.
+- `batch_size` is the most messages in one transaction.
 - `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
 CREATE OR REPLACE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -3270,6 +3270,10 @@ BEGIN
     -- The lock waits for the workers' transactions. They take no more messages until this one ends.
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
     FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
         PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
         WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
@@ -3317,7 +3321,8 @@ An empty `subject` or `inbox` restores the default. It has the options of outbox
 
 - `poison_policy` is skip (the default), park or block. See docs/consuming.md.
 - `inbox` is the name in the inbox, by default `stream/durable`. The entries of the former name are copied to it.
-- `skip_markers` skips the messages with the header `Nats-Marker-Reason`, which NATS leaves for removed messages';
+- `skip_markers` skips the messages with the header `Nats-Marker-Reason`, which NATS leaves for removed messages.
+  It also discards the markers that are already set aside';
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);

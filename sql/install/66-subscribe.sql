@@ -275,7 +275,7 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
 - `max_attempts` is the number of failures after which a message is parked.
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
-- `batch_size` is the most messages in one transaction. Each runs in a subtransaction.
+- `batch_size` is the most messages in one transaction.
 - `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
 
 CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer

@@ -320,6 +320,9 @@ note_row(OutboxDatabase *database, const Row *row)
 		return false;
 	if (!row->wanted || place->revision != row->revision)
 		pg_atomic_write_u32(&place->must_leave, 1);
+	/* The worker is replaced because of the change, so its messages must not be suspected of having ended it. */
+	if (place->revision != 0 && place->revision != row->revision)
+		pg_atomic_write_u32(&place->timed_out, 1);
 	place->revision = row->revision;
 	place->role = row->role;
 	place->wanted = row->wanted;

@@ -82,6 +82,15 @@ becomes('SELECT count(*) = 2 FROM effects', 'options are changed one by one whil
 as_service(alter(q{inbox => 'billing'}) . q{SELECT outbox.unsubscribe('OUTBOX', 'd', forget => true)});
 is(sql('SELECT consumer, count(*) FROM outbox.inbox GROUP BY 1'), 'billing|2', 'a consumer cannot empty an inbox by naming it');
 
+sql(q{
+	CREATE FUNCTION refuse(outbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE 'refused'; END $$;
+	SELECT outbox.subscribe('OUTBOX', 'failing', 'public.refuse', subject => 'outbox.order.1.>', max_attempts => 100000)});
+becomes(q{SELECT last_error = 'refused' FROM outbox.subscriptions}, 'a message keeps failing');
+sql(q{SELECT outbox.alter_subscription('OUTBOX', 'failing', max_attempts => 1)});
+becomes('SELECT count(*) = 1 FROM outbox.parked_messages', 'a lower max_attempts parks it');
+is(sql('SELECT last_error FROM outbox.parked_messages'), 'refused', '... for its own error, and not as if it had ended the worker');
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'failing', forget => true)});
+
 sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 2)});
 as_service(q{
 	SELECT outbox.subscribe('ORDERS', 'd', 'public.handle');

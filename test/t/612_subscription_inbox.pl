@@ -45,4 +45,21 @@ has_reached('T', 6);
 is(effects(), 's.old t.new t.marker t.last', 'markers can be skipped');
 is(sql('SELECT missed + doubts + parked FROM outbox.subscriptions'), 0, '... and count as no trouble');
 
+sql(q{
+	SELECT outbox.alter_subscription('T', 'd', skip_markers => false, poison_policy => 'block', max_attempts => 1);
+	ALTER TABLE effects ADD CONSTRAINT no_marker CHECK (sequence <> 7)});
+publish_messages([ 't.key', "Nats-Marker-Reason: MaxAge\r\n", '' ], event('t.key', 4));
+has_reached('T', 8);
+sql(q{SELECT outbox.alter_subscription('T', 'd', skip_markers => true)});
+shows('waiting = 0 AND last_error IS NULL', 'a marker that blocks is skipped too');
+is(effects(), 's.old t.new t.marker t.last t.key', '... and the message behind it is handled');
+
+my $session = $node->background_psql('postgres', on_error_stop => 0);
+$session->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+publish_messages(event('t.meanwhile', 5));
+has_reached('T', 9);
+like(scalar($session->query(qq{SELECT outbox.alter_subscription('T', 'd', inbox => 'other');\n\\echo :SQLSTATE\nROLLBACK})),
+	qr/40001/, 'an inbox is not copied from a snapshot that lacks some of its events');
+$session->quit;
+
 done_testing();
