@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A subscription with default options and a handler that inserts one row. It is compared with
-# bench/peers/consumer.js, with the same work from SQL alone, and with itself under harder conditions.
+# bench/peers/consumer.mjs, with the same work from SQL alone, and with itself under harder conditions.
 # Rates and latencies are taken from the commit times of the rows, in the same way for all.
 
 LIVE_RATE=500
@@ -85,7 +85,7 @@ by_subscription() {
 
 with_filled_inbox() { PGDATABASE=filled by_subscription filled small "$events" "$events" handle; }
 
-node_consumer() { node "$WORK/src/bench/peers/consumer.js" "$1" "$durable" "$2" "$3"; }
+node_consumer() { node "$WORK/src/bench/peers/consumer.mjs" "$1" "$durable" "$2" "$3"; }
 
 by_node() {
 	begin_run
