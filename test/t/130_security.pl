@@ -168,6 +168,8 @@ my @calls = (
 	q{SELECT outbox.inbox_set_version('c', 't', 'trap', 7)}, q{SELECT outbox.inbox_forget('c')}, q{SELECT count(*) FROM outbox.inbox_consumers},
 	q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle')}, q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle', subject => 'a.>', batch_size => 7)},
 	q{SELECT outbox.subscribe_partitions('PARTS', 'trap', 'trap.handle', 2, subject => 'parts.{partition}.>')}, q{SELECT outbox.unsubscribe('PARTS', 'trap')},
+	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', poison_policy => 'park', inbox => 'other')}, q{SELECT outbox.library_fits()},
+	q{SELECT * FROM outbox.handled_by('00000000-0000-0000-0000-000000000001')},
 	q{SELECT outbox.pause_subscription('OUTBOX', 'trap')}, q{SELECT outbox.resume_subscription('OUTBOX', 'trap')},
 	q{SELECT outbox.retry_parked('OUTBOX', 'trap')}, q{SELECT outbox.discard_parked('OUTBOX', 'trap', 1)}, q{SELECT outbox.forget_missed('OUTBOX', 'trap')},
 	q{SELECT count(*) FROM outbox.own_parked_messages}, q{SELECT count(*) FROM outbox.subscriptions}, q{SELECT outbox.unsubscribe('OUTBOX', 'trap', forget => true)},
