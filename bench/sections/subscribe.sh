@@ -14,10 +14,11 @@ prepare_consumers() {
 		BEGIN
 			INSERT INTO effects VALUES (m.event_id, m.aggregate_id, m.payload);
 		END $$;
+		-- With 1000 in place of 999, the same few aggregates would fail again and again.
 		CREATE FUNCTION fail_some(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
 		BEGIN
 			INSERT INTO effects VALUES (m.event_id, m.aggregate_id, m.payload);
-			IF m.stream_sequence % 1000 = 550 AND m.attempt = 1 THEN
+			IF m.stream_sequence % 999 = 550 THEN
 				RAISE 'a bad message';
 			END IF;
 		END $$;
@@ -49,10 +50,10 @@ begin_run() {
 	[ "$PGDATABASE" = filled ] || sql -c 'TRUNCATE outbox.inbox'
 }
 
-# subscribe STREAM HANDLER [OPTION]: leaves the worker's process id in $worker.
+# subscribe STREAM HANDLER: leaves the worker's process id in $worker.
 subscribe() {
 	begin_run
-	sql -c "SELECT outbox.subscribe('$1', '$durable', '$2'${3:+, $3})" >/dev/null
+	sql -c "SELECT outbox.subscribe('$1', '$durable', '$2')" >/dev/null
 	wait_for 30 "SELECT state = 'active' FROM outbox.subscriptions" || die 'the subscription does not start'
 	worker=$(sql -c 'SELECT pid FROM outbox.subscriptions')
 }
@@ -60,10 +61,10 @@ subscribe() {
 # One session does the polling, because starting psql again and again would take the CPU from the worker.
 wait_until_handled() {
 	sql -c "SET statement_timeout = '10min'" -c "DO \$\$ BEGIN
-		WHILE (SELECT sum(applied + parked) FROM outbox.subscription_states() JOIN outbox.subscription USING (id)) < $1 LOOP COMMIT; PERFORM pg_sleep(0.1); END LOOP; END \$\$"
+		WHILE (SELECT sum(applied) FROM outbox.subscription_states() JOIN outbox.subscription USING (id)) < $1 LOOP COMMIT; PERFORM pg_sleep(0.1); END LOOP; END \$\$"
 }
 
-unsubscribe() { sql -c 'SELECT outbox.discard_parked(stream, durable), outbox.unsubscribe(stream, durable) FROM outbox.subscriptions' >/dev/null; }
+unsubscribe() { sql -c 'SELECT outbox.unsubscribe(stream, durable, forget => failures > 0) FROM outbox.subscriptions' >/dev/null; }
 
 # record_rate NAME ROWS
 record_rate() {
@@ -71,19 +72,19 @@ record_rate() {
 	record "$1" "$(sql -c 'SELECT round(count(*) / extract(epoch FROM max(at) - min(at))) FROM effects, pg_xact_commit_timestamp(xmin) at')"
 }
 
-# by_subscription NAME STREAM MESSAGES ROWS HANDLER [OPTION]
+# by_subscription NAME STREAM MESSAGES HANDLER
 by_subscription() {
-	subscribe "$2" "$5" "${6:-}"
+	subscribe "$2" "$4"
 	watch_memory "$worker" "$WORK/memory" &
 	wait_until_handled "$3"
 	record "$1_cpu" "$(divide "$(cpu_us "$worker")" "$3" 1)"
 	unsubscribe
 	wait $!
 	record "$1_memory" "$(divide "$(cat "$WORK/memory")" 1024 1)"
-	record_rate "$1" "$4"
+	record_rate "$1" "$3"
 }
 
-with_filled_inbox() { PGDATABASE=filled by_subscription filled small "$events" "$events" handle; }
+with_filled_inbox() { PGDATABASE=filled by_subscription filled small "$events" handle; }
 
 node_consumer() { node "$WORK/src/bench/peers/consumer.mjs" "$1" "$durable" "$2" "$3"; }
 
@@ -135,10 +136,8 @@ live() {
 }
 
 subscribe_round() {
-	in_turns by_node "by_subscription ours small $events $events handle" by_sql \
-		"by_subscription retried small $events $events fail_some" \
-		"by_subscription parked small $events $((events - events / 1000)) fail_some max_attempts=>1" \
-		with_filled_inbox "by_subscription large large $((10 * events)) $((10 * events)) handle"
+	in_turns by_node "by_subscription ours small $events handle" by_sql "by_subscription failing small $good_events fail_some" \
+		with_filled_inbox "by_subscription large large $((10 * events)) handle"
 	in_turns 'live subscription' 'live node'
 }
 
@@ -163,11 +162,14 @@ prepare_subscribe() {
 	subscribe small keep
 	wait_until_handled "$events"
 	unsubscribe
+	# The later messages of a failing one's aggregate wait until it is parked, which is after the run has ended.
+	good_events=$(sql -c 'SELECT count(*) FILTER (WHERE is_good)
+		FROM (SELECT bool_and(n % 999 <> 550) OVER (PARTITION BY (m).aggregate_id ORDER BY n) AS is_good FROM messages) g')
 	sql -c 'VACUUM ANALYZE'
 }
 
 run_subscribe() {
-	local name runs=0 published=0
+	local name good_events runs=0 published=0
 	events=$(pick 10000 25000 100000)
 	inbox_rows=$(pick 100000 1000000 10000000)
 	live_seconds=$(pick 2 4 6)
@@ -176,7 +178,7 @@ run_subscribe() {
 	record_ratios ratio_node ours node
 	record_ratios ratio_cpu ours_cpu sql_cpu
 	record_ratios ratio_p50 subscription_p50 node_p50
-	for name in retried parked large filled; do
+	for name in failing large filled; do
 		record_ratios "ratio_$name" "$name" ours
 		record_ratios "ratio_${name}_memory" "${name}_memory" ours_memory
 	done
@@ -193,14 +195,14 @@ report_subscribe() {
 
 		A backlog of $events JSON events of 256 bytes over 10,000 aggregates, and a PL/pgSQL handler that inserts one row. Options have their defaults.
 		The Node consumer writes 100 messages in one statement with \`inbox_accept_many\`. CPU and memory are those of the worker, with its threads.
+		Where messages fail, the rate counts the others, except for those that wait behind a failing message of their aggregate.
 
 	TEXT
 	table_head '' 'messages/s' 'CPU, us a message' 'own memory, MB'
 	subscription_row subscription ours
 	table_row 'Node consumer' "$(spread node)" '' ''
 	table_row 'the handler and the inbox from SQL alone' '' "$(spread sql_cpu 1)" ''
-	subscription_row 'one in 1,000 fails once' retried
-	subscription_row 'one in 1,000 is parked, with max_attempts 1' parked
+	subscription_row 'one in 1,000 fails at every attempt' failing
 	subscription_row 'ten times the backlog' large
 	subscription_row "$inbox_rows rows in the inbox" filled
 	cat <<-TEXT
@@ -210,12 +212,11 @@ report_subscribe() {
 	TEXT
 	target 'rate / Node consumer' ratio_node at_least 1
 	target 'CPU / the handler and the inbox from SQL alone' ratio_cpu at_most 3
-	target 'rate if one in 1,000 fails once / without' ratio_retried at_least 0.7
-	target 'rate if one in 1,000 is parked / without' ratio_parked at_least 0.7
+	target 'rate if one in 1,000 fails at every attempt / without' ratio_failing at_least 0.7
 	target "commit to commit at $LIVE_RATE/s, median / Node consumer" ratio_p50 at_most 1
 	target 'rate with ten times the backlog / without' ratio_large at_least 0.8
 	target 'memory with ten times the backlog / without' ratio_large_memory at_most 1.2
 	target "rate with $inbox_rows rows in the inbox / without" ratio_filled at_least 0.8
 	target "memory with $inbox_rows rows in the inbox / without" ratio_filled_memory at_most 1.2
-	plot subscribe 'Handling a backlog' 'messages/s' 'subscription=ours' 'Node consumer=node' 'one in 1,000 fails=retried'
+	plot subscribe 'Handling a backlog' 'messages/s' 'subscription=ours' 'Node consumer=node' 'one in 1,000 fails=failing'
 }
