@@ -3389,6 +3389,24 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.consumer_holder IS
 'for a subscription''s worker: the key behind which a new message must be set aside; null if it may be handled';
+CREATE FUNCTION outbox.consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    holds_all boolean := EXISTS (
+        SELECT FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds AND p.order_key = -1);
+BEGIN
+    RETURN coalesce((
+        SELECT k.n - 1 FROM unnest(order_keys) WITH ORDINALITY k (key, n)
+        WHERE CASE WHEN holds_all OR k.key = -1 THEN (outbox.consumer_holder(subscription, k.key)).held_key
+                   ELSE (SELECT p.order_key FROM outbox.parked_message p
+                         WHERE p.subscription = subscription AND p.holds AND p.order_key = k.key LIMIT 1)
+              END IS NOT NULL
+        ORDER BY k.n LIMIT 1), cardinality(order_keys));
+END $$;
+COMMENT ON FUNCTION outbox.consumer_count_free IS
+'for a subscription''s worker: how many of these messages may be handled before one must be set aside';
 CREATE FUNCTION outbox.consumer_is_first(subscription integer, order_key bigint, id bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 #variable_conflict use_variable
@@ -3426,15 +3444,24 @@ DECLARE
     s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
     holder record := outbox.consumer_holder(subscription, order_key);
     waits boolean := CASE WHEN attempts = 0 THEN s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
-                          ELSE s.poison_policy = 'block' OR attempts < s.max_attempts END;
+                          ELSE s.poison_policy = 'block' OR attempts < s.max_attempts OR error_code = '' END;
+    failed_at timestamptz;
 BEGIN
+    IF error_code = '' THEN
+        SELECT f.error_code, f.last_error, least(greatest(f.failed_at, to_timestamp(0)), clock_timestamp())
+        INTO error_code, error, failed_at FROM outbox.subscription_failure f
+        WHERE f.subscription = subscription AND f.stream_sequence = message.stream_sequence AND attempts > 0;
+    END IF;
+    failed_at := coalesce(failed_at, clock_timestamp());
     INSERT INTO outbox.parked_message (
-        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, due_at)
+        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, parked_at, due_at)
     OVERRIDING SYSTEM VALUE
-    VALUES (outbox.unused_id('parked_message'), subscription, message, attempts, error_code, error,
+    VALUES (outbox.unused_id('parked_message'), subscription, message, attempts,
+            coalesce(error_code, '55000'), coalesce(error, 'an earlier message of its aggregate has failed'),
             coalesce(holder.held_key, nullif(order_key, 0)), waits, waits,
-            order_key <> 0 AND (waits OR s.poison_policy <> 'skip'),
-            CASE WHEN waits AND holder.held_key IS NULL THEN outbox.consumer_retry_at(attempts) END);
+            order_key <> 0 AND (waits OR s.poison_policy <> 'skip'), failed_at,
+            CASE WHEN waits AND holder.held_key IS NULL
+                 THEN failed_at + (outbox.consumer_retry_at(attempts) - clock_timestamp()) END);
     PERFORM outbox.consumer_warn_parked(message, error) WHERE attempts > 0 AND NOT waits;
     RETURN NOT waits;
 END $$;
@@ -3485,6 +3512,7 @@ BEGIN
         UPDATE outbox.parked_message p
         SET attempts = m.attempts, error_code = error_code, last_error = error, retry = false, waits = false,
             holds = p.holds AND m.poison_policy <> 'skip', unfinished = 0, due_at = NULL,
+            message.attempt = CASE WHEN p.waits THEN greatest(m.attempts, 1) ELSE (p.message).attempt END,
             parked_at = CASE WHEN p.waits THEN clock_timestamp() ELSE p.parked_at END
         WHERE p.id = id;
         parked := parked + m.waits::integer;
@@ -3548,8 +3576,9 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_retry_message IS
 'for a subscription''s worker: locks a message for its retry; null if it was discarded';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_holder, consumer_is_first, consumer_retry_at, consumer_warn_parked, consumer_set_aside,
-             consumer_review, consumer_retried, consumer_next_retry, consumer_retry_message}'::name[]);
+    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
+             consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
+             consumer_retry_message}'::name[]);
 
 -- ---- sql/install/69-handled-by.sql
 

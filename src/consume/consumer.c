@@ -300,6 +300,7 @@ take_arrived(const BrokerConsumeStatus *status)
 	if (after.drained_up_to != status->drained_up_to)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
+	consumer.full = after.full;
 	show_progress();
 	outbox_consumer_account_settle(&consumer, &after);
 }

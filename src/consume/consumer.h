@@ -65,6 +65,7 @@ typedef struct Consumer
 	BrokerConsumer *connection; /* NULL: none */
 	bool		running;		/* it has got so far as to receive */
 	int64		stream_created_ns;
+	bool		full;			/* it receives nothing until messages leave the queue */
 	ConsumerQueue queue;
 	ConsumerAccount account;
 	uint64		careful_up_to;	/* messages up to it may have ended a consumer before: see consumer_apply.c */

@@ -39,8 +39,7 @@
 /* A transaction takes no more messages after this time. */
 #define BATCH_US INT64CONST(250000)
 
-/* So many messages behind one that keeps failing can stop the reception of all others, being half of the smallest window. */
-#define MANY_FOLLOWERS 32
+/* A message that may soon succeed stays in memory, because it and its successors are handled faster there. */
 #define FEW_ATTEMPTS 3
 
 /* Messages that share a subtransaction. */
@@ -200,17 +199,6 @@ try_group(const Consumer *consumer, MessageGroup *group, OutboxConsumerFailure *
 	return succeeded;
 }
 
-/* Returns the number of later messages of its aggregate, or 0 if that is unknown or their order does not matter. */
-static int
-count_followers(const QueuedMessage *queued)
-{
-	int			count = 0;
-
-	for (const QueuedMessage *at = queued->next; at != NULL; at = at->next)
-		count += at->key == queued->key;
-	return queued->key == 0 || queued->key == CONSUMER_QUEUE_ANY_AGGREGATE ? 0 : count;
-}
-
 /* Decides what becomes of a message that has failed, and records it. All earlier messages of its aggregate are done. */
 static Outcome
 fail(Consumer *consumer, Handled *item, bool counted_before, const OutboxConsumerFailure *failure)
@@ -218,9 +206,10 @@ fail(Consumer *consumer, Handled *item, bool counted_before, const OutboxConsume
 	QueuedMessage *queued = item->message;
 	int			attempts;
 
+	queued->may_leave = false;
 	item->counted = failure->counted && !counted_before;
 	attempts = queued->attempts + (item->counted ? 1 : 0);
-	if (failure->counted && (attempts >= consumer->max_attempts || (attempts >= FEW_ATTEMPTS && count_followers(queued) >= MANY_FOLLOWERS)))
+	if (failure->counted && attempts >= consumer->max_attempts)
 		return outbox_consumer_set_aside(consumer, item, attempts, failure);
 	outbox_consumer_record_failure(consumer, queued->sequence, item->counted, failure);
 	return FAILED;
@@ -249,7 +238,7 @@ handle(Consumer *consumer, MessageGroup *group, bool counted_before)
 
 /* Decides whether a message is for the handler, which APPLIED says. It may be asked more than once. */
 static Outcome
-screen(const Consumer *consumer, const Handled *item)
+screen(const Consumer *consumer, const Handled *item, bool held)
 {
 	const BrokerReceived *received = item->message->message;
 
@@ -257,7 +246,7 @@ screen(const Consumer *consumer, const Handled *item)
 		return SKIPPED;
 	if (consumer->skip_markers && outbox_consumer_header(received, "Nats-Marker-Reason") != NULL)
 		return SKIPPED;
-	return outbox_consumer_is_held(consumer, item->message) ? HELD : APPLIED;
+	return held ? HELD : APPLIED;
 }
 
 /*
@@ -270,12 +259,16 @@ gather(Consumer *consumer, Handled *items, int max, int64 now)
 	int64		next;
 	int			count = 0;
 	bool		alone = false;
+	uint64		first_held = consumer->holds ? 0 : PG_UINT64_MAX;
 	QueuedMessage *queued;
 
 	while (!alone && count < max && (queued = consumer_queue_next(&consumer->queue, now, &next)) != NULL)
 	{
+		/* The messages come in rising order, so one statement usually answers for the whole group. */
+		if (queued->sequence >= first_held)
+			first_held = outbox_consumer_first_held(consumer, queued, max - count);
 		items[count] = (Handled) {.message = queued, .value = outbox_consumer_message(consumer, queued)};
-		items[count].result = screen(consumer, &items[count]);
+		items[count].result = screen(consumer, &items[count], queued->sequence == first_held || queued->not_before > now);
 		alone = items[count].result != APPLIED || queued->attempts > 0 || queued->not_before != 0;
 		if (!alone || count == 0)
 			consumer_queue_assume_done(items[count++].message);
@@ -305,6 +298,9 @@ settle(Consumer *consumer, const Handled *item, int64 now)
 	{
 		queued->attempts += item->counted ? 1 : 0;
 		queued->not_before = now + retry_delay(Max(queued->attempts, 1));
+		/* Moving is of no use if all later messages would follow, or if the failure is not the message's own. */
+		queued->may_leave = queued->key != CONSUMER_QUEUE_ANY_AGGREGATE && queued->attempts > 0 &&
+			(queued->attempts >= FEW_ATTEMPTS || queued->not_before > now + BATCH_US);
 		return;
 	}
 	broker_consume_finish(consumer->connection, queued->message);
@@ -317,7 +313,7 @@ apply(Consumer *consumer, Handled *items, int max, bool counted_before, int64 no
 {
 	/* Groups shrink when they end early, so that a slow or failing handler wastes little work. */
 	static int	group_size = INT_MAX;
-	static const OutboxConsumerFailure follows = {"55000", "an earlier message of its aggregate has failed", false};
+	static const OutboxConsumerFailure no_failure = {"", "", false};
 	int			count = 0;
 	int			taken;
 	bool		full = false;
@@ -330,7 +326,7 @@ apply(Consumer *consumer, Handled *items, int max, bool counted_before, int64 no
 		int			done = group.items[0].result == APPLIED ? handle(consumer, &group, counted_before) : 1;
 
 		if (held)
-			group.items[0].result = outbox_consumer_set_aside(consumer, group.items, 0, &follows);
+			group.items[0].result = outbox_consumer_set_aside(consumer, group.items, group.items[0].message->may_leave ? group.items[0].message->attempts : 0, &no_failure);
 		for (int i = 0; i < taken; i++)
 			group.items[i].message->provisional = i < done && group.items[i].result != FAILED;
 		count += done;
@@ -366,6 +362,7 @@ note_failed_transaction(Consumer *consumer, int max, QueuedMessage *first, const
 	outbox_consumer_record_failure(consumer, first->sequence, failure->counted, failure);
 	outbox_consumer_commit();
 	outbox_consumer_say(consumer, "");
+	first->may_leave = false;
 	first->attempts += failure->counted ? 1 : 0;
 	first->not_before = now + retry_delay(Max(first->attempts, 1));
 }
@@ -413,13 +410,16 @@ outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
 		(void) outbox_consumer_retry_parked(consumer);
 		now = outbox_clock_now();
 	}
+	/* If nothing can be handled or received, waiting messages move to the table. */
+	if (consumer_queue_next(&consumer->queue, now, next) == NULL)
+		consumer->queue.crowded = consumer->full;
 	first = consumer_queue_next(&consumer->queue, now, next);
 	*next = Min(*next, consumer->retry_at);
 	if (first == NULL)
 		return false;
 	careful = first->sequence <= consumer->careful_up_to;
 	max = careful || consumer->singly > 0 ? 1 : consumer->batch_size;
-	if (careful && !announce_attempt(consumer, first, now))
+	if (careful && first->not_before <= now && !announce_attempt(consumer, first, now))
 		return true;
 	items = MemoryContextAlloc(context, max * sizeof(Handled));
 	PG_TRY();
@@ -462,9 +462,12 @@ retry(const Consumer *consumer, int64 id)
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
 	if (outbox_consumer_read_retry(id, &item.value))
 	{
+		int64		parked;
+
 		succeeded = try_group(consumer, &group, &failure);
-		pg_atomic_fetch_add_u64(&consumer->self->parked, outbox_consumer_record_retry(id, &failure));
-		pg_atomic_fetch_add_u64(succeeded ? &consumer->self->applied : &consumer->self->failures, 1);
+		parked = outbox_consumer_record_retry(id, &failure);
+		pg_atomic_fetch_add_u64(&consumer->self->parked, parked);
+		pg_atomic_fetch_add_u64(succeeded ? &consumer->self->applied : &consumer->self->failures, parked == 0 ? 1 : 0);
 	}
 	outbox_consumer_commit();
 	return succeeded;

@@ -8,22 +8,28 @@
 #include "consume/consumer_store.h"
 
 #include "catalog/pg_type.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/datum.h"
 
 #include "runtime/clock.h"
 
-bool
-outbox_consumer_is_held(const Consumer *consumer, const QueuedMessage *queued)
+uint64
+outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued, int count)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid types[2] = {INT4OID, INT8OID};
-	Datum values[2] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) queued->key)};
+	ArrayBuildState *keys = initArrayResult(INT8OID, CurrentMemoryContext, false);
+	Oid types[2] = {INT4OID, INT8ARRAYOID};
+	Datum values[2] = {Int32GetDatum(consumer->id)};
+	bool isnull;
 
-	if (!consumer->holds)
-		return false;
-	outbox_consumer_run_own(&plan, "SELECT FROM outbox.consumer_holder($1, $2) h WHERE h.held_key IS NOT NULL", 2, types, values);
-	return SPI_processed > 0;
+	for (const QueuedMessage *at = queued; at != NULL && keys->nelems < count; at = at->next)
+		(void) accumArrayResult(keys, Int64GetDatum((int64) at->key), false, INT8OID, CurrentMemoryContext);
+	values[1] = makeArrayResult(keys, CurrentMemoryContext);
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_count_free($1, $2)", 2, types, values);
+	for (int i = DatumGetInt32(outbox_consumer_column(0, 1, &isnull)); i > 0 && queued != NULL; i--)
+		queued = queued->next;
+	return queued == NULL ? PG_UINT64_MAX : queued->sequence;
 }
 
 Outcome

@@ -94,7 +94,7 @@ consumer_queue_next(const ConsumerQueue *queue, int64_t now, int64_t *next)
 
 		if (at->provisional)
 			continue;
-		if (!waits && at->not_before <= now)
+		if (!waits && (at->not_before <= now || (queue->crowded && at->may_leave)))
 			return at;
 		if (!waits && at->not_before < *next)
 			*next = at->not_before;

@@ -20,6 +20,7 @@ typedef struct QueuedMessage
 	uint64_t	key;			/* of its aggregate; 0: it waits for none, and none for it */
 	int			attempts;		/* that failed */
 	int64_t		not_before;		/* of its next attempt */
+	bool		may_leave;		/* it can wait for that attempt outside the queue */
 	void	   *message;		/* the caller's */
 	/* the queue's */
 	struct QueuedMessage *next;
@@ -35,6 +36,7 @@ typedef struct ConsumerQueue
 	QueuedMessage *tail;
 	uint64_t	floor;			/* everything up to it is done */
 	int			waiting;		/* messages that aren't done */
+	bool		crowded;		/* messages that may leave are returned before their time */
 } ConsumerQueue;
 
 /* Forgets all messages; everything up to floor is done. */

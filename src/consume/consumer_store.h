@@ -58,10 +58,16 @@ extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequ
 
 /* consumer_parked.c */
 
-/* Whether an earlier message of its aggregate was set aside, so that this one must follow it. */
-extern bool outbox_consumer_is_held(const Consumer *consumer, const QueuedMessage *queued);
+/*
+ * Finds the first of count messages that must follow an earlier one of its aggregate into the table, and returns its
+ * sequence. If there is none, it returns a sequence after these messages.
+ */
+extern uint64 outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued, int count);
 
-/* Stores the message and returns PARKED or HELD, unless it is a DUPLICATE. A message that only follows another has 0 attempts. */
+/*
+ * Stores the message and returns PARKED or HELD, unless it is a DUPLICATE. The failure has no code if the message has not
+ * failed just now. Then it waits for its next attempt, or follows another message if it has 0 attempts.
+ */
 extern Outcome outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const OutboxConsumerFailure *failure);
 
 /* In a transaction of its own, records that the retry of a message begins, and sets holds and retry_at. False: none is due. */
