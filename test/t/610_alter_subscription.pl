@@ -52,7 +52,7 @@ is(sql(q{SELECT count(*) FROM outbox.health() WHERE reason = 'subscription_faili
 
 sql(q{SELECT outbox.subscribe('OUTBOX', 'orphan', 'public.other', run_as => 'gone_too'); DROP ROLE gone_too});
 is($node->psql($db, q{SELECT outbox.subscribe('OUTBOX', 'orphan', 'public.other')}), 0, 'a superuser subscribes again after the role has gone');
-sql(q{SELECT outbox.unsubscribe('OUTBOX', 'orphan')});
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'orphan', forget => true)});
 
 is(as_service("SELECT $options FROM outbox.subscriptions"), '|public.handle|service|t|10|00:00:30|100|skip|OUTBOX/d|f', 'the defaults');
 as_service(q{SELECT outbox.pause_subscription('OUTBOX', 'd');}
