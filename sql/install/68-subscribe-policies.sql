@@ -14,8 +14,13 @@ BEGIN
         SELECT -1, p.waits INTO held_key, waits FROM outbox.parked_message p
         WHERE p.subscription = subscription AND p.holds LIMIT 1;
     ELSIF order_key <> 0 THEN
+        -- A message of an unknown aggregate is looked for first, because no later message may pass it.
         SELECT p.order_key, p.waits INTO held_key, waits FROM outbox.parked_message p
-        WHERE p.subscription = subscription AND p.holds AND p.order_key IN (order_key, -1) LIMIT 1;
+        WHERE p.subscription = subscription AND p.holds AND p.order_key = -1 LIMIT 1;
+        IF NOT FOUND THEN
+            SELECT p.order_key, p.waits INTO held_key, waits FROM outbox.parked_message p
+            WHERE p.subscription = subscription AND p.holds AND p.order_key = order_key LIMIT 1;
+        END IF;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.consumer_holder IS

@@ -121,9 +121,16 @@ sql(q{ALTER SYSTEM SET outbox.envelope = 'bare'});
 $node->restart;
 enqueue(qw(a2 a3));
 shows('', 'a1 a2 a3', 'bare events may belong to it, and are parked behind it');
+sql('ALTER SYSTEM RESET outbox.envelope');
+$node->restart;
+enqueue('a4');
+shows('', 'a1 a2 a3 a4', '... as is a later message of the aggregate');
+refuse('a2');
+retry();
+shows('a1', 'a2 a3 a4', '... which does not pass a bare event that fails');
 refuse();
 retry();
-shows('a1 a2 a3', '', '... and are retried in order');
+shows('a1 a2 a3 a4', '', '... and all are retried in order');
 
 check_no_crash($node);
 done_testing();
