@@ -3534,7 +3534,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_retried IS
 'for a subscription''s worker: records the result of a retry, and returns how many messages that has parked';
 CREATE FUNCTION outbox.consumer_next_retry(
-    subscription integer, review boolean, OUT id bigint, OUT delay_us bigint, OUT holds boolean)
+    subscription integer, review boolean, OUT id bigint, OUT delay_us bigint, OUT holds boolean, OUT has_room boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
@@ -3546,6 +3546,9 @@ BEGIN
     UPDATE outbox.parked_message p SET due_at = '-infinity'
     WHERE p.subscription = subscription AND p.due_at > (SELECT clock_timestamp() + longest);
     holds := EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds);
+    -- A handler that fails on everything must not copy the stream into this table.
+    has_room := NOT EXISTS (SELECT FROM outbox.parked_message p
+                            WHERE p.subscription = subscription AND p.due_at IS NOT NULL OFFSET 999);
     SELECT p.id, p.due_at INTO m FROM outbox.parked_message p
     WHERE p.subscription = subscription AND p.due_at IS NOT NULL ORDER BY p.due_at, p.id LIMIT 1;
     IF NOT FOUND THEN

@@ -73,6 +73,7 @@ typedef struct Consumer
 
 	/* Its messages in outbox.parked_message. */
 	bool		holds;			/* some may hold back their aggregates */
+	bool		has_room;		/* more failed messages may wait there */
 	int64		retry_at;		/* when the next one is due */
 	uint32		parked_seen;	/* OutboxSubscriptions.parked_changes, when they were last looked at */
 	bool		parked_left;	/* more of them were due then */

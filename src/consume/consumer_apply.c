@@ -394,7 +394,7 @@ announce_attempt(Consumer *consumer, QueuedMessage *queued, int64 now)
 }
 
 bool
-outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
+outbox_consumer_apply(Consumer *consumer, volatile int64 now, int64 *next)
 {
 	QueuedMessage *first;
 	MemoryContext context = CurrentMemoryContext;
@@ -411,8 +411,8 @@ outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next)
 		now = outbox_clock_now();
 	}
 	/* If nothing can be handled or received, waiting messages move to the table. */
-	if (consumer_queue_next(&consumer->queue, now, next) == NULL)
-		consumer->queue.crowded = consumer->full;
+	if (!consumer->has_room || consumer_queue_next(&consumer->queue, now, next) == NULL)
+		consumer->queue.crowded = consumer->full && consumer->has_room;
 	first = consumer_queue_next(&consumer->queue, now, next);
 	*next = Min(*next, consumer->retry_at);
 	if (first == NULL)

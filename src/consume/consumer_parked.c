@@ -63,8 +63,9 @@ outbox_consumer_next_retry(Consumer *consumer, int64 *id)
 	int64 delay;
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
-	outbox_consumer_run_own(&plan, "SELECT n.holds, n.delay_us, n.id FROM outbox.consumer_next_retry($1, $2) n", 2, types, values);
+	outbox_consumer_run_own(&plan, "SELECT n.holds, n.delay_us, n.id, n.has_room FROM outbox.consumer_next_retry($1, $2) n", 2, types, values);
 	consumer->holds = DatumGetBool(outbox_consumer_column(0, 1, &isnull));
+	consumer->has_room = DatumGetBool(outbox_consumer_column(0, 4, &isnull));
 	delay = DatumGetInt64(outbox_consumer_column(0, 2, &isnull));
 	consumer->retry_at = isnull ? PG_INT64_MAX : outbox_clock_now() + delay;
 	*id = DatumGetInt64(outbox_consumer_column(0, 3, &isnull));

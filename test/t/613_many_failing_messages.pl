@@ -74,5 +74,15 @@ is( sql(q{
 	'unordered', '... and in order, where that is wanted');
 is(sql(q{SELECT DISTINCT (message).attempt FROM outbox.parked_message WHERE attempts > 0 AND NOT waits}), 3, 'a parked message keeps the number of its last attempt');
 
+# A handler that fails on everything must not copy the stream into the database.
+sql(q{SELECT outbox.pause_subscription(stream, durable) FROM outbox.subscriptions WHERE durable <> 'skip'});
+sql(q{ALTER SYSTEM RESET outbox.retry_max_delay});
+$node->restart;
+sql(q{SELECT count(outbox.enqueue('order', 'broken' || i, 'bad', '{}')) FROM generate_series(1, 1300) i});
+my $stored = q{(SELECT count(*) FROM outbox.parked_message WHERE waits AND (message).aggregate_id LIKE 'broken%')};
+shows("SELECT $stored >= 1000 AND (held > 32 OR pending = 0) AND lag > '2 s' FROM outbox.subscriptions WHERE durable = 'skip'", 't',
+	'a thousand failed messages move to the table');
+cmp_ok(sql("SELECT $stored"), '<=', 1000 + 64, '... and the others stay in the stream');
+
 check_no_crash($node);
 done_testing();
