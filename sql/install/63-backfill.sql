@@ -599,7 +599,8 @@ COMMENT ON PROCEDURE outbox.backfill IS
 
 It waits while more than 5,000 events are pending, or five times `batch_size` if that is more. It also waits while more
 than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending. It fails if the database is not
-armed, or if row-level security applies to the caller.
+armed, or if row-level security applies to the caller. While it waits for locks, a cancel may have to be repeated:
+PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock timeout.
 
 A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
 calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,

@@ -144,7 +144,8 @@ create_table('stopped', 6);
 app(q{BEGIN; UPDATE stopped SET n = 1 WHERE id = 2; PREPARE TRANSACTION 'stopped'});
 $call = start_backfill('stopped');
 waits_for_row('stopped') or die 'the backfill does not wait';
-admin('SELECT pg_cancel_backend(pid) FROM outbox.backfills WHERE pid IS NOT NULL');
+# PostgreSQL reports a cancel that meets a lock timeout as that timeout, after which the backfill goes on.
+wait_for_query($node, 'postgres', 'SELECT count(pg_cancel_backend(pid)) = 0 FROM outbox.backfills') or die 'the backfill does not end';
 like(finish($call), qr/canceling statement/, 'a backfill can be cancelled');
 ok(reaches('stopped', q{state = 'interrupted' AND pid IS NULL}), '... which the view shows');
 
