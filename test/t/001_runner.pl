@@ -95,6 +95,9 @@ foreach my $names ([qw(result after loss)], [qw(order died crash)])
 ($code, $out, $events) = run_files(2, gave_up => q{wait_until(0.01, sub { !$first }) or die 'no server'; pass();}, good => 'pass();');
 is($code . runs_of('gave_up', $events), '02', 'a file that dies of a timeout is repeated') or diag($out);
 
+($code, $out, $events) = run_files(1, dies => q{pass(); diag('noise') foreach 1 .. 30; die 'the reason';});
+like($out, qr/^---\n(?s:.*)the reason at .*\n(?:.*\n){0,4}failed: dies$/m, 'the end of the output says what a file died of');
+
 ($code, $out, $events) = run_files(2, stuck => q{ok(wait_until(0.01, sub { 0 }), 'a wait');}, empty => '');
 is(runs_of('stuck', $events), 2, 'a file is repeated only once');
 like($out, qr/^failed: empty\nfailed: stuck\n0 passed, 2 failed\n\z/m, 'then it has failed, like one that tests nothing');
