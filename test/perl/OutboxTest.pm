@@ -86,7 +86,7 @@ sub start_cluster
 	my $more = delete $opt{config} // '';
 
 	my @cluster = map {
-		$class->start(name => "n$_", %opt,
+		$class->start(name => "n$_", probe => $more eq '', %opt,
 			config => "cluster { name: test, listen: 127.0.0.1:$routes[$_], routes: [ $routes ] }\n$more")
 	} 0 .. $count - 1;
 
@@ -95,7 +95,7 @@ sub start_cluster
 }
 
 # Waits until all servers of a new cluster know the leader of JetStream. Servers that dial each
-# other at the same moment sometimes never elect one, so such a cluster is started again, empty.
+# other at the same moment sometimes never elect one, or never place a stream, so such a cluster is started again, empty.
 sub await_cluster
 {
 	my ($class, @cluster) = @_;
@@ -103,7 +103,7 @@ sub await_cluster
 
 	foreach my $try (1 .. 5)
 	{
-		return if !OutboxTest::never_within(20, sub { _all_know_leader(@waiting) });
+		return if !OutboxTest::never_within(20, sub { _all_know_leader(@waiting) && _places_a_stream(@waiting) });
 		$_->kill9 foreach @cluster;
 		remove_tree(map { $_->store_dir } @cluster);
 		$_->restart foreach @cluster;
@@ -132,6 +132,17 @@ sub _all_know_leader
 
 	return 0 if @silent && @silent == @servers;
 	return !grep { ($_->try_tool('info', 'NO_SUCH_STREAM'))[2] !~ /does not exist/ } @silent;
+}
+
+# Only a server without further configuration is sure to let the tool create a stream.
+sub _places_a_stream
+{
+	my @servers = @_;
+	my $first = $servers[0];
+
+	return 1 if !$first || !$first->{probe};
+	return 0 if ($first->try_tool('create', 'PROBE', 'probe', '--memory', '--replicas', scalar(@servers)))[0] != 0;
+	return ($first->try_tool('delete', 'PROBE'))[0] == 0;
 }
 
 sub _knows_leader
