@@ -14,7 +14,7 @@ include src/plain.mk
 ARCHIVES = $(call plain_archives,src)
 OBJS = $(patsubst %.c,%.o,$(sort $(filter-out $(foreach folder,$(PLAIN_FOLDERS),src/$(folder)/%) src/tools/%,$(wildcard src/*.c src/*/*.c))))
 
-DATA_built = sql/outbox--$(EXTVERSION).sql
+DATA_built = sql/outbox--$(EXTVERSION).sql outbox-source.sql
 DATA = $(wildcard sql/outbox--*--*.sql)
 
 REGRESS = $(patsubst sql/%.sql,%,$(filter-out sql/outbox--%,$(sort $(wildcard sql/*.sql))))
@@ -62,6 +62,10 @@ src/log/version.o src/control/stats.o src/tools/top/top_options.o src/tools/cli/
 # The install script is made of parts.
 sql/outbox--$(EXTVERSION).sql: $(sort $(wildcard sql/install/*.sql)) outbox.control
 	cat $(filter %.sql,$^) >$@
+
+# So is the kit for a database that can't have the extension. It borrows from the install script.
+outbox-source.sql: sql/source/build sql/source/frame.in $(wildcard sql/source/*.sql sql/install/*.sql) outbox.control
+	sh sql/source/build $(EXTVERSION) $(sort $(wildcard sql/source/*.sql)) >$@ || { rm $@; exit 1; }
 
 # The command outbox-replay: the plain folders, and a few files of its own.
 CLI_OBJS = $(patsubst %.c,%.o,$(wildcard src/tools/*.c src/tools/cli/*.c))

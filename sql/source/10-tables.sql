@@ -1,0 +1,63 @@
+-- ---------------------------------------------------------------- tables
+
+CREATE SCHEMA IF NOT EXISTS outbox;
+
+-- As in the extension, each part names who may do what with its objects.
+CREATE TABLE IF NOT EXISTS outbox.privileges (
+    kind      text NOT NULL,  -- producer, consumer or bridge
+    privilege text NOT NULL,  -- EXECUTE: on all functions of that name; else on a relation
+    object    name NOT NULL,
+    columns   name[],
+    PRIMARY KEY (kind, privilege, object)
+);
+COMMENT ON TABLE outbox.privileges IS 'what outbox.grant_producer() and its like grant';
+DELETE FROM outbox.privileges;
+
+-- CREATE INDEX IF NOT EXISTS would lock out the application's writes even if the index exists. So it runs only once.
+DO $$
+BEGIN
+    IF to_regclass('outbox.source_event') IS NOT NULL THEN
+        RETURN;
+    END IF;
+
+    CREATE TABLE outbox.source_version (
+        protocol integer PRIMARY KEY,
+        kit      text
+    );
+    INSERT INTO outbox.source_version VALUES (1);
+
+    -- With a cache, the numbers of an aggregate's events would not rise in the order of their commits.
+    CREATE SEQUENCE outbox.source_number AS bigint CACHE 1;
+
+    -- The columns from event_id on mean what those of the extension's outbox.log mean.
+    CREATE TABLE outbox.source_event (
+        n                 bigint      PRIMARY KEY DEFAULT nextval('outbox.source_number'),
+        xid               xid8        NOT NULL DEFAULT pg_current_xact_id(),
+        event_id          uuid        NOT NULL UNIQUE,
+        created_at        timestamptz NOT NULL,
+        priority          smallint    NOT NULL,
+        payload_kind      "char"      NOT NULL,  -- j: jsonb, as UTF-8; t: text, in the database's encoding; x: bytea
+        id_given          boolean     NOT NULL,
+        occurred_at       timestamptz,           -- NULL: as created_at
+        not_before        timestamptz,
+        aggregate_version bigint,
+        aggregate_type    text        NOT NULL,
+        aggregate_id      text        NOT NULL,
+        event_type        text        NOT NULL,
+        subject           text,
+        content_type      text,
+        dataschema        text,
+        headers           jsonb,
+        payload           bytea       NOT NULL
+    );
+    CREATE INDEX source_event_xid ON outbox.source_event (xid);
+
+    CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
+END $$;
+COMMENT ON TABLE outbox.source_version IS 'one row: the protocol that a sidecar must speak, and the version of the kit';
+COMMENT ON SEQUENCE outbox.source_number IS 'numbers of events; those of rolled-back transactions are never used';
+COMMENT ON TABLE outbox.source_event IS 'the events, which a sidecar reads and later removes';
+COMMENT ON TABLE outbox.source_lock IS
+'the lock on a row is the lock on an aggregate. A row that nobody has locked may be deleted at any time';
+
+INSERT INTO outbox.privileges VALUES ('bridge', 'SELECT', 'source_version');

@@ -1,0 +1,40 @@
+-- ------------------------------------------------------------ privileges
+
+-- @from 95-privileges.sql privileges_of role_holds check_grantee revoke_kind
+
+CREATE OR REPLACE FUNCTION outbox.grant_kind(role name, kind text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    privilege text;
+BEGIN
+    PERFORM outbox.check_grantee(role);
+    -- Two at once would change the same rows of the catalog.
+    LOCK TABLE outbox.privileges IN SHARE ROW EXCLUSIVE MODE;
+    EXECUTE format('GRANT USAGE ON SCHEMA outbox TO %I', role);
+    FOR privilege IN SELECT outbox.privileges_of(kind) LOOP
+        EXECUTE format('GRANT %s TO %I', privilege, role);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.grant_kind(name, text) IS 'grants one kind of access to a role';
+
+DO $$
+DECLARE
+    f record;
+BEGIN
+    FOR f IN
+        SELECT verb, k.kind, CASE verb WHEN 'grant' THEN 'permits a role ' || k.meaning
+                                       ELSE format('undoes outbox.grant_%s()', k.kind) END AS comment
+        FROM unnest('{grant, revoke}'::text[]) verb, (VALUES
+            ('producer', 'to enqueue events'),
+            ('consumer', 'to use the inbox'),
+            ('bridge', 'to read and remove all events, as a sidecar does')) k (kind, meaning)
+    LOOP
+        EXECUTE format('CREATE OR REPLACE FUNCTION outbox.%1$s_%2$s(role name) RETURNS void
+            LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+            BEGIN ATOMIC SELECT outbox.%1$s_kind($1, %2$L); END',
+            f.verb, f.kind);
+        EXECUTE format('COMMENT ON FUNCTION outbox.%s_%s(name) IS %L', f.verb, f.kind, f.comment);
+    END LOOP;
+END $$;
+
+REVOKE ALL ON ALL ROUTINES IN SCHEMA outbox FROM PUBLIC;
