@@ -81,6 +81,36 @@ WHERE n.nspname = 'outbox' AND c.relkind IN ('r', 'v', 'S', 'c') AND c.relname !
 \qecho '`scripts/reference` generates this page from the comments in the catalog, so change those and not this page.'
 \qecho 'psql shows the same comments with `\\df+ outbox.*` and `\\d+ outbox.events`.'
 \qecho
+\qecho '## Common functions'
+\qecho
+\qecho 'Most users need only these. The [settings](#settings), [all functions](#functions), the [views](#views-tables-types) and the [health reasons](#health-reasons) follow.'
+\qecho
+\qecho '| function | use it to |'
+\qecho '|---|---|'
+SELECT format('| [`outbox.%1$s`](#outbox%1$s) | %2$s |', name, purpose) FROM (VALUES
+    ('enqueue', 'add an event to the transaction'),
+    ('enqueue_many', 'add many events in one call'),
+    ('capture', 'turn the changes of a table into events'),
+    ('backfill', 'add an event for each existing row of a captured table'),
+    ('flush', 'wait until the committed events are published'),
+    ('history', 'read the events of one aggregate'),
+    ('inbox_accept', 'recognize a repeated event in your own consumer'),
+    ('subscribe', 'call a function for each message of a stream'),
+    ('alter_subscription', 'change the options of a subscription'),
+    ('retry_parked', 'handle failed messages again'),
+    ('grant_producer', 'let a role enqueue'),
+    ('grant_consumer', 'let a role use the inbox and subscriptions'),
+    ('grant_operator', 'let a role watch and repair'),
+    ('health', 'see whether events flow, and what to do if not'),
+    ('lint', 'find a set-up that may lose events'),
+    ('pause', 'stop publishing'),
+    ('resume', 'continue publishing'),
+    ('redrive', 'send dead letters again'),
+    ('discard', 'give dead letters up'),
+    ('replay', 'send published events again'),
+    ('verify', 'check that the streams still have the events'),
+    ('arm', 'let a restored or copied database publish')) common (name, purpose);
+\qecho
 \qecho '## Settings'
 \qecho
 \qecho 'The column "who, when" says how a setting is changed:'
@@ -112,3 +142,11 @@ FROM functions f WHERE f.documented AND NOT f.only_casts ORDER BY f.name COLLATE
 SELECT format(E'\n### outbox.%s\n\n%s\n\n| column | type | meaning |\n|---|---|---|\n%s', r.name, pg_temp.sentence(r.comment), r.columns)
 FROM (SELECT oid, name, coalesce(comment, obj_description(to_regtype('outbox.' || quote_ident(name)), 'pg_type')) AS comment, columns FROM relations) r
 WHERE r.columns IS NOT NULL ORDER BY r.name COLLATE "C";
+\qecho
+\qecho '## Health reasons'
+\qecho
+\qecho '`outbox.health()` can report these reasons. [Failures](failures.md) says what to do about each.'
+\qecho
+\qecho '| reason | verdict | means |'
+\qecho '|---|---|---|'
+SELECT format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)) FROM outbox.health_reasons;
