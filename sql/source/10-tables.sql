@@ -26,6 +26,11 @@ BEGIN
     );
     INSERT INTO outbox.source_version VALUES (1);
 
+    CREATE TABLE outbox.source_settings (
+        max_payload integer PRIMARY KEY CHECK (max_payload BETWEEN 1000000 AND 64 * 1024 * 1024)
+    );
+    INSERT INTO outbox.source_settings VALUES (1000000);
+
     -- With a cache, the numbers of an aggregate's events would not rise in the order of their commits.
     CREATE SEQUENCE outbox.source_number AS bigint CACHE 1;
 
@@ -55,6 +60,7 @@ BEGIN
     CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
 END $$;
 COMMENT ON TABLE outbox.source_version IS 'one row: the protocol that a sidecar must speak, and the version of the kit';
+COMMENT ON TABLE outbox.source_settings IS 'one row: the size in bytes of the largest event that may be enqueued';
 COMMENT ON SEQUENCE outbox.source_number IS 'numbers of events; those of rolled-back transactions are never used';
 COMMENT ON TABLE outbox.source_event IS 'the events, which a sidecar reads and later removes';
 COMMENT ON TABLE outbox.source_lock IS

@@ -1,5 +1,6 @@
 -- ------------------------------------------------------------ enqueueing
 
+-- The three functions are made from one text. A common function behind them would cost each event another call.
 DO $do$
 DECLARE
     f record;
@@ -10,33 +11,141 @@ BEGIN
         ('enqueue_bytes', 'bytea', 'x', 'payload')) f (name, type, kind, bytes)
     LOOP
         EXECUTE format($function$
-CREATE OR REPLACE FUNCTION outbox.%s(
-    aggregate_type text, aggregate_id text, event_type text, payload %s,
+CREATE OR REPLACE FUNCTION outbox.%1$s(
+    aggregate_type text, aggregate_id text, event_type text, payload %2$s,
     headers jsonb DEFAULT NULL, subject text DEFAULT NULL, event_id uuid DEFAULT NULL,
     occurred_at timestamptz DEFAULT NULL, priority integer DEFAULT 0, not_before timestamptz DEFAULT NULL,
     content_type text DEFAULT NULL, dataschema text DEFAULT NULL, aggregate_version bigint DEFAULT NULL,
     on_conflict text DEFAULT 'error')
 RETURNS uuid LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    at timestamptz := clock_timestamp();
-    id uuid := coalesce(event_id, encode(overlay(uuid_send(gen_random_uuid())
-        PLACING substr(int8send(((date_part('epoch', at) * 1000)::bigint << 16) | 28672), 1, 7) FROM 1), 'hex')::uuid);
+    body bytea := %4$s;
+    id uuid := event_id;
 BEGIN
-    INSERT INTO outbox.source_lock VALUES (hashtextextended(aggregate_id, hashtextextended(aggregate_type, 0)))
+    -- PL/pgSQL prepares each expression anew in every transaction, so the common event passes one short test.
+    IF (octet_length(aggregate_type) BETWEEN 1 AND 255 AND octet_length(aggregate_id) BETWEEN 1 AND 512
+        AND octet_length(event_type) BETWEEN 1 AND 255 AND length(body) <= 1000000 AND priority = 0
+        AND num_nonnulls(headers, subject, occurred_at, content_type, dataschema) = 0 AND on_conflict = 'error'
+        AND coalesce(current_setting('outbox.traceparent', true), '') = ''
+        AND getdatabaseencoding() = 'UTF8') IS NOT TRUE
+    THEN
+        PERFORM outbox.source_check_names(aggregate_type, aggregate_id, event_type);
+        IF body IS NULL THEN
+            RAISE null_value_not_allowed USING MESSAGE = 'payload must not be null', HINT =
+                'For the JSON value null write ''null''; for an empty body use outbox.enqueue_bytes with an empty bytea.';
+        END IF;
+        subject := nullif(subject, '');
+        content_type := nullif(content_type, '');
+        dataschema := nullif(dataschema, '');
+        priority := coalesce(priority, 0);
+        PERFORM outbox.source_check_options(subject, content_type, dataschema, occurred_at, priority);
+        headers := outbox.source_headers(headers, not_before);
+        IF length(body) + coalesce(octet_length(headers::text), 0) > 1000000 THEN
+            PERFORM outbox.source_check_size(length(body), coalesce(octet_length(headers::text), 0));
+        END IF;
+        PERFORM outbox.source_check_on_conflict(on_conflict);
+    END IF;
+
+    -- The lock comes before the number, so an aggregate's numbers rise in the order of the commits.
+    INSERT INTO outbox.source_lock
+    VALUES (hashtextextended(aggregate_id COLLATE "C", hashtextextended(aggregate_type COLLATE "C", 0)))
     ON CONFLICT (agg_hash) DO UPDATE SET agg_hash = 0 WHERE false;
-    INSERT INTO outbox.source_event VALUES (DEFAULT, DEFAULT, id, at, coalesce(priority, 0), %L, event_id IS NOT NULL,
-        occurred_at, not_before, aggregate_version, aggregate_type, aggregate_id, event_type, subject, content_type,
-        dataschema, headers, %s)
+
+    IF id IS NULL THEN
+        -- Version 7: the milliseconds and the version replace the first seven bytes of a random UUID.
+        id := encode(overlay(uuid_send(gen_random_uuid()) PLACING
+            substr(int8send(floor(date_part('epoch', clock_timestamp()) * 1000)::bigint << 16 | 28672), 1, 7) FROM 1),
+            'hex');
+        INSERT INTO outbox.source_event VALUES (DEFAULT, DEFAULT, id, clock_timestamp(), priority, %3$L, false,
+            occurred_at, not_before, aggregate_version, aggregate_type, aggregate_id, event_type, subject,
+            content_type, dataschema, headers, body);
+        RETURN id;
+    END IF;
+    INSERT INTO outbox.source_event VALUES (DEFAULT, DEFAULT, id, clock_timestamp(), priority, %3$L, true,
+        occurred_at, not_before, aggregate_version, aggregate_type, aggregate_id, event_type, subject,
+        content_type, dataschema, headers, body)
     ON CONFLICT ON CONSTRAINT source_event_event_id_key DO NOTHING;
     IF NOT FOUND AND on_conflict IS DISTINCT FROM 'return' THEN
-        RAISE unique_violation USING MESSAGE = 'event_id "' || id || '" exists already';
+        RAISE unique_violation USING MESSAGE = 'event_id "' || id || '" exists already',
+            HINT = 'To enqueue an event at most once under an id of yours, pass on_conflict => ''return''.';
     END IF;
     RETURN id;
 END $$ $function$, f.name, f.type, f.kind, f.bytes);
+        EXECUTE format('COMMENT ON FUNCTION outbox.%s(text, text, text, %s, jsonb, text, uuid, timestamptz, integer,
+                            timestamptz, text, text, bigint, text) IS %L', f.name, f.type,
+            format('adds an event with a %s payload to the current transaction and returns its event_id', f.type));
     END LOOP;
 END $do$;
 
 -- @from 21-overloads.sql
 
+CREATE OR REPLACE FUNCTION outbox.enqueue_many(
+    aggregate_type text[], aggregate_id text[], event_type text[], payload jsonb[],
+    headers jsonb[] DEFAULT NULL, subject text[] DEFAULT NULL, event_id uuid[] DEFAULT NULL,
+    occurred_at timestamptz[] DEFAULT NULL, priority integer[] DEFAULT NULL, not_before timestamptz[] DEFAULT NULL,
+    content_type text[] DEFAULT NULL, dataschema text[] DEFAULT NULL, aggregate_version bigint[] DEFAULT NULL,
+    on_conflict text DEFAULT 'error')
+RETURNS uuid[] LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    names CONSTANT text[] := '{aggregate_type, aggregate_id, event_type, payload, headers, subject, event_id,
+        occurred_at, priority, not_before, content_type, dataschema, aggregate_version}';
+    lengths CONSTANT integer[] := ARRAY[cardinality($1), cardinality($2), cardinality($3), cardinality($4),
+        cardinality($5), cardinality($6), cardinality($7), cardinality($8), cardinality($9), cardinality($10),
+        cardinality($11), cardinality($12), cardinality($13)];
+    first integer;
+    total integer;
+    e record;
+    ids uuid[] := '{}';
+BEGIN
+    PERFORM outbox.source_check_on_conflict(on_conflict);
+    FOR i IN 1 .. 13 LOOP
+        IF lengths[i] IS NULL AND i <= 4 THEN
+            RAISE null_value_not_allowed USING MESSAGE = names[i] || ' must not be null';
+        ELSIF lengths[i] <> 1 AND first IS NULL THEN
+            first := i;
+        ELSIF lengths[i] NOT IN (1, lengths[first]) THEN
+            RAISE array_subscript_error USING MESSAGE = 'arrays differ in length',
+                DETAIL = format('"%s" has %s elements and "%s" has %s.', names[first], lengths[first], names[i], lengths[i]),
+                HINT = 'Give arrays of the same length, or of one element that holds for all events.';
+        END IF;
+    END LOOP;
+    total := coalesce(lengths[first], 1);
+    IF total = 0 THEN
+        RETURN ids;
+    END IF;
+
+    -- All aggregates are locked first and in one order, so that two calls can't deadlock over them.
+    INSERT INTO outbox.source_lock
+    SELECT DISTINCT h FROM unnest($1, $2) u (type, id), hashtextextended(
+        CASE lengths[2] WHEN 1 THEN (SELECT unnest($2)) ELSE u.id END COLLATE "C",
+        hashtextextended(CASE lengths[1] WHEN 1 THEN (SELECT unnest($1)) ELSE u.type END COLLATE "C", 0)) h
+    WHERE h IS NOT NULL ORDER BY h
+    ON CONFLICT (agg_hash) DO UPDATE SET agg_hash = 0 WHERE false;
+
+    -- unnest() takes arrays with any bounds and dimensions, as the extension does.
+    FOR e IN
+        SELECT CASE lengths[1] WHEN 1 THEN (SELECT unnest($1)) ELSE u.a END AS a,
+               CASE lengths[2] WHEN 1 THEN (SELECT unnest($2)) ELSE u.b END AS b,
+               CASE lengths[3] WHEN 1 THEN (SELECT unnest($3)) ELSE u.c END AS c,
+               CASE lengths[4] WHEN 1 THEN (SELECT unnest($4)) ELSE u.d END AS d,
+               CASE lengths[5] WHEN 1 THEN (SELECT unnest($5)) ELSE u.f END AS f,
+               CASE lengths[6] WHEN 1 THEN (SELECT unnest($6)) ELSE u.g END AS g,
+               CASE lengths[7] WHEN 1 THEN (SELECT unnest($7)) ELSE u.h END AS h,
+               CASE lengths[8] WHEN 1 THEN (SELECT unnest($8)) ELSE u.i END AS i,
+               CASE lengths[9] WHEN 1 THEN (SELECT unnest($9)) ELSE u.j END AS j,
+               CASE lengths[10] WHEN 1 THEN (SELECT unnest($10)) ELSE u.k END AS k,
+               CASE lengths[11] WHEN 1 THEN (SELECT unnest($11)) ELSE u.l END AS l,
+               CASE lengths[12] WHEN 1 THEN (SELECT unnest($12)) ELSE u.m END AS m,
+               CASE lengths[13] WHEN 1 THEN (SELECT unnest($13)) ELSE u.n END AS n
+        FROM unnest($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13) u (a, b, c, d, f, g, h, i, j, k, l, m, n)
+    LOOP
+        ids := array_append(ids,
+            outbox.enqueue(e.a, e.b, e.c, e.d, e.f, e.g, e.h, e.i, coalesce(e.j, 0), e.k, e.l, e.m, e.n, on_conflict));
+    END LOOP;
+    RETURN ids;
+END $$;
+COMMENT ON FUNCTION outbox.enqueue_many IS
+'adds one event for each array element, in array order, and returns their ids. An array with one element applies to all';
+
 INSERT INTO outbox.privileges
-SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes}'::name[]);
+SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes, enqueue_many}'::name[]);

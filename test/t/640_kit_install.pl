@@ -3,13 +3,53 @@ use strict;
 use warnings;
 
 use OutboxSource;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $source = new_source('source');
+my $source = new_source('source', kit => 0);
+my $kit = slurp_file(kit_file());
 
-source_sql($source, 'app', q{SELECT outbox.enqueue('order', 1, 'created', '{}')});
+sub owner { return source_sql($source, 'owner', $_[0]) }
+sub error_of { return ($source->psql('shop', $_[1], extra_params => [ '-U', $_[0] ]))[2] }
+
+owner("ALTER DEFAULT PRIVILEGES GRANT ALL ON $_ TO sidecar") foreach qw(TABLES SEQUENCES FUNCTIONS SCHEMAS);
+is(owner("BEGIN; SET search_path = ''; $kit SHOW search_path; ROLLBACK; SELECT to_regnamespace('outbox') IS NULL"),
+	qq{""\nt}, "it is part of a tool's transaction, and leaves its settings alone");
+owner('CREATE SCHEMA outbox; CREATE TABLE outbox.inbox ()');
+like(error_of('owner', $kit), qr/in use for something else/, "it refuses somebody else's schema");
+owner('DROP TABLE outbox.inbox; DROP SCHEMA outbox');
 run_kit($source);
-source_sql($source, 'app', q{SELECT outbox.enqueue_text('order', '1', 'paid', 'x')});
-is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_event'), 2, 'a second run keeps events and grants');
+is( owner(
+		q{SELECT count(*) FROM (SELECT nspowner, nspacl FROM pg_namespace WHERE nspname = 'outbox'
+			UNION ALL SELECT relowner, relacl FROM pg_class WHERE relnamespace = 'outbox'::regnamespace
+			UNION ALL SELECT proowner, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace)
+			o (owner, acl), aclexplode(acl) WHERE grantee <> owner}),
+	0,
+	'default privileges give nobody access');
+
+my $work = q{SELECT outbox.enqueue('order', 1, 'created', '{}'), outbox.inbox_accept('c', gen_random_uuid())};
+owner(q{SELECT outbox.grant_producer('app'), outbox.grant_consumer('app'), outbox.grant_bridge('sidecar')});
+source_sql($source, 'app', $work);
+
+# An open transaction of the application is simulated by a prepared one, which keeps its locks.
+source_sql($source, 'app', "BEGIN; $work; PREPARE TRANSACTION 'open'");
+owner(q{DROP FUNCTION outbox.enqueue_many; DELETE FROM outbox.privileges WHERE object = 'enqueue_many';
+	UPDATE outbox.source_version SET kit = '0.9.0'});
+run_kit($source);
+source_sql($source, 'app', q{COMMIT PREPARED 'open'; SELECT outbox.enqueue_many('{a}', '{1}', '{e}', '{1}')});
+is(owner('SELECT (SELECT count(*) FROM outbox.source_event), (SELECT count(*) FROM outbox.inbox)'),
+	'3|2', 'an update runs beside open transactions, keeps data, and grants its new functions');
+
+owner(q{SELECT outbox.inbox_accept('long', gen_random_uuid()), outbox.inbox_configure('long', '1 year');
+	UPDATE outbox.inbox SET accepted_at = now() - interval '31 days'});
+source_sql($source, 'app', $work);
+is(source_sql($source, 'sidecar', 'SELECT outbox.inbox_prune()'), 2, "pruning goes by each consumer's retention");
+
+owner(q{SELECT outbox.revoke_producer('app')});
+like(error_of('app', $work), qr/permission denied for function enqueue/, 'a producer can be revoked');
+is(error_of('app', q{SELECT outbox.inbox_accept('c', gen_random_uuid())}), '', 'and stays a consumer');
+
+owner(q{UPDATE outbox.source_version SET kit = '1.100.0'});
+like(error_of('owner', $kit), qr/which is newer/, 'an older kit is refused');
 
 done_testing();

@@ -1,0 +1,106 @@
+# The kit and the extension have the same functions, and give the same result for each of one list of calls.
+use strict;
+use warnings;
+
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ]);
+add_source($node);
+$node->safe_psql('postgres', q{SELECT outbox.grant_producer('app')});
+
+my $signatures = q{SELECT proname, pg_get_function_arguments(oid), pg_get_function_result(oid), provolatile, proparallel, proisstrict
+	FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
+	AND proname ~ '^(enqueue(_text|_bytes|_many)?$|inbox_(accept|set|forget|configure)|(grant|revoke)_(producer|consumer))' ORDER BY 1, 2};
+is($node->safe_psql('shop', $signatures), $node->safe_psql('postgres', $signatures), 'the signatures are the same');
+
+my $trace = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
+my $id = q{'00000000-0000-0000-0000-000000000001'};
+
+sub with { return map { "enqueue('a', '1', 'e', '{}', $_)" } @_ }
+sub header { my $key = shift; return with(map { "jsonb_build_object('$key', $_)" } @_) }
+sub quoted { return map { "'$_'" } @_ }
+
+my @calls = (
+	(map { ("enqueue($_, '1', 'e', '{}')", "enqueue('a', ${_}::text, 'e', '{}')", "enqueue('a', '1', $_, '{}')") }
+		  'NULL', q{''}, map { "repeat('x', $_)" } 255, 256, 512, 513),
+	(map { "enqueue('a', $_, 'e', '{\"b\":1,  \"a\":[]}'::json)" } 1, '1::int2', '1::int8', '1.50', "${id}::uuid"),
+	(map { ("$_('a', '1', 'e', NULL)", "$_('a', '1', 'e', '[1,  2]')") } qw(enqueue enqueue_text enqueue_bytes)),
+	(map { "enqueue_text('a', '1', 'e', repeat('x', $_->[0]), $_->[1])" }
+		  [ 0, 'NULL' ], [ 1000000, 'NULL' ], [ 1000001, 'NULL' ], [ 999990, q{'{"a":"b"}'} ], [ 999991, q{'{"a":"b"}'} ]),
+	with(map { "subject => $_" } quoted('', qw(a.b .a a. a..b a* a.> $a a$ _INBOXa), 'a b'), 'chr(127)', 'chr(133)',
+		"repeat('x', 1024)", "repeat('x', 1025)"),
+	with(map { "content_type => $_" } quoted('', 'a/b', ' a', 'a '), 'chr(9)', "repeat('x', 256)"),
+	with(map { "dataschema => repeat('x', $_)" } 0, 1024, 1025),
+	with(map { "priority => $_" } qw(NULL -101 -100 100 101)),
+	with(map { "occurred_at => $_" } quoted(qw(infinity -infinity 0001-01-01Z 10000-01-01Z), '0001-12-31Z BC', '9999-12-31 23:59:59Z')),
+	with(map { "on_conflict => $_" } 'NULL', quoted('', qw(error return Return))),
+	with(q{not_before => 'infinity', aggregate_version => -1}, q{'{"Nats-Schedule":"@not_before"}', not_before => '2100-01-01Z'}),
+	with(quoted(qw(null [] {} [1] 1 "" {"a":1} {"a":[]} {"a":null} {"a":"","A":"b"} {"a":"b","A":"b"}))),
+	with(map { "(SELECT jsonb_object_agg('k' || g, 'v') FROM generate_series(1, $_) g)" } 100, 101),
+	(map { header($_, q{'v'}) } '', 'a b', 'k' x 256, 'k' x 257, 'ce-' . 'a' x 20, 'ce-' . 'a' x 21,
+		qw(a:b a!$%&*+-.^_`|~ ce- ce-a CE-a ce-A ce-id ce-data ce-aggregateversion ce-tracestate nats-x nats-ttl Content-TYPE)),
+	header('k', "repeat('x', 65535)", "repeat('x', 65536)",
+		map { ("chr($_) || 'x'", "'x' || chr($_)", "'x' || chr($_) || 'x'") } 10, 32, 127, 133, 160, 228, 5760, 8202, 8203, 8232, 12288, 65279),
+	header('Nats-TTL', quoted(qw(never 0 1 999999999 1000000000 0000000001 1h30m 1m1h 1h5 0s 0h1s 1.5s h 277778h 1d))),
+	header('Nats-Schedule', quoted(qw(@not_before x))),
+	header('TraceParent', quoted($trace, uc($trace), "$trace-x", 'x', (map { $trace =~ s/^00/$_/r . '-x' } qw(01 ff)),
+			$trace =~ s/-\w{32}/'-' . '0' x 32/er, $trace =~ s/-\w{16}-/'-' . '0' x 16 . '-'/er)),
+	header('tracestate', quoted('a=b , ,c=d e', qw(a a= =b A=b 1=b 1@a=b a@1=b a=b=c a=@), ',',
+			(map { ('k' x $_ . '=v', 'k=' . 'v' x $_) } 256, 257), (map { 'k' x $_ . '@a=v' } 241, 242), map { 'a=b,' x $_ } 32, 33)),
+	with("event_id => $id", "event_id => $id", "event_id => $id, on_conflict => 'return'"),
+	(map { "enqueue_many($_)" } q{'{a}', '{1,2,1}', '{e}', '{1,2,3}', priority => '{1,NULL,3}'}, q{'{a}', '{}', '{e}', '{1}'},
+		q{'[5:5]={a}', '{{1,2},{3,4}}', '{e}', '{1}', subject => '[0:0]={s}'}, q{'{a}', '{1,2}', '{e}', '{1,2,3}'},
+		q{NULL, '{1}', '{e}', '{1}'}, q{'{a}', '{1,NULL}', '{e}', '{1}'}, q{'{a}', '{1}', '{e}', '{1}', headers => '{}'},
+		q{'{a}', '{}', '{e}', '{1}', on_conflict => 'x'},
+		map { "'{a}', '{1,2}', '{e}', '{1}', event_id => '{00000000-0000-0000-0000-000000000002}', on_conflict => '$_'" } qw(error return)));
+my @traced = (with('NULL'), header('tracestate', q{'c=d'}), header('TRACEPARENT', "'$trace'"));
+
+# The result or the SQLSTATE of each call, and then the rows. Of a generated id, only its kind is compared.
+sub results
+{
+	my ($db, $table, $order) = @_;
+	my $try = sub { return map { "SELECT pg_temp.try(\$call\$SELECT outbox.${_}::text\$call\$);\n" } @_ };
+	my $out = source_sql(
+		$node, 'app', join(
+			'', q{CREATE FUNCTION pg_temp.try(call text, OUT result text) LANGUAGE plpgsql AS $$
+			BEGIN EXECUTE call INTO result; EXCEPTION WHEN OTHERS THEN result := SQLSTATE; END $$;}, $try->(@calls),
+			"SET outbox.traceparent = '$trace'; SET outbox.tracestate = 'a=b';", $try->(@traced)), $db);
+	my $rows = $node->safe_psql(
+		$db, qq{SELECT id_given, priority, payload_kind, occurred_at, not_before, aggregate_version, aggregate_type, aggregate_id,
+		event_type, subject, content_type, dataschema, md5(headers::jsonb::text), md5(payload) FROM outbox.$table ORDER BY $order});
+
+	$out =~ s/\w{8}-\w{4}-7\w{3}-[89ab]\w{3}-\w{12}/version 7/g;
+	return ([ split(/\n/, $out) ], [ split(/\n/, $rows) ]);
+}
+
+my ($expected, $log) = results('postgres', 'log', 'position');
+my ($got, $stored) = results('shop', 'source_event', 'n');
+my @names = map { substr($_, 0, 120) } @calls, @traced;
+
+is($got->[$_], $expected->[$_], $names[$_]) foreach 0 .. $#names;
+is_deeply([ grep { /^42/ } @$expected ], [], 'no call is misspelled or denied');
+is_deeply($stored, $log, 'both have stored the same events');
+
+like(($node->psql('postgres', slurp_file(kit_file())))[2], qr/has the extension/, 'the kit is refused beside the extension');
+like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/ERROR:  schema "outbox"/, 'and the extension beside the kit');
+
+# The move from the kit to the extension, once the sidecar has published all and is stopped.
+source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id)");
+$node->safe_psql(
+	'shop', q{BEGIN;
+	ALTER SCHEMA outbox RENAME TO outbox_kit;
+	CREATE EXTENSION outbox;
+	INSERT INTO outbox.inbox SELECT * FROM outbox_kit.inbox;
+	INSERT INTO outbox.inbox_version SELECT * FROM outbox_kit.inbox_version;
+	INSERT INTO outbox.inbox_consumer SELECT * FROM outbox_kit.inbox_consumer;
+	SELECT setval('outbox.position', 5000), outbox.grant_producer('app'), outbox.grant_consumer('app');
+	COMMIT});
+is(source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id), outbox.enqueue('a', 1, 'e', '{}') IS NOT NULL"),
+	'f|t', 'after a move to the extension, the same calls work and the inbox remembers');
+is($node->safe_psql('shop', 'SELECT position > 5000 FROM outbox.events'), 't', "positions go on above the sidecar's");
+
+check_no_crash($node);
+done_testing();
