@@ -20,6 +20,7 @@
 /* With the NUL; the name of a database takes three characters a byte at most. */
 #define ARCHIVE_NAME_SIZE 320
 #define ARCHIVE_TIME_SIZE 40
+#define ARCHIVE_KEYS_SIZE 192
 #define ARCHIVE_SHA256_SIZE 65
 #define ARCHIVE_ERROR_SIZE 1024
 
@@ -53,6 +54,7 @@ typedef struct ArchiveManifest
 	char		file[ARCHIVE_NAME_SIZE]; /* without directory */
 	char		database[ARCHIVE_NAME_SIZE];
 	char		system_identifier[ARCHIVE_TIME_SIZE]; /* of the PostgreSQL cluster */
+	char id_keys[ARCHIVE_KEYS_SIZE]; /* up to 16 keys of outbox.id_key, with spaces between; empty before version 1.2.0 */
 	int64_t		range;			/* the number of the range: one more with each */
 	int64_t		first_position;
 	int64_t		last_position;

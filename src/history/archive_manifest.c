@@ -75,6 +75,7 @@ outbox_archive_manifest_text(const ArchiveManifest *manifest)
 	put_text(out, "file", manifest->file);
 	put_text(out, "database", manifest->database);
 	put_text(out, "system_identifier", manifest->system_identifier);
+	put_text(out, "id_keys", manifest->id_keys);
 	put_number(out, "range", manifest->range);
 	if (manifest->has_previous)
 	{
@@ -171,14 +172,16 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 		{"events", NULL, 0, &manifest->events, false},
 		{"text_bytes", NULL, 0, &manifest->text_bytes, false},
 		{"file_bytes", NULL, 0, &manifest->file_bytes, false},
-		{"sha256", manifest->sha256, sizeof(manifest->sha256), NULL, false}};
+		{"sha256", manifest->sha256, sizeof(manifest->sha256), NULL, false},
+		{"id_keys", manifest->id_keys, sizeof(manifest->id_keys), NULL, false}};
 	size_t		count = sizeof(fields) / sizeof(fields[0]);
 
 	memset(manifest, 0, sizeof(*manifest));
 	if (!read_object(text, fields, count))
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is not a JSON object with the keys of one");
 	manifest->has_previous = fields[0].found || fields[1].found || fields[2].found;
-	for (size_t i = manifest->has_previous ? 0 : PREVIOUS_FIELDS; i < count; i++)
+	/* The last field is optional. */
+	for (size_t i = manifest->has_previous ? 0 : PREVIOUS_FIELDS; i < count - 1; i++)
 	{
 		if (!fields[i].found)
 			return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest has no \"%s\"", fields[i].key);

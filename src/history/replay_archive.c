@@ -32,8 +32,8 @@
 typedef struct File
 {
 	char	   *path;
-	int64_t		first;
-	int64_t		last;
+	OutboxSpan span;
+	char id_keys[ARCHIVE_KEYS_SIZE];
 	ArchiveReader *reader;		/* NULL: not open yet, or not any more */
 	int64_t		position;		/* of the line */
 	char	   *text;			/* the line */
@@ -147,7 +147,7 @@ find_lowest(ArchiveSource *source, File **file)
 			if (open->reader != NULL && (*file == NULL || open->position < (*file)->position))
 				*file = open;
 		}
-		if (next == NULL || (*file != NULL && next->first > (*file)->position))
+		if (next == NULL || (*file != NULL && next->span.first_position > (*file)->position))
 			return true;
 		source->opened++;
 		if (!open_file(source, next))
@@ -228,23 +228,44 @@ close_source(OutboxReplaySource *base)
 static int
 compare_files(const void *a, const void *b)
 {
-	const File *left = a;
-	const File *right = b;
+	const OutboxSpan *left = &((const File *) a)->span;
+	const OutboxSpan *right = &((const File *) b)->span;
 
-	if (left->first != right->first)
-		return left->first < right->first ? -1 : 1;
-	return left->last < right->last ? -1 : left->last > right->last;
+	if (left->first_position != right->first_position)
+		return left->first_position < right->first_position ? -1 : 1;
+	return left->last_position < right->last_position ? -1 : left->last_position > right->last_position;
+}
+
+/*
+ * Fails if two neighbouring files are of unrelated databases. Copies of a database share a key, and older manifests have
+ * none. A database that was created anew and armed has other keys, but it begins later and after a jump.
+ */
+static bool
+check_related(ArchiveSource *source, const File *lower, const File *higher)
+{
+	char key[ARCHIVE_KEYS_SIZE];
+	int length;
+
+	for (const char *rest = lower->id_keys; sscanf(rest, "%191s%n", key, &length) == 1; rest += length)
+	{
+		if (strstr(higher->id_keys, key) != NULL)
+			return true;
+	}
+	return lower->id_keys[0] == '\0' || higher->id_keys[0] == '\0' ||
+		(higher->span.first_position - lower->span.last_position >= OUTBOX_SHORTEST_JUMP && higher->span.first_time > lower->span.last_time) ||
+		complain_of_file(source, higher->path, "the directory has files of two servers; separate them by the id_keys in their manifests");
 }
 
 static bool
-add_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
+add_file(ArchiveSource *source, const char *path, const OutboxSpan *span, const char *id_keys)
 {
 	File	   *files = realloc(source->files, sizeof(File) * ((size_t) source->file_count + 1));
 
 	if (files == NULL)
 		return complain(&source->base, "out of memory");
 	source->files = files;
-	files[source->file_count] = (File) {.path = strdup(path), .first = first, .last = last};
+	files[source->file_count] = (File) {.path = strdup(path), .span = *span};
+	memcpy(files[source->file_count].id_keys, id_keys, ARCHIVE_KEYS_SIZE);
 	return files[source->file_count++].path != NULL || complain(&source->base, "out of memory");
 }
 
@@ -289,7 +310,7 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 	source->spans = spans;
 	spans += source->span_count++;
 	*spans = span_of(&manifest);
-	return !outbox_replay_wants(source->wish.filter, source->behind, &spans->own) || add_file(source, path, first, last);
+	return !outbox_replay_wants(source->wish.filter, source->behind, &spans->own) || add_file(source, path, &spans->own, manifest.id_keys);
 }
 
 /* Fails if a name is that of a manifest whose file is wanted and isn't there. */
@@ -373,6 +394,8 @@ read_directory(ArchiveSource *source, const char *directory, const char *databas
 	}
 	if (ok && source->file_count > 0)
 		qsort(source->files, (size_t) source->file_count, sizeof(File), compare_files);
+	for (int i = 1; ok && i < source->file_count; i++)
+		ok = check_related(source, &source->files[i - 1], &source->files[i]);
 	return ok;
 }
 

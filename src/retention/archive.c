@@ -237,6 +237,9 @@ name_previous(Job *job)
 	manifest->previous_range = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
 	manifest->previous_last_position = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
 	set_time(manifest->previous_last_time, DatumGetTimestampTz(outbox_retire_result(3, TimestampTzGetDatum(job->rows.first_time))));
+	/* A dump carries these keys, so a replay can tell this database's earlier files from those of another server. */
+	outbox_retire_run("SELECT string_agg(lpad(to_hex(key), 11, '0'), ' ') FROM (SELECT key FROM outbox.id_key ORDER BY key LIMIT 16) k", 0, NULL, NULL);
+	text_to_cstring_buffer(DatumGetTextPP(outbox_retire_result(1, CStringGetTextDatum(""))), manifest->id_keys, sizeof(manifest->id_keys));
 }
 
 /* Tells whether the file that was written for the range earlier is still there, with its size and its manifest. */
