@@ -2005,6 +2005,14 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
     FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
     UNION ALL
+    SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
+           'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
+           || 'server, go unnoticed.',
+           'Call outbox.' || r.kind || '() on the server that stores the rows, and here only for the local partitions.',
+           'warning'
+    FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+         JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
+    UNION ALL
     SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
            'The log of one server means nothing to another, which publishes nothing any more once rows of it come: see outbox.arm().',
            'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
