@@ -343,6 +343,11 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{r
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
 'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null for events that version 1.0.0 gave up';
 COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+COMMENT ON FUNCTION outbox.flush(interval) IS
+'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first.
+
+After a server start, an update or outbox.arm(), relays search the log for old events without a recorded
+acknowledgement, and send them. With a large log, the first calls then take longer';
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard, pause, resume, flush}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chosen_dead_letters}'::name[]);
@@ -432,6 +437,16 @@ BEGIN
     PERFORM outbox.tell_relays();
     RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
 END $$;
+COMMENT ON FUNCTION outbox.route IS
+'sends the events of an aggregate type to a stream other than outbox.stream, or spreads its aggregates over several streams.
+It replaces an existing route of the type, and returns the names of the streams. See docs/routes.md.
+
+It refuses a route in these cases:
+
+- Its subjects overlap with those of another stream, including `outbox.stream`.
+- It shares a stream with another route, and their templates begin with different tokens.
+- It has partitions, and `{partition}` is not the first placeholder of its template.
+- The routes would lead to more than 64 streams';
 CREATE OR REPLACE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -1238,7 +1253,29 @@ BEGIN
                  FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
 END $$;
 COMMENT ON FUNCTION outbox.verify IS
-'reads the streams and compares them with the published events of the log (times by created_at, ranges inclusive); with repair, sends those missing events again that have room; returns one row for each stream; see docs/verify.md';
+'reads the streams, compares them with the published events of the log, and returns one row for each stream.
+Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
+have room. See docs/verify.md.
+
+An event is unverifiable in these cases:
+
+- Its stream has interest or work-queue retention. Such a stream is not read, because reading consumes.
+- It is absent, and the stream has `max_msgs_per_subject`.
+- It is absent, and so close to a limit that the log cannot tell whether the stream would still hold it.
+- It is absent, and its route now leads to a stream with interest or work-queue retention, or for which it is too
+  old.
+- It is absent, and an outside relay published it.
+- It is absent, and no stream is on record for it, because it was published before an update.
+- Its `event_id` was given, and the message with that id may be another producer''s.
+
+A message with a given `event_id` counts as the event''s copy in three cases. It has the event''s `ce-source` and
+`ce-sequence`. Or this database replayed it. Or it has the event''s subject, and was stored when the event was
+published.
+
+A stream that does not exist is judged by the limits with which it would be created, or by none if it is out of use.
+Other producers'' messages count against a limit only while the stream has them.
+
+A replicated stream whose last message is damaged may be unreadable until it stores another one';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2645,6 +2682,15 @@ ALTER TABLE outbox.parked_message
 
 -- ---- sql/install/66-subscribe.sql
 
+COMMENT ON TYPE outbox.message IS 'the argument of a subscription''s handler. The values of a repeated header are joined by ", ". A bare event has no attributes.
+Characters that the database''s encoding lacks are percent-encoded in text fields and make payload null. Invalid UTF-8 becomes question marks.
+
+The first of these rules that applies gives a message its `event_id`:
+
+- A CloudEvents `id` is used if it is a UUID. Any other becomes `md5(source || '' '' || id)::uuid`.
+- A `Nats-Msg-Id` is used without a replay''s prefix if it is a UUID. Any other becomes `md5(subject || '' '' ||
+  id)::uuid`.
+- A message without an id, such as a bare event that NATS has scheduled, gets a hash of stream, sequence and time';
 ALTER TABLE outbox.subscription ADD CONSTRAINT subscription_limits
     CHECK (max_attempts >= 1 AND batch_size BETWEEN 1 AND 1000 AND ack_wait BETWEEN '1 s' AND '1 hour') NOT VALID;
 CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
@@ -2771,7 +2817,14 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `max_attempts` is the number of failures after which a message is parked.
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
 - `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it.
+
+A subscription holds up to three times `batch_size` messages (at least 64). If half that many, or 64 MB, wait for
+retries, they move to a table. While a thousand failed messages wait there, it takes no more from the stream. A low
+`max_ack_pending` in NATS makes its transactions smaller.
+
+While a subscription recreates its consumer on an `interest` stream, a second consumer named
+`<durable>_outbox_keeper` keeps the messages. `max_consumers` and the permissions must allow it';
 CREATE OR REPLACE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2955,6 +3008,29 @@ BEGIN
     DELETE FROM outbox.subscription_loss l WHERE l.subscription = ANY (own);
     RETURN FOUND;
 END $$;
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record.
+
+The record is in two columns of outbox.subscriptions:
+
+- `missed` counts certain losses: messages that vanished after they were received, and, for a subscription without a
+  `subject` filter, every gap in the stream''s sequence. That includes deliberate removals, such as a scheduled
+  message that has fired.
+- `doubts` counts possible losses. The stream was recreated or restored, or it removed messages while a subscription
+  with `subject` was stopped or behind. A mirror''s losses are always doubts.
+
+In a key-value bucket, a replaced value is no loss. If the bucket''s values expire, it can be a doubt.
+
+Some losses cannot be detected:
+
+- a purge of a bucket that then gets new values;
+- removals from the middle of a bucket, or of a mirror while the subscription is stopped;
+- with `subject`, messages that a burst pushes out of a small stream;
+- with `subject`, removals from the middle of a stream that has more than 10,000 gaps in its sequence, while the
+  subscription is stopped or behind;
+- with `subject` on an interest or work-queue stream, removals from the middle, and expiry or a purge while the
+  subscription is stopped;
+- a restore of the stream, if the subscription had not yet received any of the lost messages;
+- a restore of the stream, if the stream has since removed the messages that would show it';
 CREATE OR REPLACE FUNCTION outbox.consumer_account(subscription integer, stream_created_ns bigint, stream_sequence bigint, reached bigint, delivery bigint, open bigint[],
     mark_sequence bigint, mark_stored_ns bigint)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

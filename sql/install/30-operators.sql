@@ -197,7 +197,10 @@ COMMENT ON FUNCTION outbox.resume IS 'ends the pause that has the same aggregate
 CREATE FUNCTION outbox.flush(timeout interval DEFAULT '30 s') RETURNS boolean
 LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'outbox_flush';
 COMMENT ON FUNCTION outbox.flush(interval) IS
-'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first';
+'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first.
+
+After a server start, an update or outbox.arm(), relays search the log for old events without a recorded
+acknowledgement, and send them. With a large log, the first calls then take longer';
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard, pause, resume, flush}'::name[]);

@@ -16,7 +16,14 @@ CREATE TYPE outbox.message AS (
     attempt           integer
 );
 COMMENT ON TYPE outbox.message IS 'the argument of a subscription''s handler. The values of a repeated header are joined by ", ". A bare event has no attributes.
-Characters that the database''s encoding lacks are percent-encoded in text fields and make payload null. Invalid UTF-8 becomes question marks';
+Characters that the database''s encoding lacks are percent-encoded in text fields and make payload null. Invalid UTF-8 becomes question marks.
+
+The first of these rules that applies gives a message its `event_id`:
+
+- A CloudEvents `id` is used if it is a UUID. Any other becomes `md5(source || '' '' || id)::uuid`.
+- A `Nats-Msg-Id` is used without a replay''s prefix if it is a UUID. Any other becomes `md5(subject || '' '' ||
+  id)::uuid`.
+- A message without an id, such as a bare event that NATS has scheduled, gets a hash of stream, sequence and time';
 
 -- A copy of this database has the rows, too, and takes no messages until outbox.arm().
 CREATE TABLE outbox.subscription (
@@ -276,7 +283,14 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `max_attempts` is the number of failures after which a message is parked.
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
 - `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it.
+
+A subscription holds up to three times `batch_size` messages (at least 64). If half that many, or 64 MB, wait for
+retries, they move to a table. While a thousand failed messages wait there, it takes no more from the stream. A low
+`max_ack_pending` in NATS makes its transactions smaller.
+
+While a subscription recreates its consumer on an `interest` stream, a second consumer named
+`<durable>_outbox_keeper` keeps the messages. `max_consumers` and the permissions must allow it';
 
 CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -515,7 +529,29 @@ COMMENT ON FUNCTION outbox.forget_missed_for IS 'what outbox.forget_missed() doe
 
 CREATE FUNCTION outbox.forget_missed(stream text, durable text) RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
-COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record.
+
+The record is in two columns of outbox.subscriptions:
+
+- `missed` counts certain losses: messages that vanished after they were received, and, for a subscription without a
+  `subject` filter, every gap in the stream''s sequence. That includes deliberate removals, such as a scheduled
+  message that has fired.
+- `doubts` counts possible losses. The stream was recreated or restored, or it removed messages while a subscription
+  with `subject` was stopped or behind. A mirror''s losses are always doubts.
+
+In a key-value bucket, a replaced value is no loss. If the bucket''s values expire, it can be a doubt.
+
+Some losses cannot be detected:
+
+- a purge of a bucket that then gets new values;
+- removals from the middle of a bucket, or of a mirror while the subscription is stopped;
+- with `subject`, messages that a burst pushes out of a small stream;
+- with `subject`, removals from the middle of a stream that has more than 10,000 gaps in its sequence, while the
+  subscription is stopped or behind;
+- with `subject` on an interest or work-queue stream, removals from the middle, and expiry or a purge while the
+  subscription is stopped;
+- a restore of the stream, if the subscription had not yet received any of the lost messages;
+- a restore of the stream, if the stream has since removed the messages that would show it';
 
 CREATE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

@@ -51,7 +51,7 @@ static const char help[] =
 	"  --rate N                   so many events in a second at most\n"
 	"  --dry-run                  only count them\n"
 	"  --batch-id UUID            the replay's id; with that of one before, what it has sent is not stored twice\n"
-	"  --behind N                 go on behind this position\n"
+	"  --behind N                 continue after position N\n"
 	"  --subject-template T       of events without a subject of their own\n"
 	"  --cloudevents-source TEXT  ce-source\n"
 	"  --envelope MODE            binary, structured or bare\n"
