@@ -1610,6 +1610,41 @@ BEGIN
     PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
     RETURN cardinality(triggers);
 END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_check(target regclass, aggregate_type text, aggregate_id text[], others text[])
+RETURNS text[] LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    key     text[] := coalesce(aggregate_id, outbox.rule_primary_key(target));
+    unknown text;
+BEGIN
+    IF target IS NULL THEN
+        RAISE EXCEPTION 'target must not be null' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p') AND c.relnamespace <> 'outbox'::regnamespace
+                   AND c.relnamespace <> 'pg_catalog'::regnamespace) THEN
+        RAISE EXCEPTION '% is not a table of yours', target
+            USING ERRCODE = 'wrong_object_type', HINT = 'Give a table or a partitioned table.';
+    END IF;
+    IF (SELECT c.relpersistence = 't' FROM pg_class c WHERE c.oid = target) THEN
+        RAISE EXCEPTION '% is a temporary table', target USING ERRCODE = 'feature_not_supported',
+            HINT = 'What is to be published should be kept: give a permanent table.';
+    END IF;
+    PERFORM outbox.citus_refuse(target);
+    IF aggregate_type = '' OR octet_length(aggregate_type) > 255 THEN
+        RAISE EXCEPTION 'aggregate_type must have 1 to 255 bytes' USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF key IS NULL OR cardinality(key) = 0 THEN
+        RAISE EXCEPTION 'table % has no primary key', target USING ERRCODE = 'invalid_parameter_value',
+            HINT = 'Say by aggregate_id which columns tell an aggregate from another.';
+    END IF;
+    SELECT c.name INTO unknown FROM unnest(key || others) c (name)
+    WHERE NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attname = c.name AND a.attnum > 0 AND NOT a.attisdropped)
+      AND c.name IS NOT NULL LIMIT 1;
+    IF unknown IS NOT NULL THEN
+        RAISE EXCEPTION 'table % has no column "%"', target, unknown USING ERRCODE = 'undefined_column',
+            HINT = 'Columns are named as they are in the catalog, without quotes.';
+    END IF;
+    RETURN key;
+END $$;
 
 -- ---- sql/install/60-capture.sql
 
@@ -2635,6 +2670,21 @@ ALTER TABLE outbox.subscription_failure ADD error_code text;
 
 -- ---- sql/install/65-inbox.sql
 
+CREATE OR REPLACE FUNCTION outbox.inbox_set_version(consumer text, aggregate_type text, aggregate_id text, version bigint) RETURNS void
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_inbox_arguments(consumer, num_nulls(aggregate_type, aggregate_id) > 0);
+    PERFORM outbox.note_inbox(false);
+    IF version IS NULL THEN
+        DELETE FROM outbox.inbox_version v
+        WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id;
+    ELSE
+        INSERT INTO outbox.inbox_version AS v (consumer, aggregate_type, aggregate_id, version)
+        VALUES (consumer, aggregate_type, aggregate_id, version)
+        ON CONFLICT ON CONSTRAINT inbox_version_pkey DO UPDATE SET version = EXCLUDED.version, event_id = NULL;
+    END IF;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.inbox_sweep(first_page bigint, pages integer) RETURNS bigint
 LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -3185,6 +3235,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
         RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
     END IF;
+    PERFORM outbox.citus_refuse("table");
     -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
     SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
@@ -3673,6 +3724,92 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
              consumer_retry_message}'::name[]);
 
+-- ---- sql/install/69-citus.sql
+
+CREATE FUNCTION outbox.citus_tables(OUT relid regclass, OUT is_local boolean)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        RETURN QUERY SELECT p.logicalrelid, p.partmethod = 'n' AND p.repmodel <> 't' AND p.colocationid = 0
+                     FROM pg_catalog.pg_dist_partition p;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.citus_tables() IS
+'the tables that Citus manages, and whether each is a Citus local table; none in a database without Citus';
+CREATE FUNCTION outbox.citus_is_used() RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM outbox.citus_tables() t JOIN pg_class c ON c.oid = t.relid
+                   JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_roles r ON r.oid = c.relowner
+                   WHERE n.nspname = 'outbox_citus' AND c.relname = 'two_phase' AND t.is_local AND r.rolsuper)
+$$;
+COMMENT ON FUNCTION outbox.citus_is_used() IS 'whether outbox.use_citus() is in force';
+CREATE FUNCTION outbox.use_citus() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.rolname = current_user) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'must be superuser to call outbox.use_citus()';
+    ELSIF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'extension "citus" is not installed in this database',
+            HINT = 'Only the coordinator of a Citus cluster needs outbox.use_citus().';
+    ELSIF outbox.citus_is_used() THEN
+        RETURN;
+    END IF;
+    IF EXISTS (SELECT FROM pg_namespace n LEFT JOIN pg_class c ON c.relnamespace = n.oid
+               JOIN pg_roles r ON r.oid IN (n.nspowner, c.relowner)
+               WHERE n.nspname = 'outbox_citus' AND NOT r.rolsuper) THEN
+        RAISE duplicate_schema USING MESSAGE = 'schema "outbox_citus" or a table in it does not belong to a superuser',
+            HINT = 'Rename or drop the schema.';
+    END IF;
+    -- A restored dump has both, but Citus doesn't know the table.
+    CREATE SCHEMA IF NOT EXISTS outbox_citus;
+    CREATE TABLE IF NOT EXISTS outbox_citus.two_phase (unused integer);
+    -- PostgreSQL otherwise refuses the DELETE under a publication of all tables.
+    ALTER TABLE outbox_citus.two_phase REPLICA IDENTITY FULL;
+    PERFORM citus_add_local_table_to_metadata('outbox_citus.two_phase');
+END $$;
+COMMENT ON FUNCTION outbox.use_citus() IS
+'makes events, the inbox and handlers atomic with distributed writes, by two-phase commit. '
+'A superuser calls it once on the Citus coordinator. It creates the empty table outbox_citus.two_phase';
+CREATE FUNCTION outbox.citus_commit_in_two_phases()
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF pg_trigger_depth() > 0 AND NOT citus_is_coordinator() THEN
+        RETURN false;
+    END IF;
+    DELETE FROM outbox_citus.two_phase;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.citus_commit_in_two_phases() IS
+'makes Citus commit the current transaction in two phases, and returns whether it did';
+CREATE FUNCTION outbox.citus_refuse(target regclass)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.citus_tables() t WHERE t.relid = target) THEN
+        RAISE feature_not_supported USING MESSAGE = format('table %s is managed by Citus', target),
+            DETAIL = 'Such a table cannot be captured, guarded or adopted, because its rows are written to shards.',
+            HINT = 'Call outbox.enqueue() in the transaction that writes the table.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.citus_refuse(regclass) IS 'fails if Citus manages the table';
+CREATE FUNCTION outbox.citus_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.citus_tables() t WHERE NOT t.is_local) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT 'citus_not_atomic', NULL::text, NULL::text WHERE NOT outbox.citus_is_used()
+        UNION
+        SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
+               format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
+               format('Call outbox.un%s(), and enqueue in the transactions that write the table.', r.kind)
+        FROM (SELECT u.kind, u.target FROM outbox.rules u UNION ALL SELECT 'adopt', a."table" FROM outbox.adoptions a) r
+        JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
+END $$;
+COMMENT ON FUNCTION outbox.citus_findings() IS 'what Citus endangers in this database, for outbox.health()';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);
+
 -- ---- sql/install/69-handled-by.sql
 
 CREATE INDEX parked_message_event ON outbox.parked_message (((message).event_id));
@@ -3901,6 +4038,8 @@ FROM (VALUES
      'Repair what holds up publishing, or raise outbox.max_pending.'),
     ('enqueue_refused', 'critical', 'Log with triggers', 'enqueueing fails because the log has triggers or row-level security',
      'Remove the triggers and row-level security from the log.'),
+    ('citus_not_atomic', 'critical', 'Citus', 'a crash can lose the events of distributed writes',
+     'As a superuser on the coordinator, call outbox.use_citus().'),
     ('transaction_open', 'warning', 'Long transaction', 'a transaction with events has been open for longer than outbox.lag_warning',
      'End that transaction. Others that enqueue for the same aggregates wait for it.'),
     ('snapshot_held', 'warning', 'Long transaction', 'a snapshot is older than 12 times outbox.lag_warning',
@@ -4113,6 +4252,7 @@ BEGIN
               UNION ALL SELECT * FROM outbox.audit_findings()
               UNION ALL SELECT * FROM outbox.loss_findings()
               UNION ALL SELECT * FROM outbox.partition_findings()
+              UNION ALL SELECT * FROM outbox.citus_findings()
               UNION ALL SELECT * FROM outbox.rule_findings()
               UNION ALL SELECT * FROM outbox.transaction_findings()) f(reason, detail, remedy)
         JOIN outbox.health_reasons r ON r.reason = f.reason

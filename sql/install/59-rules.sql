@@ -480,6 +480,7 @@ BEGIN
         RAISE EXCEPTION '% is a temporary table', target USING ERRCODE = 'feature_not_supported',
             HINT = 'What is to be published should be kept: give a permanent table.';
     END IF;
+    PERFORM outbox.citus_refuse(target);
     IF aggregate_type = '' OR octet_length(aggregate_type) > 255 THEN
         RAISE EXCEPTION 'aggregate_type must have 1 to 255 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;

@@ -141,6 +141,7 @@ LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 #variable_conflict use_variable
 BEGIN
     PERFORM outbox.check_inbox_arguments(consumer, num_nulls(aggregate_type, aggregate_id) > 0);
+    PERFORM outbox.note_inbox(false);
     IF version IS NULL THEN
         DELETE FROM outbox.inbox_version v
         WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id;

@@ -263,6 +263,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
         RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
     END IF;
+    PERFORM outbox.citus_refuse("table");
     -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
     SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);

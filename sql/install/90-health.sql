@@ -61,6 +61,8 @@ FROM (VALUES
      'Repair what holds up publishing, or raise outbox.max_pending.'),
     ('enqueue_refused', 'critical', 'Log with triggers', 'enqueueing fails because the log has triggers or row-level security',
      'Remove the triggers and row-level security from the log.'),
+    ('citus_not_atomic', 'critical', 'Citus', 'a crash can lose the events of distributed writes',
+     'As a superuser on the coordinator, call outbox.use_citus().'),
     ('transaction_open', 'warning', 'Long transaction', 'a transaction with events has been open for longer than outbox.lag_warning',
      'End that transaction. Others that enqueue for the same aggregates wait for it.'),
     ('snapshot_held', 'warning', 'Long transaction', 'a snapshot is older than 12 times outbox.lag_warning',
@@ -393,6 +395,7 @@ BEGIN
               UNION ALL SELECT * FROM outbox.audit_findings()
               UNION ALL SELECT * FROM outbox.loss_findings()
               UNION ALL SELECT * FROM outbox.partition_findings()
+              UNION ALL SELECT * FROM outbox.citus_findings()
               UNION ALL SELECT * FROM outbox.rule_findings()
               UNION ALL SELECT * FROM outbox.transaction_findings()) f(reason, detail, remedy)
         JOIN outbox.health_reasons r ON r.reason = f.reason

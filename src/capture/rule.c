@@ -38,6 +38,7 @@
 #include "utils/syscache.h"
 
 #include "log/catalog.h"
+#include "log/citus.h"
 #include "runtime/extension.h"
 
 typedef struct CacheEntry
@@ -237,6 +238,13 @@ find_definition(OutboxRule *rule, const char *kind)
 	}
 	for (int i = 0; text == NULL && i < list_length(tables); i++)
 		text = outbox_rule_query(psprintf("SELECT to_jsonb(s) FROM outbox.%s_settings s WHERE s.id = " INT64_FORMAT " AND s.target = '%u'::oid",
+										  kind, rule->id, rule->root = list_nth_oid(tables, i)),
+								 0, NULL);
+	/* Citus turns a local table into a shard without TRUNCATE triggers. A new table with the old name gets them. */
+	for (int i = 0; text == NULL && i < list_length(tables) && outbox_citus_is_installed(); i++)
+		text = outbox_rule_query(psprintf("SELECT r.definition FROM outbox.rules r JOIN pg_dist_shard s ON s.logicalrelid = r.target"
+										  " WHERE r.kind = '%s' AND r.id = " INT64_FORMAT " AND '%u'::regclass::text"
+										  " IN (shard_name(r.target, s.shardid), 'public.' || shard_name(r.target, s.shardid))",
 										  kind, rule->id, rule->root = list_nth_oid(tables, i)),
 								 0, NULL);
 	return text;

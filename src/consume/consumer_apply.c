@@ -31,6 +31,7 @@
 #include "utils/timeout.h"
 
 #include "consume/consumer_event.h"
+#include "log/citus.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 #include "runtime/settings.h"
@@ -149,6 +150,7 @@ run_group(const Consumer *consumer, MessageGroup *group)
 	Handled	   *items = group->items;
 	int			done = 0;
 
+	outbox_citus_before_write();
 	/* A parked message is in the inbox already. */
 	if (items[0].message != NULL)
 		outbox_consumer_accept(consumer, items, group->count);

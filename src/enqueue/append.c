@@ -21,6 +21,7 @@
 #include "enqueue/enqueued.h"
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
+#include "log/citus.h"
 #include "log/database.h"
 #include "log/log.h"
 #include "log/ring.h"
@@ -297,6 +298,7 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 
 	refuse_read_only();
 	PreventCommandIfParallelMode("outbox.enqueue()");
+	outbox_citus_before_write();
 	append->on_conflict = on_conflict;
 	append->catalog = outbox_feed_has_enqueued() ? outbox_database_catalog(false) : outbox_database_lock_to_write();
 	append->database = outbox_database_attach(append->catalog);

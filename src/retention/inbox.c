@@ -17,6 +17,7 @@
 #include "pgstat.h"
 #include "utils/wait_event.h"
 
+#include "log/citus.h"
 #include "log/clock_record.h"
 #include "log/database.h"
 #include "runtime/wishes.h"
@@ -35,6 +36,7 @@ outbox_note_inbox(PG_FUNCTION_ARGS)
 {
 	OutboxDatabase *database;
 
+	outbox_citus_before_write();
 	if (outbox_shared == NULL)
 		PG_RETURN_VOID();
 	database = outbox_database_attach(outbox_database_catalog(false));

@@ -29,7 +29,8 @@ sql(q{
 	INSERT INTO outbox.subscription_loss SELECT id, 1, 0, 1, 1 FROM outbox.subscription});
 
 is( sql(q{
-	SELECT string_agg(DISTINCT m[1], ' ') FROM outbox.health_reasons r, regexp_matches(r.remedy, 'outbox\.(\w+)', 'g') m
+	SELECT string_agg(DISTINCT m[1], ' ') FROM (SELECT * FROM outbox.health_reasons WHERE remedy !~ '^As a superuser') r,
+	       regexp_matches(r.remedy, 'outbox\.(\w+)', 'g') m
 	WHERE EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = m[1]
 	              AND NOT has_function_privilege('chief', p.oid, 'EXECUTE'))
 	   OR EXISTS (SELECT FROM pg_class c WHERE c.relnamespace = 'outbox'::regnamespace AND c.relname = m[1] AND c.relkind = 'v'
