@@ -4570,9 +4570,8 @@ BEGIN
             ('first_time', 'lowest created_at'),
             ('last_time', 'highest created_at'),
             ('text_bytes', 'the size before compression'),
-            ('file_bytes', 'the size after compression
-sha256 :: the checksum of the compressed file'),
-            ('sha256', 'of the compressed file'),
+            ('file_bytes', 'the size after compression'),
+            ('sha256', 'the checksum of the compressed file'),
             ('archived_at', 'when the file was safely on disk'),
             ('removed_at', 'when the events were removed from the log'),
             -- replay
@@ -4748,13 +4747,10 @@ sha256 :: the checksum of the compressed file'),
             ('last_at', 'when it last occurred'),
             ('stage', 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement is recorded)'),
             ('samples', 'the number of measurements'),
-            ('mean_ms', 'the mean, in milliseconds
-p50_ms :: the median, in milliseconds
-p95_ms :: the 95th percentile, in milliseconds
-p99_ms :: the 99th percentile, in milliseconds'),
-            ('p50_ms', 'half took less, in milliseconds'),
-            ('p95_ms', '95 of 100 took less, in milliseconds'),
-            ('p99_ms', '99 of 100 took less, in milliseconds'),
+            ('mean_ms', 'the mean, in milliseconds'),
+            ('p50_ms', 'the median, in milliseconds'),
+            ('p95_ms', 'the 95th percentile, in milliseconds'),
+            ('p99_ms', 'the 99th percentile, in milliseconds'),
             ('max_ms', 'the maximum, in milliseconds'),
             ('minute', 'the start of the minute'),
             ('enqueued', 'events committed, without those of prepared transactions'),
