@@ -74,6 +74,10 @@ END $$;
 
 ALTER TABLE outbox.log ADD inserted_by_oid oid;
 
+-- ---- sql/update/10-refusal.sql
+
+ALTER TABLE outbox.log ADD refusal text;
+
 -- ---- sql/install/10-tables.sql
 
 ALTER TABLE outbox.privileges REPLICA IDENTITY FULL;
@@ -343,6 +347,46 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{r
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
 'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null for events that version 1.0.0 gave up';
 COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+CREATE OR REPLACE FUNCTION outbox.redrive(
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    parked bigint[];
+    positions bigint[];
+    redriven bigint;
+BEGIN
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    IF positions = '{}' THEN
+        RETURN 0;
+    END IF;
+    parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
+    -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
+    SELECT array_agg(pos) INTO positions
+    FROM (SELECT d.position AS pos FROM outbox.delivery d
+          WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
+          ORDER BY d.position FOR UPDATE) locked;
+    -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
+    UPDATE outbox.log l SET refusal = NULL WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ';
+    WITH changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL
+        WHERE d.position = ANY (positions)
+        RETURNING d.position AS pos, d.agg_hash AS agg
+    ), asked AS (
+        INSERT INTO outbox.request (kind, agg_hash, position)
+        SELECT 'r', agg, pos FROM changed WHERE agg <> ALL (parked)
+        UNION ALL
+        SELECT 'p', agg, min(pos) FROM changed WHERE agg = ANY (parked) GROUP BY agg
+    )
+    SELECT count(*) INTO redriven FROM changed;
+    IF redriven > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN redriven;
+END $$;
 COMMENT ON FUNCTION outbox.flush(interval) IS
 'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first.
 
@@ -3724,6 +3768,228 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
              consumer_retry_message}'::name[]);
 
+-- ---- sql/install/69-bridge.sql
+
+CREATE TABLE outbox.bridge_source (
+    one             boolean     PRIMARY KEY DEFAULT true CHECK (one),
+    conninfo        text        NOT NULL,
+    keep            interval    NOT NULL,
+    bridged_at      timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    progress        jsonb       NOT NULL DEFAULT '{}',  -- what the source wants back: its cursor and its sweep
+    last_contact_at timestamptz,
+    lag             interval,
+    trim_lag        interval,
+    events_read     bigint      NOT NULL DEFAULT 0,
+    events_refused  bigint      NOT NULL DEFAULT 0,
+    last_error      text,
+    rewound_at      timestamptz,
+    trimmed_at      timestamptz
+) WITH (fillfactor = 10, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500, vacuum_truncate = off);
+COMMENT ON TABLE outbox.bridge_source IS
+'the source of outbox.bridge() and the cursor there, which commits with the events; see outbox.bridge_status';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_source', '');
+CREATE FUNCTION outbox.check_conninfo(conninfo text) RETURNS void
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_check_conninfo'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'check_conninfo' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.check_conninfo(text) IS
+'fails unless a superuser gives a valid connection string without a password';
+CREATE FUNCTION outbox.bridge_checked() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.check_conninfo(NEW.conninfo);
+    RETURN NEW;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_checked() IS 'trigger of outbox.bridge_source: checks the connection string';
+CREATE TRIGGER outbox_checked BEFORE INSERT OR UPDATE OF conninfo ON outbox.bridge_source
+FOR EACH ROW EXECUTE FUNCTION outbox.bridge_checked();
+CREATE TRIGGER outbox_changed AFTER INSERT OR DELETE OR UPDATE OF conninfo, keep ON outbox.bridge_source
+FOR EACH ROW EXECUTE FUNCTION outbox.subscription_changed();
+ALTER TABLE outbox.bridge_source ENABLE ALWAYS TRIGGER outbox_changed;
+CREATE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- This comes first, because any other error would put a password into the server's log with the statement.
+    PERFORM outbox.check_conninfo(conninfo);
+    IF conninfo IS NULL OR keep IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'conninfo and keep must not be null';
+    ELSIF keep NOT BETWEEN '0' AND '100 years' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must be between 0 and 100 years';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE feature_not_supported USING MESSAGE = 'a sidecar''s database must have the encoding UTF8',
+            DETAIL = 'No other encoding can hold the events of every source.',
+            HINT = 'Create a database with ENCODING UTF8 for the bridge.';
+    END IF;
+    PERFORM outbox.tell_consumers(true);
+    IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
+            DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
+            HINT = 'Raise outbox.retention, or give a shorter keep.';
+    END IF;
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep) VALUES (conninfo, keep)
+    ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
+        last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
+END $$;
+COMMENT ON FUNCTION outbox.bridge(text, interval) IS
+'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
+`conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
+A second call changes these two, and keeps the cursor';
+CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    DELETE FROM outbox.bridge_source;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION outbox.unbridge() IS
+'stops reading the source, and forgets the cursor. Events that were read are still published. Returns false if there is no bridge';
+CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE num_nonnulls(rewound_at, trimmed_at) > 0;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
+'ends the reasons source_rewound and source_trimmed of outbox.health(). Returns false if there was neither';
+CREATE VIEW outbox.bridge_status AS
+SELECT b.conninfo, b.keep,
+       CASE WHEN outbox.not_armed_because() IS NOT NULL THEN 'not armed'
+            WHEN b.last_error OPERATOR(pg_catalog.^@) 'another sidecar ' THEN 'waiting'
+            WHEN b.last_error IS NOT NULL
+              OR coalesce(b.last_contact_at, b.bridged_at) < pg_catalog.clock_timestamp() - interval '30 s'
+                THEN 'unreachable'
+            WHEN b.last_contact_at IS NULL THEN 'starting'
+            ELSE 'active' END AS state,
+       b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at
+FROM outbox.bridge_source b;
+COMMENT ON VIEW outbox.bridge_status IS 'one row if this database is a sidecar: its source, and how the reading goes';
+COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
+COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
+COMMENT ON COLUMN outbox.bridge_status.state IS
+'starting, active, waiting (another sidecar works), unreachable (an error, or no answer for 30 seconds), or not armed';
+COMMENT ON COLUMN outbox.bridge_status.last_contact_at IS
+'when the source last gave a cursor, which a quiet source does every 10 seconds';
+COMMENT ON COLUMN outbox.bridge_status.lag IS 'how far the reading was behind at that time; 0 if nothing waited';
+COMMENT ON COLUMN outbox.bridge_status.trim_lag IS
+'how far the removal of old events on the source is behind; events that must stay do not count';
+COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge has added to the log';
+COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
+COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
+COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
+'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
+COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
+'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+CREATE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 1, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   'started', pg_postmaster_start_time())
+        FROM outbox.bridge_source b;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_request(integer, integer) IS 'for the bridge''s worker: what to ask the source next';
+CREATE FUNCTION outbox.bridge_identity() RETURNS jsonb LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, extract(epoch FROM i.armed_at),
+                                                  outbox.current_origin())::bytea), 1, 16), 'hex'),
+        'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system))
+    FROM outbox.identity i
+$$;
+COMMENT ON FUNCTION outbox.bridge_identity() IS 'for the bridge''s worker: how the source tells this sidecar from others';
+CREATE FUNCTION outbox.substitute_id(event_id uuid, created_at timestamptz) RETURNS uuid LANGUAGE sql IMMUTABLE
+RETURN pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(
+    pg_catalog.uuid_send($1) OPERATOR(pg_catalog.||) pg_catalog.timestamptz_send($2)), 1, 16), 'hex')::uuid;
+COMMENT ON FUNCTION outbox.substitute_id(uuid, timestamptz) IS
+'the id under which the log has a source''s event whose own id was used before';
+CREATE FUNCTION outbox.bridge_repeated(
+    rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_id text, payload bytea)
+RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF rereads AND EXISTS (SELECT FROM outbox.log l WHERE l.event_id = event_id AND l.aggregate_id = aggregate_id
+                           AND l.payload = payload AND coalesce(l.occurred_at = occurred_at, true)) THEN
+        RETURN NULL;
+    END IF;
+    RETURN outbox.substitute_id(event_id, created_at);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_repeated IS
+'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
+CREATE FUNCTION outbox.bridge_finished(offer jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+    ids uuid[] := ARRAY(SELECT unnest(ARRAY[(o->>1)::uuid, outbox.substitute_id((o->>1)::uuid, (o->>2)::timestamptz)])
+                        FROM jsonb_array_elements(offer) o);
+BEGIN
+    -- The snapshot must be taken after the locks, or it could miss an event that retention carries over.
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    RETURN (
+        SELECT coalesce(jsonb_agg(offer->f.i->0), '[]') FROM (
+            SELECT generate_series(0, jsonb_array_length(offer) - 1)
+            EXCEPT
+            SELECT (u.i::integer - 1) / 2 FROM unnest(ids) WITH ORDINALITY u (id, i)
+            WHERE u.id IN (
+                SELECT l.event_id FROM outbox.log l WHERE l.event_id = ANY (ids)
+                  AND NOT coalesce((SELECT d.state IN ('d', 'x') FROM outbox.delivery d WHERE d.position = l.position),
+                                   outbox.settled_at(l.position) IS NOT NULL))) f (i));
+END $$;
+COMMENT ON FUNCTION outbox.bridge_finished(jsonb) IS
+'the numbers of those events of a source''s offer that are published or discarded';
+CREATE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object('cursor', answer->'cursor', 'sweep', answer->'sweep')),
+        last_contact_at = clock_timestamp(), last_error = NULL,
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = CASE WHEN answer ? 'lag'
+            THEN make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)) ELSE b.lag END,
+        trim_lag = CASE WHEN answer ? 'trim_lag'
+            THEN make_interval(secs => least(greatest((answer->>'trim_lag')::numeric, 0), 1e10)) ELSE b.trim_lag END,
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END,
+        trimmed_at = CASE WHEN answer @> '{"trimmed": true}' THEN clock_timestamp() ELSE b.trimmed_at END
+    WHERE b.conninfo = conninfo AND b.progress->'cursor' IS NOT DISTINCT FROM request->'cursor';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    RETURN CASE WHEN answer ? 'offer' THEN jsonb_build_object('finished', outbox.bridge_finished(answer->'offer'))
+                ELSE '{}' END;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_advance IS
+'for the bridge''s worker: stores the cursor of an answer. Returns null if the bridge has changed since the request';
+CREATE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT f.reason, f.detail, NULL::text FROM outbox.bridge_status b, LATERAL (VALUES
+            ('source_unreachable', b.state IN ('unreachable', 'waiting'),
+             format('the source has not been read %s: %s', coalesce('since ' || b.last_contact_at, 'yet'),
+                    coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
+            ('source_trimmed', b.trimmed_at IS NOT NULL,
+             format('at %s, the source had removed events that this sidecar may not have read', b.trimmed_at)),
+            ('source_rewound', b.rewound_at IS NOT NULL,
+             format('at %s, the source did not know the cursor, so all its events were read again', b.rewound_at)),
+            ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
+            -- A sweep may begin only once an hour.
+            ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))
+        ) f (reason, applies, detail)
+        WHERE f.applies;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_findings() IS 'what is wrong with the source, for outbox.health()';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_request,
+    bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance, bridge_findings}'::name[]), '1.2.0';
+
 -- ---- sql/install/69-citus.sql
 
 CREATE FUNCTION outbox.citus_tables(OUT relid regclass, OUT is_local boolean)
@@ -3911,7 +4177,7 @@ DECLARE
     target text;
 BEGIN
     -- The update runs this again.
-    FOREACH target IN ARRAY '{privileges, identity, id_key, clock_spans, capture_settings, guard_settings, inbox_consumer, subscription, subscription_position, routing}'::text[] LOOP
+    FOREACH target IN ARRAY '{privileges, identity, id_key, clock_spans, capture_settings, guard_settings, inbox_consumer, subscription, subscription_position, routing, bridge_source}'::text[] LOOP
         -- The extension's own functions delete from outbox.identity, and they have this search_path.
         EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_kept BEFORE TRUNCATE %s ON outbox.%I FOR EACH STATEMENT
             WHEN (pg_catalog.current_setting(''search_path'') OPERATOR(pg_catalog.<>) ''pg_catalog, pg_temp'') EXECUTE FUNCTION outbox.refuse_emptying()',
@@ -4070,7 +4336,15 @@ FROM (VALUES
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_parked', 'warning', 'Message parked', 'a subscription has parked messages',
-     'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().')
+     'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().'),
+    ('source_unreachable', 'critical', 'Source unreachable', 'the bridge cannot read its source',
+     'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.'),
+    ('source_trimmed', 'critical', 'Source trimmed', 'the source removed events that this sidecar has not read',
+     'Check that the stream has these events, then call outbox.forget_bridge_alarm().'),
+    ('source_rewound', 'warning', 'Source rewound', 'published events may no longer exist on the source',
+     'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().'),
+    ('source_late', 'warning', 'Source is late', 'reading or trimming the source is behind',
+     'Look for another reason in this list, and for a long transaction on the source.')
 ) r(reason, verdict, section, meaning, remedy);
 CREATE OR REPLACE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -4254,6 +4528,7 @@ BEGIN
               UNION ALL SELECT * FROM outbox.partition_findings()
               UNION ALL SELECT * FROM outbox.citus_findings()
               UNION ALL SELECT * FROM outbox.rule_findings()
+              UNION ALL SELECT * FROM outbox.bridge_findings()
               UNION ALL SELECT * FROM outbox.transaction_findings()) f(reason, detail, remedy)
         JOIN outbox.health_reasons r ON r.reason = f.reason
         ORDER BY r.verdict, r.reason, f.detail;

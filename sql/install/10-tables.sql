@@ -57,7 +57,8 @@ CREATE TABLE outbox.log (
     payload           bytea       NOT NULL,
     inserted_by       text,                  -- the role, of an INSERT into outbox.events
     after_reset       boolean,               -- true: the stream may know its event_id from before an outbox.reset()
-    inserted_by_oid   oid                    -- of that role; NULL also if a version before 1.2.0 wrote the row
+    inserted_by_oid   oid,                   -- of that role; NULL also if a version before 1.2.0 wrote the row
+    refusal           text                   -- why the bridge has refused the event, which makes it a dead letter
 );
 -- Empty as the table is: without it the planner can't merge the children by position.
 CREATE INDEX log_position ON outbox.log (position);

@@ -84,6 +84,8 @@ BEGIN
     FROM (SELECT d.position AS pos FROM outbox.delivery d
           WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
           ORDER BY d.position FOR UPDATE) locked;
+    -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
+    UPDATE outbox.log l SET refusal = NULL WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ';
     WITH changed AS (
         UPDATE outbox.delivery d
         SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL

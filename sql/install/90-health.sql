@@ -93,7 +93,15 @@ FROM (VALUES
     ('messages_in_doubt', 'warning', 'Messages missed', 'a subscription may have missed messages',
      'Replay the messages from their source, then call outbox.forget_missed().'),
     ('messages_parked', 'warning', 'Message parked', 'a subscription has parked messages',
-     'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().')
+     'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with outbox.discard_parked().'),
+    ('source_unreachable', 'critical', 'Source unreachable', 'the bridge cannot read its source',
+     'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.'),
+    ('source_trimmed', 'critical', 'Source trimmed', 'the source removed events that this sidecar has not read',
+     'Check that the stream has these events, then call outbox.forget_bridge_alarm().'),
+    ('source_rewound', 'warning', 'Source rewound', 'published events may no longer exist on the source',
+     'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().'),
+    ('source_late', 'warning', 'Source is late', 'reading or trimming the source is behind',
+     'Look for another reason in this list, and for a long transaction on the source.')
 ) r(reason, verdict, section, meaning, remedy);
 COMMENT ON VIEW outbox.health_reasons IS 'the reasons that outbox.health() can report';
 
@@ -397,6 +405,7 @@ BEGIN
               UNION ALL SELECT * FROM outbox.partition_findings()
               UNION ALL SELECT * FROM outbox.citus_findings()
               UNION ALL SELECT * FROM outbox.rule_findings()
+              UNION ALL SELECT * FROM outbox.bridge_findings()
               UNION ALL SELECT * FROM outbox.transaction_findings()) f(reason, detail, remedy)
         JOIN outbox.health_reasons r ON r.reason = f.reason
         ORDER BY r.verdict, r.reason, f.detail;

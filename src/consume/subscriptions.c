@@ -8,6 +8,7 @@
  * memory, where the launcher starts a consumer for each that is wanted.
  *
  * A consumer is a session of the role that its handler runs as (consumer.c).
+ * The scout also reads outbox.bridge_source, so the bridge's worker is started here too.
  */
 #include "consume/subscriptions.h"
 
@@ -180,6 +181,8 @@ outbox_subscriptions_has_processes(OutboxConsumers *consumers)
 {
 	if (consumers->scout != NULL && !outbox_worker_has_ended(&consumers->scout))
 		return true;
+	if (consumers->bridge.handle != NULL && !outbox_worker_has_ended(&consumers->bridge.handle))
+		return true;
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
 	{
 		if (consumers->processes[i].handle != NULL && !outbox_worker_has_ended(&consumers->processes[i].handle))
@@ -256,14 +259,43 @@ start(OutboxWorker *process, Oid dboid, OutboxDatabase *shared, int place, int64
 	return now + LOOK_US;
 }
 
+/* Any change ends the bridge's worker, even while it waits for a frozen source. Returns when to look again. */
+static int64
+start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now)
+{
+	OutboxWorker *process = &consumers->bridge;
+	uint32 changes = pg_atomic_read_u32(&shared->consumers->subscription_changes);
+	bool has_changed = changes != consumers->bridge_changes;
+	BackgroundWorker worker;
+
+	if (outbox_worker_has_ended(&process->handle))
+		outbox_worker_back_off(process, pg_atomic_exchange_u32(&shared->consumers->bridge_failed, 1) == 0, now);
+	if (process->handle != NULL && has_changed)
+		TerminateBackgroundWorker(process->handle);
+	if (process->handle != NULL || !is_read(shared) || pg_atomic_read_u32(&shared->consumers->bridge_wanted) == 0)
+		return now + LOOK_US;
+	if (now < process->not_before && !has_changed)
+		return process->not_before;
+	outbox_worker_prepare(&worker, "OutboxBridgeMain", "outbox bridge");
+	worker.bgw_main_arg = ObjectIdGetDatum(dboid);
+	if (outbox_pool_start(OUTBOX_WORKER_BRIDGE, dboid, &worker, &process->handle))
+	{
+		process->started = now;
+		consumers->bridge_changes = changes;
+	}
+	return now + LOOK_US;
+}
+
 int64
 outbox_subscriptions_run(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now)
 {
 	int64		next = scout(consumers, dboid, shared, now);
+	int64 bridge;
 
 	for (int i = 0; shared != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)
 		next = Min(next, start(&consumers->processes[i], dboid, shared, i, now));
-	return next;
+	bridge = shared == NULL ? next : start_bridge(consumers, dboid, shared, now);
+	return Min(next, bridge);
 }
 
 /* ----------------------------------------------------------------- the scout */
@@ -399,6 +431,8 @@ read_table(OutboxDatabase *database)
 	for (int i = 0; i < count; i++)
 		left_out += note_row(database, &rows[i]) ? 0 : 1;
 	LWLockRelease(&database->status_lock);
+	pg_atomic_write_u32(&database->consumers->bridge_wanted,
+						forbidden == NULL && outbox_database_query("SELECT count(*) FROM outbox.bridge_source") > 0);
 	SPI_finish();
 	if (left_out > 0)
 		ereport(WARNING,

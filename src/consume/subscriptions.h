@@ -30,6 +30,8 @@ typedef struct OutboxConsumers
 	int64		scout_not_before;
 	bool		scouted;		/* somebody was sent */
 	OutboxWorker processes[OUTBOX_SUBSCRIPTIONS];
+	OutboxWorker bridge;
+	uint32 bridge_changes; /* OutboxSubscriptions.subscription_changes when that worker was started */
 } OutboxConsumers;
 
 /*

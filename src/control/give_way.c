@@ -67,6 +67,7 @@ tell_processes(OutboxDatabase *database, StringInfo list)
 	for (int i = 0; i < OUTBOX_SERVER_RELAYS; i++)
 		add_process(list, "relay", &database->relays->places[i].pid, 0);
 	add_process(list, "cleaner", &database->cleaning->cleaner_pid, SIGTERM);
+	add_process(list, "bridge", &database->consumers->bridge_pid, SIGTERM);
 	for (int i = 0; i < OUTBOX_MAX_REPLAYERS; i++)
 		add_process(list, "replay", &database->replayers->replayers[i].pid, SIGTERM);
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)

@@ -37,7 +37,7 @@ PG_FUNCTION_INFO_V1(outbox_worker_waits);
 PG_FUNCTION_INFO_V1(outbox_launcher_runs);
 PG_FUNCTION_INFO_V1(outbox_awaited_locks);
 
-static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay"};
+static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay", "the bridge"};
 
 static const char *
 state_in_words(OutboxRelayState state)

@@ -245,6 +245,7 @@ insert_row(OutboxWriter *writer, const OutboxNewEvent *event)
 	set_optional(values, nulls, LOG_AFTER_RESET, event->event_id_given && outbox_event_id_may_be_reused(outbox_database_catalog(false)), BoolGetDatum(true));
 	set_text(values, nulls, LOG_INSERTED_BY, role_columns >= LOG_INSERTED_BY ? GetUserNameFromId(event->inserted_by, false) : NULL);
 	set_optional(values, nulls, LOG_INSERTED_BY_OID, role_columns >= LOG_INSERTED_BY_OID, ObjectIdGetDatum(event->inserted_by));
+	set_text(values, nulls, LOG_REFUSAL, event->refusal);
 	outbox_writer_insert(writer, values, nulls, LOG_COLUMNS);
 }
 
@@ -367,8 +368,8 @@ outbox_append_end(OutboxAppend *append)
 }
 
 /* An OutboxNameEvent of an array of events. */
-static void
-name_of_event(void *arg, int index, OutboxEventName *name)
+void
+outbox_append_name_of(void *arg, int index, OutboxEventName *name)
 {
 	const OutboxNewEvent *event = (const OutboxNewEvent *) arg + index;
 
@@ -382,7 +383,7 @@ name_of_event(void *arg, int index, OutboxEventName *name)
 void
 outbox_append_events(OutboxNewEvent *events, int count, OutboxOnConflict on_conflict)
 {
-	OutboxAppend *append = outbox_append_begin(count, name_of_event, events, on_conflict);
+	OutboxAppend *append = outbox_append_begin(count, outbox_append_name_of, events, on_conflict);
 
 	for (int i = 0; i < count; i++)
 		outbox_append_event(append, &events[i]);

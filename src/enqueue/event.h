@@ -34,6 +34,7 @@ typedef struct OutboxNewEvent
 	bool		aggregate_version_given;
 	int64		aggregate_version;
 	Oid			inserted_by;	/* the role, if it came by an INSERT into a view */
+	const char *refusal; /* why the bridge has refused it; NULL: it may be published */
 
 	/* Filled in by outbox_event_check(). */
 	char	   *headers_text;	/* NULL: none */
@@ -56,6 +57,8 @@ typedef enum OutboxOnConflict
 
 /* event_check.c */
 extern void outbox_event_check(OutboxNewEvent *event);
+extern void outbox_event_check_content(OutboxNewEvent *event);
+extern Size outbox_event_size(const OutboxNewEvent *event);
 extern bool outbox_event_is_json_null(Jsonb *json);
 extern bytea *outbox_event_json_bytes(StringInfo body);
 extern bytea *outbox_event_jsonb_bytes(Jsonb *json);
@@ -79,6 +82,7 @@ typedef struct OutboxAppend OutboxAppend;
 extern OutboxAppend *outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnConflict on_conflict);
 extern void outbox_append_event(OutboxAppend *append, OutboxNewEvent *event);
 extern void outbox_append_end(OutboxAppend *append);
+extern void outbox_append_name_of(void *arg, int index, OutboxEventName *name);
 extern void outbox_append_events(OutboxNewEvent *events, int count, OutboxOnConflict on_conflict);
 
 #endif							/* OUTBOX_EVENT_H */

@@ -281,11 +281,18 @@ check_headers(const OutboxNewEvent *event)
 	return out.data;
 }
 
+/* What outbox.max_payload limits. */
+Size
+outbox_event_size(const OutboxNewEvent *event)
+{
+	return VARSIZE_ANY_EXHDR(event->payload) + (event->headers_text == NULL ? 0 : strlen(event->headers_text));
+}
+
 static void
 check_size(const OutboxNewEvent *event)
 {
 	Size		payload = VARSIZE_ANY_EXHDR(event->payload);
-	Size		headers = event->headers_text == NULL ? 0 : strlen(event->headers_text);
+	Size		headers = outbox_event_size(event) - payload;
 
 	if (payload + headers > (Size) outbox_max_payload)
 		ereport(ERROR,
@@ -297,9 +304,9 @@ check_size(const OutboxNewEvent *event)
 						 " and the max_payload of the NATS server. See docs/failures.md, \"Event too large\".")));
 }
 
-/* ERROR unless the event can be published; fills in headers_text. */
+/* The same as outbox_event_check(), for an event of any size. */
 void
-outbox_event_check(OutboxNewEvent *event)
+outbox_event_check_content(OutboxNewEvent *event)
 {
 	drop_unset(event);
 	require(event->aggregate_type, "aggregate_type");
@@ -327,5 +334,12 @@ outbox_event_check(OutboxNewEvent *event)
 				 errmsg("priority %d is out of range", event->priority),
 				 errdetail("It is between %d and %d; higher goes first.", OUTBOX_MIN_PRIORITY, OUTBOX_MAX_PRIORITY)));
 	event->headers_text = check_headers(event);
+}
+
+/* ERROR unless the event can be published; fills in headers_text. */
+void
+outbox_event_check(OutboxNewEvent *event)
+{
+	outbox_event_check_content(event);
 	check_size(event);
 }

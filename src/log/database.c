@@ -316,7 +316,7 @@ outbox_database_next_position(OutboxDatabase *database, Oid sequence)
 
 		if (pg_atomic_read_u32(&database->origin_checked) != changes)
 		{
-			(void) outbox_position_check_origin(database, sequence);
+			(void) outbox_position_check_origin(database, sequence, 0);
 			pg_atomic_write_u32(&database->origin_checked, changes);
 		}
 		/* Read before the draw: only a sequence that went back, or is about to jump, gives no higher number. */

@@ -39,7 +39,8 @@ enum
 	LOG_INSERTED_BY,			/* since 1.1.0 */
 	LOG_AFTER_RESET,
 	LOG_INSERTED_BY_OID,		/* since 1.2.0 */
-	LOG_COLUMNS = LOG_INSERTED_BY_OID
+	LOG_REFUSAL,
+	LOG_COLUMNS = LOG_REFUSAL
 };
 
 /* The views that take an INSERT. */

@@ -181,9 +181,14 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 	MemoryContext caller = MemoryContextSwitchTo(scratch);
 	OutboxLogRow row;
 	OutboxEvent *event;
+	bool is_accepted = true;
+	Datum refusal = scan->desc->natts < LOG_REFUSAL ? 0 : heap_getattr(tuple, LOG_REFUSAL, scan->desc, &is_accepted);
 
 	outbox_log_scan_row(scan, tuple, &row);
-	event = outbox_held_build(&row, address);
+	if (is_accepted)
+		event = outbox_held_build(&row, address);
+	else
+		event = outbox_held_broken(row.home, row.row.position, row.agg_hash, TextDatumGetCString(refusal));
 	MemoryContextSwitchTo(caller);
 	MemoryContextReset(scratch);
 	return event;

@@ -178,7 +178,7 @@ outbox_position_find_gap(OutboxDatabase *database)
 }
 
 int64
-outbox_position_check_origin(OutboxDatabase *database, Oid sequence)
+outbox_position_check_origin(OutboxDatabase *database, Oid sequence, int64 above)
 {
 	OutboxOwnWork work;
 	LOCKTAG tag;
@@ -190,6 +190,7 @@ outbox_position_check_origin(OutboxDatabase *database, Oid sequence)
 	used = highest_used(database);
 	last = outbox_database_query(OUTBOX_LAST_DRAWN);
 	target = outbox_database_query(psprintf(records_origin() ? "SELECT outbox.jump_target(%lld)" : JUMP_TARGET_WITHOUT_RECORD, (long long) Max(last, used)));
+	target = Max(target, above);
 	if (target > used)
 	{
 		if (last < used)
@@ -220,7 +221,7 @@ outbox_position_draw_unshared(Oid sequence)
 	int64 position;
 
 	if (checked != generation)
-		used = outbox_position_check_origin(NULL, sequence);
+		used = outbox_position_check_origin(NULL, sequence, 0);
 	checked = generation;
 	position = nextval_internal(sequence, false);
 	used = position > used ? position : outbox_position_draw_unused(NULL, sequence);

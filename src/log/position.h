@@ -21,8 +21,11 @@ extern int64 outbox_position_survey(OutboxDatabase *database);
 /* For a caller that has drawn a used position: moves the sequence past all used ones, and draws again. */
 extern int64 outbox_position_draw_unused(OutboxDatabase *database, Oid sequence);
 
-/* Lets the sequence jump if the database may have forgotten events, and returns the highest used position. database may be NULL. */
-extern int64 outbox_position_check_origin(OutboxDatabase *database, Oid sequence);
+/*
+ * Lets the sequence jump if the database may have forgotten events, and in any case past the position "above".
+ * Returns the highest used position. database may be NULL.
+ */
+extern int64 outbox_position_check_origin(OutboxDatabase *database, Oid sequence, int64 above);
 
 /* Tells shared memory of the jumps above the watermark, so that they do not count as pending events. */
 extern void outbox_position_find_gap(OutboxDatabase *database);

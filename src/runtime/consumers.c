@@ -38,6 +38,9 @@ outbox_consumers_shmem_init(OutboxDatabase *database, void *memory)
 	pg_atomic_init_u32(&database->consumers->subscription_changes, 0);
 	pg_atomic_init_u32(&database->consumers->subscriptions_read, 0);
 	pg_atomic_init_u32(&database->consumers->parked_changes, 0);
+	pg_atomic_init_u32(&database->consumers->bridge_wanted, 0);
+	pg_atomic_init_u32(&database->consumers->bridge_pid, 0);
+	pg_atomic_init_u32(&database->consumers->bridge_failed, 0);
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
 		init_subscription(&database->consumers->subscriptions[i]);
 }
@@ -45,6 +48,7 @@ outbox_consumers_shmem_init(OutboxDatabase *database, void *memory)
 void
 outbox_consumers_shmem_reset(OutboxDatabase *database)
 {
+	pg_atomic_write_u32(&database->consumers->bridge_wanted, 0);
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
 	{
 		database->consumers->subscriptions[i].id = 0;

@@ -147,11 +147,12 @@ static bool
 is_eligible(const Usage *now, OutboxWorkerKind kind)
 {
 	int			brief = now->ours[OUTBOX_WORKER_CLEANER] + now->ours[OUTBOX_WORKER_SCOUT];
-	int			shared = max_worker_processes - now->others - now->ours[OUTBOX_WORKER_CONSUMER] - now->ours[OUTBOX_WORKER_REPLAY];
+	int			shared = max_worker_processes - now->others - now->ours[OUTBOX_WORKER_CONSUMER] - now->ours[OUTBOX_WORKER_REPLAY] -
+		now->ours[OUTBOX_WORKER_BRIDGE];
 
 	if (kind == OUTBOX_WORKER_RELAY || outbox_workers == 0)
 		return true;
-	if (kind == OUTBOX_WORKER_CONSUMER || kind == OUTBOX_WORKER_REPLAY)
+	if (kind == OUTBOX_WORKER_CONSUMER || kind == OUTBOX_WORKER_REPLAY || kind == OUTBOX_WORKER_BRIDGE)
 		return shared > 1;
 	return brief == 0 || (shared - brief > 1 && (brief < MAX_BRIEF || shared - brief > now->ours[OUTBOX_WORKER_RELAY]));
 }

@@ -67,7 +67,7 @@ outbox_shmem_hint(Oid dboid)
 OutboxWorkerKind
 outbox_worker_kind(const char *type)
 {
-	static const char *const types[OUTBOX_WORKER_KINDS] = {"outbox relay", "outbox cleaner", "outbox scout", "outbox consumer", "outbox replay"};
+	static const char *const types[OUTBOX_WORKER_KINDS] = {"outbox relay", "outbox cleaner", "outbox scout", "outbox consumer", "outbox replay", "outbox bridge"};
 	int			kind = 0;
 
 	while (kind < OUTBOX_WORKER_KINDS && strcmp(type, types[kind]) != 0)

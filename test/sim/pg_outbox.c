@@ -327,7 +327,7 @@ outbox_position_survey(OutboxDatabase *database)
 }
 
 int64
-outbox_position_check_origin(OutboxDatabase *database, Oid sequence)
+outbox_position_check_origin(OutboxDatabase *database, Oid sequence, int64 above)
 {
 	return 0;
 }

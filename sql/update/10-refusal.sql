@@ -1,0 +1,1 @@
+ALTER TABLE outbox.log ADD refusal text;

@@ -1,0 +1,43 @@
+/*
+ * source.h
+ *	  The connection to a source, and the pages that it returns.
+ */
+#ifndef OUTBOX_SOURCE_H
+#define OUTBOX_SOURCE_H
+
+#include "postgres.h"
+
+#define OUTBOX_PAGE_ROWS 1000
+#define OUTBOX_PAGE_BYTES (4 * 1024 * 1024)
+
+/* The columns of outbox.source_read(). Row 0 has only the answer, and each further row is an event. */
+typedef enum OutboxSourceColumn
+{
+	SOURCE_ANSWER,
+	SOURCE_EVENT_ID,
+	SOURCE_CREATED_AT,
+	SOURCE_OCCURRED_AT,
+	SOURCE_NOT_BEFORE,
+	SOURCE_AGGREGATE_VERSION,
+	SOURCE_PRIORITY,
+	SOURCE_PAYLOAD_KIND,
+	SOURCE_AGGREGATE_TYPE,
+	SOURCE_AGGREGATE_ID,
+	SOURCE_EVENT_TYPE,
+	SOURCE_SUBJECT,
+	SOURCE_CONTENT_TYPE,
+	SOURCE_DATASCHEMA,
+	SOURCE_HEADERS,
+	SOURCE_PAYLOAD,
+	SOURCE_COLUMNS
+} OutboxSourceColumn;
+
+/* Returns NULL once the source has committed, and otherwise why it has not. Call it outside of transactions. */
+extern const char *outbox_source_read(const char *conninfo, const char *request);
+
+/* These describe the page that was read last. A value is in binary format and ends with an added zero byte. */
+extern int outbox_source_rows(void);
+extern int outbox_source_encoding(void);
+extern const char *outbox_source_value(int row, OutboxSourceColumn column, int *length);
+
+#endif /* OUTBOX_SOURCE_H */
