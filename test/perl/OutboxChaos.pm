@@ -43,12 +43,12 @@ $SIG{$_} = sub { $interrupted = 1; die "interrupted\n" } foreach qw(INT TERM);
 
 sub now { return clock_gettime(CLOCK_MONOTONIC) }
 
+# The options are those of start_writer().
 sub start_writers
 {
-	my ($self) = @_;
+	my ($self, %opt) = @_;
 	my $log = $self->{folder};
 
-	$self->{watcher} = start_watcher(psql => $self->psql_command('user=watcher'), file => "$log/health", log => "$log/watcher.log");
 	foreach my $number (1 .. WRITERS)
 	{
 		my $journal = "$log/journal.$number";
@@ -58,7 +58,7 @@ sub start_writers
 		$self->{writers}{$number} = start_writer(
 			number => $number, seed => $self->{seed}, stop => "$log/stop", preparing => "$log/preparing", shape => $self->{shape},
 			psql => $self->psql_command('application_name=writer'), journal => $journal, log => "$log/writer.$number.log",
-			pause => $pause > 0.02 ? $pause : 0.02);
+			pause => $pause > 0.02 ? $pause : 0.02, %opt);
 	}
 	return;
 }
@@ -139,6 +139,7 @@ sub run
 	my ($looked, $next_scene) = (0, 0);
 
 	$self->{begin} = now();
+	$self->{watcher} = start_watcher(psql => $self->psql_command('user=watcher'), file => "$self->{folder}/health", log => "$self->{folder}/watcher.log");
 	$self->start_writers;
 	while (@plan || @scenes && @{ $self->{scenes} } || now() < $self->{begin} + $self->{seconds})
 	{
@@ -198,9 +199,8 @@ sub has_recovered
 	return $state eq '0|t';
 }
 
-# All faults end, all dead letters are redriven, and everything gets published,
-# or what doesn't is told.
-sub recover
+# Ends all faults and then the writers. Returns what would not end.
+sub end_writing
 {
 	my ($self) = @_;
 	my @complaints;
@@ -210,6 +210,16 @@ sub recover
 	wait_until(180, sub { $self->writers_ended }) or push @complaints, 'writers do not end: ' . join(', ', keys %{ $self->{writers} });
 	kill('KILL', $_) foreach values %{ $self->{writers} };
 	$self->describe('all writers have ended');
+	return @complaints;
+}
+
+# All faults end, all dead letters are redriven, and everything gets published,
+# or what doesn't is told.
+sub recover
+{
+	my ($self) = @_;
+	my @complaints = $self->end_writing;
+
 	wait_until(120, sub { $self->has_recovered }) or push @complaints, 'not everything was published: dead letters | done: ' . ($self->{state} // '');
 	$self->describe('all is published');
 	push @complaints, $self->last_verify if !$self->{has_failed} && !@complaints;

@@ -15,7 +15,7 @@ use Exporter 'import';
 use List::Util qw(any max);
 use OutboxChaosWriter;
 
-our @EXPORT = qw(journal_differences position_contradictions terminal_differences stream_contradictions
+our @EXPORT = qw(journal_differences source_differences position_contradictions terminal_differences stream_contradictions
   dead_letter_contradictions server_contradictions repair_contradictions effect_contradictions archive_contradictions
   dump_contradictions fork_contradictions sequence_contradictions progress_contradictions arrivals in_inbox unhandled);
 
@@ -68,6 +68,15 @@ sub journal_differences
 	push @differences, map { "$_ exists, but nobody wrote it" } grep { !$known->{$_} } sort keys %$events;
 	push @differences, map { "$_ exists more than once" } grep { $events->{$_}{times} != 1 } sort keys %$events;
 	return @differences;
+}
+
+# With a bridge, the source's own table says which transactions have committed, also where their writers can't know.
+sub source_differences
+{
+	my ($evidence) = @_;
+
+	return map { transaction_differences($evidence->{events}, { %$_, outcome => $evidence->{commits}{ $_->{events}[0]{id} } ? 'C' : 'R' }) }
+	  @{ $evidence->{transactions} };
 }
 
 # Position order within an aggregate is commit order: by the writers' clocks, as

@@ -17,7 +17,7 @@ package OutboxChaosPlan;
 use Digest::SHA qw(sha256);
 use Exporter 'import';
 
-our @EXPORT = qw(random_source shape_of deployment_of plan_of scenes_of);
+our @EXPORT = qw(random_source shape_of deployment_of plan_of scenes_of has_bridge bridge_plan_of);
 
 # A source of numbers in [0, 1) that is the same everywhere for the same name.
 sub random_source
@@ -85,6 +85,15 @@ sub deployment_of
 		clock_steps => pick($random, 0, 1),
 		last_scene => pick($random, qw(rest rest wipe_stores delete_stream)),
 	};
+}
+
+# One seed in six deploys a source and a sidecar, and nothing of the above.
+# The number in the source's name spares the seeds of t/070 and chaos.list.
+sub has_bridge
+{
+	my ($seed) = @_;
+
+	return random_source($seed, 'bridge', 4)->() < 1 / 6;
 }
 
 # Lanes: mean seconds between two faults, and the faults, each with its weight
@@ -157,6 +166,13 @@ my %lanes = (
 	clock => [ 30, [ 1, 'step_clock', 1, 10 ], ],
 );
 
+# The same for a deployment with a bridge, with the methods of OutboxChaosBridge.
+my %bridge_lanes = (
+	source => [ 6, [ 3, 'kill_source', 0.1, 2 ], [ 1, 'kill_writer', 0, 0 ], [ 1, 'kill_reader', 0, 0 ], [ 1, 'stop_source', 0.1, 2 ], ],
+	sidecar => [ 6, [ 3, 'kill_sidecar', 0.1, 2 ], [ 1, 'kill_bridge', 0, 0 ], [ 1, 'terminate_bridge', 0, 0 ], [ 1, 'stop_sidecar', 0.1, 2 ], ],
+	network => [ 4, [ 3, 'network_cut', 0, 1 ], [ 1, 'network_swallow', 0.2, 3 ], [ 1, 'network_stall', 0.2, 3 ], [ 1, 'network_delay', 0.5, 4 ], ],
+);
+
 sub choose
 {
 	my ($random, @faults) = @_;
@@ -174,8 +190,7 @@ sub choose
 
 sub plan_lane
 {
-	my ($seed, $seconds, $lane) = @_;
-	my ($gap, @faults) = @{ $lanes{$lane} };
+	my ($seed, $seconds, $lane, $gap, @faults) = @_;
 	my $random = random_source($seed, $lane);
 	my $at = 0.5;
 	my @plan;
@@ -197,7 +212,15 @@ sub plan_lane
 sub plan_of
 {
 	my ($seed, $seconds) = @_;
-	my @plan = map { plan_lane($seed, $seconds, $_) } sort keys %lanes;
+	my @plan = map { plan_lane($seed, $seconds, $_, @{ $lanes{$_} }) } sort keys %lanes;
+
+	return sort { $a->{at} <=> $b->{at} } @plan;
+}
+
+sub bridge_plan_of
+{
+	my ($seed, $seconds) = @_;
+	my @plan = map { plan_lane($seed, $seconds, $_, @{ $bridge_lanes{$_} }) } sort keys %bridge_lanes;
 
 	return sort { $a->{at} <=> $b->{at} } @plan;
 }

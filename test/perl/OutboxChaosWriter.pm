@@ -44,7 +44,8 @@ sub body_of
 
 # Forks a writer and returns its process id.
 #   number, seed, stop (a file: it writes until that exists), psql (command, as a list), journal,
-#   log, shape (see OutboxChaosPlan), pause (mean seconds between transactions), preparing (see lock_preparing)
+#   log, shape (see OutboxChaosPlan), pause (mean seconds between transactions), preparing (see lock_preparing),
+#   commits (each transaction also inserts the id of its first event into the table of that name)
 sub start_writer
 {
 	my (%opt) = @_;
@@ -272,6 +273,7 @@ sub transaction
 	$async = $async < $writer->{shape}{async} && !$opt{plain};
 	@list = ('SET LOCAL synchronous_commit = ' . ($async ? 'off;' : 'on;'), 'SET LOCAL lock_timeout = ' . ($limited < 0.9 ? '500;' : '0;'));
 	push @list, $opt{plain} ? single(new_event($writer, $transaction)) : statements($writer, $transaction);
+	push @list, "INSERT INTO commits VALUES ('$transaction->{events}[0]{id}');" if $writer->{commits};
 	# BEGIN for itself: were it cancelled, what follows would commit by itself
 	my $answer = ask($writer, 'BEGIN ISOLATION LEVEL ' . $isolation[ int($random->() * @isolation) ] . ';');
 	# A COMMIT or ROLLBACK that was cancelled has left its transaction open, and that refuses every BEGIN.

@@ -22,11 +22,12 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 our @EXPORT = qw(start_shop start_example run_example through_pool messages_of check_producer);
+our @EXPORT_OK = qw(find_pooler start_pooler);
 
 my $password = 'of the examples';
 my ($node, $nats, $pooler, %environment);
 
-sub _pgbouncer
+sub find_pooler
 {
 	my ($program) = grep { -x } map { "$_/pgbouncer" } split(/:/, $ENV{PATH}), '/usr/sbin';
 
@@ -34,16 +35,18 @@ sub _pgbouncer
 }
 
 # Each role gets one server connection, so a client inherits whatever the client before it left in the session.
-sub _start_pooler
+# Returns the port.
+sub start_pooler
 {
-	my ($port) = @_;
+	my ($server, $db, @roles) = @_;
+	my $port = PostgreSQL::Test::Cluster::get_free_port();
 	my $dir = PostgreSQL::Test::Utils::tempdir('pgbouncer');
 	my $log = "$PostgreSQL::Test::Utils::log_path/pgbouncer_$port.log";
 
-	append_to_file("$dir/users", qq{"$_" "$password"\n}) foreach qw(shop billing);
+	append_to_file("$dir/users", qq{"$_" "$password"\n}) foreach @roles;
 	append_to_file("$dir/pgbouncer.ini", <<"INI");
 [databases]
-postgres = host=@{[ $node->host ]} port=@{[ $node->port ]}
+$db = host=@{[ $server->host ]} port=@{[ $server->port ]}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = $port
@@ -54,22 +57,21 @@ pool_mode = transaction
 default_pool_size = 1
 ignore_startup_parameters = extra_float_digits
 INI
-	$pooler = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', _pgbouncer(), "$dir/pgbouncer.ini" ], '<', '/dev/null', '>', $log, '2>&1');
+	$pooler = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', find_pooler(), "$dir/pgbouncer.ini" ], '<', '/dev/null', '>', $log, '2>&1');
 	wait_until(30, sub { slurp_file($log) =~ /process up/ }) or croak 'PgBouncer does not start: ' . slurp_file($log);
-	return;
+	return $port;
 }
 
 # Returns the cluster and NATS. Without PgBouncer, which scripts/test installs, it skips the test file.
 sub start_shop
 {
-	plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !_pgbouncer();
+	plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !find_pooler();
 	$nats = OutboxNats->start;
 	$node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ]);
 	$node->safe_psql('postgres', slurp_file(checkout() . "/examples/$_.sql")) foreach qw(schema roles);
 
-	my $port = PostgreSQL::Test::Cluster::get_free_port();
+	my $port = start_pooler($node, 'postgres', qw(shop billing));
 
-	_start_pooler($port);
 	%environment = (
 		PGHOST => '127.0.0.1', PGPORT => $port, PGDATABASE => 'postgres', PGPASSWORD => $password, PGSSLMODE => 'disable',
 		NATS_URL => $nats->url, PYTHONDONTWRITEBYTECODE => 1);

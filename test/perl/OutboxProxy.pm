@@ -76,6 +76,9 @@ sub target { return $_[0]->_ask("target $_[1]") }
 # How many connections were accepted so far, in any mode.
 sub accepted { return $_[0]->_ask('accepted') }
 
+# How many open connections have lost bytes, or were taken without an answer.
+sub swallowed { return $_[0]->_ask('swallowed') }
+
 sub _ask
 {
 	my ($self, $command) = @_;
@@ -292,6 +295,10 @@ sub _obey
 	elsif ($command eq "accepted\n")
 	{
 		$answer = $proxy->{accepted};
+	}
+	elsif ($command eq "swallowed\n")
+	{
+		$answer = grep { $_->{lost} } @{ $proxy->{pairs} };
 	}
 	else
 	{

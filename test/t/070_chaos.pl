@@ -14,9 +14,11 @@ use strict;
 use warnings;
 
 use OutboxChaos;
+use OutboxChaosBridge;
 use OutboxChaosCheck;
 use OutboxChaosEvidence;
 use OutboxChaosHealth;
+use OutboxChaosPlan;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
@@ -37,6 +39,11 @@ foreach my $run (@runs)
 	my $name = "seed $seed, $seconds s";
 
 	note("$name: CHAOS_SEED=$seed CHAOS_SECONDS=$seconds");
+	if (has_bridge($seed) && !$ENV{CHAOS_SCENES})
+	{
+		OutboxChaosBridge->test($seed, $seconds);
+		next;
+	}
 	my $chaos = OutboxChaos->start(seed => $seed, seconds => $seconds, scenes => [ split(/,/, $ENV{CHAOS_SCENES} // '') ]);
 	$chaos->run;
 	few([ $chaos->recover ], "$name: when all faults are gone, everything gets published");

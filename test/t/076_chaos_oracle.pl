@@ -191,5 +191,14 @@ accepts('the warning after a clock step', sub { health_says('clock_jumped', 1, 6
 is_deeply([ shape_of(6)->{brokers}, @{ deployment_of(6) }{qw(replicas partitions)} ], [ 3, 3, 2 ], 'seed 6 of t/070 has a cluster with partitions');
 is_deeply([ map { $_->{name} } map { scenes_of(@$_) } [ 4, 200 ], [ 8, 60 ], [ 11, 75 ], [ 20, 75 ], [ 107, 45 ], [ 117, 150 ] ],
 	[qw(outage delete_stream outage wipe_stores outage outage wipe_stores outage outage)], 'the seeds of chaos.list have the scenes with which they found their faults');
+is_deeply([ grep { has_bridge($_) } 4, 5, 6, 8, 11, 20, 107, 117 ], [], 'none of these seeds has a bridge');
+
+good_run();
+$run->{commits} = { a => 1, b => 2, c => 3 };
+$_->{outcome} = 'U' foreach @{ $run->{transactions} };
+is_deeply([ source_differences($run) ], [], 'accepted: the sidecar has what the source has');
+delete $run->{commits}{b};
+delete $run->{events}{c};
+like(join("\n", source_differences($run)), qr/of b, outcome R: 1 of 1.*of c, outcome C: 0 of 1/s, 'noticed: a phantom and a loss among transactions in doubt');
 
 done_testing();

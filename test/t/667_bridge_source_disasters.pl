@@ -1,0 +1,114 @@
+# The source fails over to a standby that lags, and is restored from dumps into other clusters.
+# Its address stays, as with a provider. The sidecar must skip none of the new server's events,
+# although their numbers and transaction ids may be ones that it has seen before.
+
+use strict;
+use warnings;
+
+use OutboxProxy;
+use OutboxRounds;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Cluster;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $tcp = "listen_addresses = '127.0.0.1'";
+my $nats = OutboxNats->start;
+my $sidecar = new_sidecar('sidecar', nats => $nats);
+my $source = new_source('primary', allows_streaming => 1, extra => $tcp);
+my $address = OutboxProxy->start(target => $source->port);
+
+sub next_xid { return $_[0]->safe_psql('postgres', 'SELECT pg_snapshot_xmax(pg_current_snapshot())') }
+
+# The application reaches the new server before the sidecar does.
+sub take_over
+{
+	my ($new, $name) = @_;
+
+	$source->stop('immediate');
+	check_no_crash($source);
+	$source = $new;
+	write_round($source);
+	$address->target($source->port);
+	all_arrive($sidecar, $name);
+	reports($sidecar, 'source_rewound', $name);
+	forget_alarm($sidecar);
+	write_round($source);
+	all_arrive($sidecar, "$name, later");
+	is_healthy($sidecar, "$name, later");
+	return;
+}
+
+# Copies the source, with events that the sidecar has not read, into a new cluster.
+sub restored
+{
+	my ($name) = @_;
+	my $file = "$PostgreSQL::Test::Utils::tmp_check/$name.dump";
+	my $new = new_source($name, kit => 0, extra => $tcp);
+
+	$address->mode('cut');
+	write_round($source);
+	system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $file, '-d', source_conninfo($source, 'owner'));
+	system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($new, 'owner'), $file);
+	$address->target($new->port);
+	return $new;
+}
+
+sub restore_takes_over
+{
+	my ($new, $name) = @_;
+
+	write_round($new);
+	$address->mode('forward');
+	return take_over($new, $name);
+}
+
+use_up_xids($source, 5000);
+point_bridge($sidecar, 'host=127.0.0.1 port=' . $address->port . ' dbname=shop user=sidecar');
+write_round($source);
+all_arrive($sidecar, 'at first');
+is_healthy($sidecar, 'at first');
+
+# ------------------------------------------------------------------ failover
+
+my $standby = PostgreSQL::Test::Cluster->new('standby');
+
+$source->backup('base');
+$standby->init_from_backup($source, 'base', has_streaming => 1);
+$standby->start;
+write_round($source);
+$source->wait_for_catchup($standby);
+$standby->append_conf('postgresql.conf', "primary_conninfo = ''");
+$standby->restart;
+
+# More than a standby's sequence can be ahead, so that the new primary gives these numbers again.
+my @forgotten = map { write_round($source) } 1 .. 3;
+
+all_arrive($sidecar, 'ahead of the standby');
+$standby->promote;
+is($standby->safe_psql('shop', "SELECT count(*) FROM outbox.source_event WHERE event_id = '$forgotten[0]'"), 0, 'the standby lacks published events');
+write_round($standby);
+use_up_xids($standby, next_xid($source) + 1000);
+take_over($standby, 'after a failover');
+
+# ------------------------------------------------------------------ dumps
+
+my $lower = restored('lower');
+my $old_xid = next_xid($source);
+
+restore_takes_over($lower, 'restored with lower transaction ids');
+cmp_ok(next_xid($source), '<', 5000, 'the new cluster has not reached the transaction ids of the dump');
+use_up_xids($source, $old_xid);
+write_round($source);
+all_arrive($sidecar, 'when it has passed them');
+is_healthy($sidecar, 'when it has passed them');
+
+my $higher = restored('higher');
+
+use_up_xids($higher, next_xid($source) + 1000);
+restore_takes_over($higher, 'restored with higher transaction ids');
+
+stream_follows_commits($nats, 'in the end');
+check_no_crash($_) foreach $source, $sidecar;
+done_testing();

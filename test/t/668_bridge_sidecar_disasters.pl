@@ -1,0 +1,83 @@
+# The sidecar is disposable. It is restored from a backup and from a dump, and replaced by a new,
+# empty one. Each time its predecessor had published more than it knows, and more events wait.
+
+use strict;
+use warnings;
+
+use OutboxBridge qw(end_lease);
+use OutboxRounds;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Cluster;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $source = new_source('source');
+my $sidecar = new_sidecar('first', nats => $nats);
+
+sub goes_on_and_dies
+{
+	write_round($source) foreach 1 .. 3;
+	all_arrive($sidecar, $sidecar->name . ', before it is lost');
+	$sidecar->stop('immediate');
+	check_no_crash($sidecar);
+	wait_for_query($source, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar'}) or die 'its session stays';
+	end_lease($source);
+	write_round($source);
+	return;
+}
+
+sub takes_over
+{
+	($sidecar, my $name) = @_;
+
+	all_arrive($sidecar, $name);
+	write_round($source);
+	all_arrive($sidecar, "$name, later");
+	stream_follows_commits($nats, $name);
+	# The stream drops what the predecessor had published, and health() warns of that.
+	ok(wait_for_query($sidecar, 'postgres', q{SELECT bool_and(verdict = 'ok' OR reason = 'events_deduplicated') FROM outbox.health()}),
+		"$name: health() has no other complaint");
+	return;
+}
+
+point_bridge($sidecar, source_conninfo($source));
+write_round($source);
+all_arrive($sidecar, 'at first');
+
+# ------------------------------------------------------------------ a backup
+
+my $from_backup = PostgreSQL::Test::Cluster->new('from_backup');
+
+$sidecar->backup('base');
+$from_backup->init_from_backup($sidecar, 'base');
+goes_on_and_dies();
+$from_backup->start;
+takes_over($from_backup, 'restored from a backup');
+
+# ------------------------------------------------------------------ a dump
+
+my $file = "$PostgreSQL::Test::Utils::tmp_check/sidecar.dump";
+my $from_dump = new_sidecar('from_dump', nats => $nats, create_extension => 0);
+
+system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $file, '-d', $sidecar->connstr('postgres'));
+system_or_bail('pg_restore', '--exit-on-error', '-d', $from_dump->connstr('postgres'), $file);
+my $restored = $from_dump->safe_psql('postgres', 'SELECT count(*) FROM outbox.events');
+
+goes_on_and_dies();
+ok(wait_state($from_dump, 'postgres', 'not armed', timeout => 60), 'a restored dump is not armed');
+is($from_dump->safe_psql('postgres', 'SELECT count(*) FROM outbox.events'), $restored, 'it has fetched nothing');
+$from_dump->safe_psql('postgres', 'SELECT outbox.arm()');
+takes_over($from_dump, 'restored from a dump');
+
+# ------------------------------------------------------------------ a new one
+
+my $empty = new_sidecar('empty', nats => $nats);
+
+goes_on_and_dies();
+point_bridge($empty, source_conninfo($source));
+takes_over($empty, 'new and empty');
+
+check_no_crash($_) foreach $source, $sidecar;
+done_testing();
