@@ -147,6 +147,19 @@ CREATE FUNCTION outbox.bridge_identity() RETURNS jsonb LANGUAGE sql STABLE SET s
 $$;
 COMMENT ON FUNCTION outbox.bridge_identity() IS 'for the bridge''s worker: how the source tells this sidecar from others';
 
+-- Positions must stay below 2^53, so a bound that no sidecar can have reached is ignored.
+CREATE FUNCTION outbox.bridge_answer(
+    answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean, OUT trims boolean)
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    above := CASE WHEN (answer->>'above')::bigint < 5e15 THEN answer->>'above' ELSE '0' END;
+    reserved := greatest((answer->'cursor'->>'reserved')::bigint, 0);
+    rereads := answer @> '{"rereads": true}';
+    trims := answer ? 'offer';
+    has_more := trims OR (answer->'cursor' ? 'upto') IS TRUE;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_answer(jsonb) IS 'for the bridge''s worker: what it must know of a source''s answer';
+
 -- It is the same in each reread, so that the event is not logged twice.
 CREATE FUNCTION outbox.substitute_id(event_id uuid, created_at timestamptz) RETURNS uuid LANGUAGE sql IMMUTABLE
 RETURN pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(
@@ -241,4 +254,5 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_request,
-    bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance, bridge_findings}'::name[]), '1.2.0';
+    bridge_answer, bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance,
+    bridge_findings}'::name[]), '1.2.0';

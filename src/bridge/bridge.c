@@ -35,9 +35,6 @@
 #define MAX_RETRY_MS 2000
 #define MAX_ARGUMENTS 5
 
-/* Positions must stay below 2^53, and outbox.jump_target() gives none above this. */
-#define MAX_POSITION INT64CONST(5000000000000000)
-
 typedef struct Statement
 {
 	const char *text; /* its arguments are of type text */
@@ -124,47 +121,38 @@ make_request(const char *more)
 
 /* Commits the page and its cursor. Returns whether the next request should follow at once. */
 static bool
-store_page(void)
+store_page(const char *answer)
 {
-	static Statement parse = {"SELECT coalesce((a->>'above')::bigint, 0), coalesce((a->'cursor'->>'reserved')::bigint, 0),"
-							  " a @> '{\"rereads\": true}', a ? 'offer', a->'cursor' ? 'upto' FROM (SELECT $1::jsonb OFFSET 0) s (a)"};
+	static Statement parse = {"SELECT * FROM outbox.bridge_answer($1::jsonb)"};
 	static Statement advance = {"SELECT outbox.bridge_advance($1, $2::jsonb, $3::jsonb, $4::bigint, $5::bigint)"};
-	int length;
-	const char *answer = outbox_source_value(0, SOURCE_ANSWER, &length);
-	OutboxPageOutcome page;
-	int64 above;
-	int64 reserved;
-	bool rereads;
-	bool trims;
-	bool has_more;
 
 	begin();
-	answer = answer == NULL ? "" : answer;
 	(void) run(&parse, (const char *[]) {answer, NULL});
-	above = pg_strtoint64(result(1));
-	reserved = pg_strtoint64(result(2));
-	rereads = result(3)[0] == 't';
-	trims = result(4)[0] == 't';
-	has_more = result(5) != NULL && result(5)[0] == 't';
-	if (above > MAX_POSITION)
-		ereport(ERROR, (errcode(ERRCODE_PROTOCOL_VIOLATION), errmsg("the source has reserved positions that are out of range")));
+
+	int64 above = pg_strtoint64(result(1));
+	int64 reserved = pg_strtoint64(result(2));
+	bool rereads = result(3)[0] == 't';
+	bool has_more = result(4)[0] == 't';
+
+	/* The source trims on the evidence of this transaction's snapshot, so no crash may undo what that has seen. */
+	if (result(5)[0] == 't')
+		ForceSyncCommit();
 	if (above > (int64) pg_atomic_read_u64(&database->max_assigned))
 		(void) outbox_position_check_origin(database, sequence, above);
-	page = outbox_page_append(rereads);
+
+	OutboxPageOutcome page = outbox_page_append(rereads);
+
 	(void) run(&advance, (const char *[]) {conninfo, request, answer, psprintf(INT64_FORMAT, page.added), psprintf(INT64_FORMAT, page.refused), NULL});
 	/* If the positions have jumped, the next request reserves the new ones. */
-	if (result(1) == NULL || page.last_position > Max(reserved, 0))
+	if (result(1) == NULL || page.last_position > reserved)
 	{
 		AbortCurrentTransaction();
 		request = NULL;
 		return false;
 	}
-	/* The source trims on the evidence of this transaction's snapshot, so no crash may undo what that has seen. */
-	if (trims)
-		ForceSyncCommit();
 	make_request(result(1));
 	commit();
-	return (trims || has_more) && !is_full;
+	return has_more && !is_full;
 }
 
 /* The log gets an error only when it differs from the last one. */
@@ -188,7 +176,6 @@ work(void)
 {
 	static int64 active_at = 0;
 	static long retry_ms = 0;
-	static bool is_new = true;
 	MemoryContext context = CurrentMemoryContext;
 	const char *error;
 
@@ -196,11 +183,10 @@ work(void)
 	{
 		begin();
 		/* After an error only an answer can show that all is well again, so this request insists on one. */
-		make_request(is_new || retry_ms > 0 ? "{\"insists\": true}" : "{}");
+		make_request("{\"insists\": true}");
 		commit();
 		MemoryContextSwitchTo(context);
 	}
-	is_new = false;
 	if ((error = outbox_source_read(conninfo, request)) != NULL)
 	{
 		note_error(error);
@@ -209,7 +195,7 @@ work(void)
 	retry_ms = 0;
 	if (outbox_source_rows() > 1)
 		active_at = outbox_clock_now();
-	if (outbox_source_rows() > 0 && store_page())
+	if (outbox_source_rows() > 0 && store_page(outbox_source_value(0, SOURCE_ANSWER)))
 		return 0;
 	return is_full ? MAX_NAP_MS : Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), MAX_NAP_MS);
 }
@@ -221,7 +207,6 @@ work_until_told(void)
 
 	while (pg_atomic_read_u32(&database->leave_calls) == leave_calls)
 	{
-		outbox_worker_check(0);
 		MemoryContextSwitchTo(context);
 		MemoryContextReset(context);
 		if (outbox_worker_reload_is_due())

@@ -25,10 +25,9 @@
 static bool
 read_fixed(int row, OutboxSourceColumn column, void *to, int size)
 {
-	int length;
-	const char *value = outbox_source_value(row, column, &length);
+	const char *value = outbox_source_value(row, column);
 
-	if (value == NULL ? column == SOURCE_EVENT_ID : length != size)
+	if (value == NULL ? column == SOURCE_EVENT_ID : outbox_source_length(row, column) != size)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROTOCOL_VIOLATION),
 				 errmsg("column %d of the source's answer is not what the kit returns", column + 1),
@@ -51,19 +50,17 @@ read_int64(int row, OutboxSourceColumn column, int64 *to)
 static const char *
 read_text(int row, OutboxSourceColumn column, int encoding)
 {
-	int length;
-	const char *value = outbox_source_value(row, column, &length);
+	const char *value = outbox_source_value(row, column);
 
-	return value == NULL ? NULL : pg_any_to_server(value, length, encoding);
+	return value == NULL ? NULL : pg_any_to_server(value, outbox_source_length(row, column), encoding);
 }
 
 static bytea *
 read_bytes(int row)
 {
-	int length;
-	const char *value = outbox_source_value(row, SOURCE_PAYLOAD, &length);
+	const char *value = outbox_source_value(row, SOURCE_PAYLOAD);
 
-	return value == NULL ? NULL : cstring_to_text_with_len(value, length);
+	return value == NULL ? NULL : cstring_to_text_with_len(value, outbox_source_length(row, SOURCE_PAYLOAD));
 }
 
 /* Fails unless enqueue() would accept the event, whatever its size. */
@@ -105,9 +102,7 @@ read_event(int row, OutboxNewEvent *event)
 static const char *
 printable_name(const char *name, int row, OutboxSourceColumn column, int most)
 {
-	int length;
-
-	name = name != NULL ? name : outbox_source_value(row, column, &length);
+	name = name != NULL ? name : outbox_source_value(row, column);
 	return name == NULL || name[0] == '\0' ? "?" : TextDatumGetCString(outbox_text_datum(pnstrdup(name, most)));
 }
 

@@ -161,7 +161,8 @@ receive_page(void)
 		bytes += PQresultMemorySize(result);
 		if (PQresultStatus(result) != PGRES_SINGLE_TUPLE)
 			error = PQresultStatus(result) == PGRES_TUPLES_OK ? NULL : describe_error(result);
-		else if (PQnfields(result) != SOURCE_COLUMNS || row_count == lengthof(rows) || bytes > MAX_RESULT_BYTES)
+		else if (PQnfields(result) != SOURCE_COLUMNS || row_count == lengthof(rows) ||
+				 (row_count == 0 && PQgetisnull(result, 0, SOURCE_ANSWER)) || bytes > MAX_RESULT_BYTES)
 			error = "the source's answer is too large, or has other columns than the kit returns";
 		else
 		{
@@ -211,8 +212,13 @@ outbox_source_encoding(void)
 }
 
 const char *
-outbox_source_value(int row, OutboxSourceColumn column, int *length)
+outbox_source_value(int row, OutboxSourceColumn column)
 {
-	*length = PQgetlength(rows[row], 0, column);
 	return PQgetisnull(rows[row], 0, column) ? NULL : PQgetvalue(rows[row], 0, column);
+}
+
+int
+outbox_source_length(int row, OutboxSourceColumn column)
+{
+	return PQgetlength(rows[row], 0, column);
 }

@@ -38,6 +38,7 @@ extern const char *outbox_source_read(const char *conninfo, const char *request)
 /* These describe the page that was read last. A value is in binary format and ends with an added zero byte. */
 extern int outbox_source_rows(void);
 extern int outbox_source_encoding(void);
-extern const char *outbox_source_value(int row, OutboxSourceColumn column, int *length);
+extern const char *outbox_source_value(int row, OutboxSourceColumn column);
+extern int outbox_source_length(int row, OutboxSourceColumn column);
 
 #endif /* OUTBOX_SOURCE_H */

@@ -259,9 +259,9 @@ start(OutboxWorker *process, Oid dboid, OutboxDatabase *shared, int place, int64
 	return now + LOOK_US;
 }
 
-/* Any change ends the bridge's worker, even while it waits for a frozen source. Returns when to look again. */
+/* Any change ends the bridge's worker, even while it waits for a frozen source. Returns next, or an earlier time to look again. */
 static int64
-start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now)
+start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now, int64 next)
 {
 	OutboxWorker *process = &consumers->bridge;
 	uint32 changes = pg_atomic_read_u32(&shared->consumers->subscription_changes);
@@ -272,10 +272,10 @@ start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int6
 		outbox_worker_back_off(process, pg_atomic_exchange_u32(&shared->consumers->bridge_failed, 1) == 0, now);
 	if (process->handle != NULL && has_changed)
 		TerminateBackgroundWorker(process->handle);
-	if (process->handle != NULL || !is_read(shared) || pg_atomic_read_u32(&shared->consumers->bridge_wanted) == 0)
-		return now + LOOK_US;
+	if (process->handle != NULL || !is_read(shared) || pg_atomic_read_u32(&shared->is_sidecar) == 0)
+		return next;
 	if (now < process->not_before && !has_changed)
-		return process->not_before;
+		return Min(next, process->not_before);
 	outbox_worker_prepare(&worker, "OutboxBridgeMain", "outbox bridge");
 	worker.bgw_main_arg = ObjectIdGetDatum(dboid);
 	if (outbox_pool_start(OUTBOX_WORKER_BRIDGE, dboid, &worker, &process->handle))
@@ -283,19 +283,17 @@ start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int6
 		process->started = now;
 		consumers->bridge_changes = changes;
 	}
-	return now + LOOK_US;
+	return next;
 }
 
 int64
 outbox_subscriptions_run(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int64 now)
 {
 	int64		next = scout(consumers, dboid, shared, now);
-	int64 bridge;
 
 	for (int i = 0; shared != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)
 		next = Min(next, start(&consumers->processes[i], dboid, shared, i, now));
-	bridge = shared == NULL ? next : start_bridge(consumers, dboid, shared, now);
-	return Min(next, bridge);
+	return shared == NULL ? next : start_bridge(consumers, dboid, shared, now, next);
 }
 
 /* ----------------------------------------------------------------- the scout */
@@ -431,8 +429,7 @@ read_table(OutboxDatabase *database)
 	for (int i = 0; i < count; i++)
 		left_out += note_row(database, &rows[i]) ? 0 : 1;
 	LWLockRelease(&database->status_lock);
-	pg_atomic_write_u32(&database->consumers->bridge_wanted,
-						forbidden == NULL && outbox_database_query("SELECT count(*) FROM outbox.bridge_source") > 0);
+	pg_atomic_write_u32(&database->is_sidecar, forbidden == NULL && outbox_database_query("SELECT count(*) FROM outbox.bridge_source") > 0);
 	SPI_finish();
 	if (left_out > 0)
 		ereport(WARNING,

@@ -51,5 +51,7 @@ outbox_doubt_forget(OutboxRelay *relay, int64 position)
 bool
 outbox_doubt_exists(const OutboxRelay *relay, int64 position)
 {
-	return position <= relay->doubted_up_to || hash_search(relay->doubted, &position, HASH_FIND, NULL) != NULL;
+	/* Another sidecar may have sent any event of a source. */
+	return position <= relay->doubted_up_to || pg_atomic_read_u32(&relay->database->is_sidecar) != 0 ||
+		hash_search(relay->doubted, &position, HASH_FIND, NULL) != NULL;
 }

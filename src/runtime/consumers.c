@@ -38,7 +38,6 @@ outbox_consumers_shmem_init(OutboxDatabase *database, void *memory)
 	pg_atomic_init_u32(&database->consumers->subscription_changes, 0);
 	pg_atomic_init_u32(&database->consumers->subscriptions_read, 0);
 	pg_atomic_init_u32(&database->consumers->parked_changes, 0);
-	pg_atomic_init_u32(&database->consumers->bridge_wanted, 0);
 	pg_atomic_init_u32(&database->consumers->bridge_pid, 0);
 	pg_atomic_init_u32(&database->consumers->bridge_failed, 0);
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
@@ -48,7 +47,6 @@ outbox_consumers_shmem_init(OutboxDatabase *database, void *memory)
 void
 outbox_consumers_shmem_reset(OutboxDatabase *database)
 {
-	pg_atomic_write_u32(&database->consumers->bridge_wanted, 0);
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
 	{
 		database->consumers->subscriptions[i].id = 0;

@@ -61,7 +61,6 @@ typedef struct OutboxSubscriptions
 	pg_atomic_uint32 subscription_changes;	/* raised when the table of subscriptions has changed */
 	pg_atomic_uint32 subscriptions_read; /* 1 + that count when a scout had read it; 0: none has */
 	pg_atomic_uint32 parked_changes; /* raised when parked messages are to be retried */
-	pg_atomic_uint32 bridge_wanted; /* the scout has found a row in outbox.bridge_source, and the database may act */
 	pg_atomic_uint32 bridge_pid; /* of the bridge's worker; 0: none */
 	pg_atomic_uint32 bridge_failed; /* the last such worker ended with an error */
 	OutboxSubscription subscriptions[OUTBOX_SUBSCRIPTIONS];

@@ -59,6 +59,7 @@ typedef struct OutboxDatabase
 	pg_atomic_uint32 origin_changes; /* raised when the sequence may have to jump, see position.c */
 	pg_atomic_uint32 origin_checked; /* its value before the last check */
 
+	pg_atomic_uint32 is_sidecar; /* the scout has found a row in outbox.bridge_source, and the database may act */
 	pg_atomic_uint32 leave_calls; /* raised when all relays shall go: extension or database changes */
 	pg_atomic_uint64 waits_since[OUTBOX_WORKER_KINDS]; /* for a background worker; 0: none waits. By the launcher, see pool.c */
 	LWLock		status_lock;

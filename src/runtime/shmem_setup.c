@@ -109,6 +109,7 @@ init_database(OutboxDatabase *database, char *memory, int tranche)
 	pg_atomic_init_u64(&database->max_assigned, 0);
 	pg_atomic_init_u32(&database->origin_changes, 0);
 	pg_atomic_init_u32(&database->origin_checked, 0);
+	pg_atomic_init_u32(&database->is_sidecar, 0);
 	pg_atomic_init_u32(&database->leave_calls, 0);
 	for (int i = 0; i < OUTBOX_WORKER_KINDS; i++)
 		pg_atomic_init_u64(&database->waits_since[i], 0);
@@ -195,6 +196,7 @@ static void
 reset_database(OutboxDatabase *database)
 {
 	pg_atomic_write_u32(&database->ready_for, 0);
+	pg_atomic_write_u32(&database->is_sidecar, 0);
 	memset(database->awaited, 0, sizeof(database->awaited));
 	for (int i = 0; i < OUTBOX_WORKER_KINDS; i++)
 		pg_atomic_write_u64(&database->waits_since[i], 0);

@@ -175,7 +175,7 @@ my @calls = (
 	q{SELECT count(*) FROM outbox.own_parked_messages}, q{SELECT count(*) FROM outbox.subscriptions}, q{SELECT outbox.unsubscribe('OUTBOX', 'trap', forget => true)},
 	q{SELECT events FROM outbox.replay(aggregate_type => 'north', aggregate_id => '1', subject => 'outbox.>', from_time => 'yesterday')},
 	q{SELECT outbox.replay_cancel(batch_id) FROM outbox.replay(target_stream => 'OUTBOX')},
-	q{SELECT outbox.replay_resume(batch_id) FROM outbox.replays}, q{SELECT count(*) FROM outbox.replay_progress}, q{SELECT outbox.reset()}, 'ROLLBACK');
+	q{SELECT outbox.replay_resume(batch_id) FROM outbox.replays}, q{SELECT count(*) FROM outbox.replay_progress}, q{SELECT outbox.forget_bridge_alarm()}, q{SELECT outbox.reset()}, 'ROLLBACK');
 $node->safe_psql($db, 'ALTER ROLE attacker SET outbox.allow_reset = on');
 # A new one without a call fails here: those that run with others' rights, by the catalog.
 my @definers = split(/\n/, $node->safe_psql($db, q{SELECT DISTINCT proname FROM pg_proc

@@ -1,0 +1,113 @@
+# The rules by which a source is read: see src/bridge/README.md.
+
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxHealth;
+use OutboxSource;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $node = new_cluster('sidecar', nats => $nats);
+my $source = new_source('source', extra => "autovacuum = off\nwal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
+create_health_waits($node, 'postgres');
+source_sql($source, 'owner', 'ALTER DATABASE shop SET synchronous_commit = off');
+my $all = '';
+
+sub arrives
+{
+	my ($types, $name) = @_;
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	$all = join(' ', grep { length } $all, $types);
+	return ok(wait_logged($node, 'postgres', $all), $name);
+}
+
+sub prepare
+{
+	my ($aggregate, $type) = @_;
+
+	return source_sql($source, 'app', "BEGIN; SELECT outbox.enqueue('order', '$aggregate', '$type', '{}'); PREPARE TRANSACTION '$type'");
+}
+
+# TURN
+prepare(1, 'early');
+my ($waited) = sqlstates($source, 'shop', q{SET LOCAL lock_timeout = 10; SELECT outbox.enqueue('order', '1', 'overtakes', '{}')});
+is($waited->[0], '55P03', 'no event overtakes an uncommitted one of its aggregate');
+
+# XIP
+bridge_to($node, 'postgres', $source);
+put($source, 2, 'late');
+arrives('late', 'an open transaction holds up no other aggregate');
+source_sql($source, 'app', q{COMMIT PREPARED 'early'});
+arrives('early', 'its event arrives after its commit');
+
+# FLUSH
+put($source, 1, 'asynchronous');
+arrives('asynchronous', 'an asynchronous commit arrives');
+$source->stop('immediate');
+reason('critical', 'source_unreachable', 'has not been read');
+$source->start;
+is($source->safe_psql('shop', q{SELECT count(*) FROM outbox.source_event WHERE event_type = 'asynchronous'}), 1, 'and no crash undoes it then');
+healthy('the source is back');
+
+# A page whose commit fails
+source_sql(
+	$source, 'owner', q{
+	CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no commit'; END $$;
+	CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON outbox.source_receipt INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse()});
+put($source, 1, 'uncommitted');
+reason('critical', 'source_unreachable', 'no commit');
+is(logged($node, 'postgres'), $all, 'a page counts only once the source has committed');
+source_sql($source, 'owner', 'DROP FUNCTION refuse CASCADE');
+arrives('uncommitted', 'it is read again');
+
+# Renewal
+bridge_to($node, 'postgres', $source, '0');
+ok(wait_source($source, ''), 'the source is empty');
+my $xid = source_sql($source, 'app', q{BEGIN; SELECT pg_current_xact_id() FROM outbox.enqueue('order', '1', 'undone', '{}'); ROLLBACK});
+ok(wait_for_query($node, 'postgres', "SELECT pg_visible_in_snapshot('$xid', (progress->'cursor'->>'seen')::pg_snapshot) FROM outbox.bridge_source"),
+	'the cursor of a quiet source moves past rolled-back events');
+
+# REWIND: the source returns to a copy, and uses its transaction ids again.
+bridge_to($node, 'postgres', $source);
+put($source, 1, 'kept');
+arrives('kept', 'an event before the copy');
+$source->stop;
+my $data = $source->data_dir;
+system('cp', '-a', $data, "$data.copy") == 0 or die 'cp';
+$source->start;
+source_sql($source, 'app', 'SELECT pg_current_xact_id();' x 50);
+put($source, 1, 'forgotten');
+arrives('forgotten', 'an event after the copy');
+$source->stop;
+rename($data, "$data.old") and rename("$data.copy", $data) or die "rename: $!";
+$source->start;
+put($source, 1, 'new');
+arrives('new', 'after a rewind, new events arrive and known ones are skipped');
+reason('warning', 'source_rewound', 'read again');
+is($node->safe_psql('postgres', 'SELECT outbox.forget_bridge_alarm()'), 't', 'the alarm stays until it is forgotten');
+healthy('after the rewind');
+
+# A dump brings the receipts with another xmin, and events with transaction ids that are yet to come.
+source_sql(
+	$source, 'owner', q{
+	BEGIN;
+	LOCK outbox.source_receipt;
+	UPDATE outbox.source_receipt SET id = id;
+	SELECT outbox.enqueue('order', '1', 'restored', '{}');
+	UPDATE outbox.source_event SET xid = '4000000000' WHERE event_type = 'restored';
+	COMMIT});
+arrives('restored', 'events of a dump arrive');
+
+source_sql($source, 'owner', 'UPDATE outbox.source_version SET protocol = 2');
+reason('critical', 'source_unreachable', 'different protocols');
+$source->stop;
+$source->set_standby_mode;
+$source->start;
+reason('critical', 'source_unreachable', 'standby');
+
+check_no_crash($node);
+done_testing();

@@ -1,0 +1,112 @@
+# What a sidecar refuses: events, which become dead letters, and callers.
+
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "outbox.max_payload = 2000\noutbox.max_attempts = 1\nlog_statement = none\n");
+add_source($node);
+bridge_to($node, 'postgres', $node, '0');
+
+sub states
+{
+	my ($aggregate, $expected, $name) = @_;
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	return ok(
+		wait_for_query(
+			$node, 'postgres', "SELECT string_agg(publish_state, ' ' ORDER BY position) FROM outbox.events WHERE aggregate_id = '$aggregate'",
+			expected => $expected),
+		$name);
+}
+
+my $used = put($node, 'original', 'original');
+states('original', 'published', 'an event is published');
+ok(wait_source($node, ''), 'and its id is free again on the source');
+
+my %after = (skip => 'published', block => 'pending', park => 'failed');
+foreach my $policy (qw(skip block park))
+{
+	$node->safe_psql('postgres', "ALTER SYSTEM SET outbox.poison_policy = $policy");
+	$node->restart;
+	source_sql(
+		$node, 'app', qq{
+		SELECT outbox.enqueue_text('order', 'large $policy', 'large', repeat('x', 3000));
+		SELECT outbox.enqueue('order', 'reused $policy', 'reused', '{}', event_id => '$used');
+		SELECT outbox.enqueue('order', kind || ' $policy', 'next', '{}') FROM unnest('{large, reused}'::text[]) kind});
+	states("$_ $policy", "failed $after{$policy}", "$policy: a $_ event is a dead letter") foreach qw(large reused);
+	ok(wait_source($node, $policy eq 'skip' ? 'large reused' : 'large reused next next'), 'the source keeps what is not published');
+	like($node->safe_psql('postgres', 'SELECT last_error FROM outbox.dead_letters ORDER BY position'), qr/too large.*$used/s, 'the errors say why');
+	$node->safe_psql('postgres', 'SELECT outbox.redrive()');
+	states("$_ $policy", 'published published', "redrive() sends the $_ event") foreach qw(large reused);
+	ok(wait_source($node, ''), 'then the source removes them');
+}
+
+# Rows that enqueue() would not have written
+$node->safe_psql('postgres', 'ALTER SYSTEM RESET outbox.poison_policy');
+$node->restart;
+source_sql(
+	$node, 'owner', q{
+	BEGIN;
+	SELECT outbox.enqueue('order', 'bad', type, '{}') FROM unnest('{subject, json, time, name, good}'::text[]) type;
+	UPDATE outbox.source_event SET subject = E'a\r\nPUB b' WHERE event_type = 'subject';
+	UPDATE outbox.source_event SET payload = '[' WHERE event_type = 'json';
+	UPDATE outbox.source_event SET created_at = '10001-01-01' WHERE event_type = 'time';
+	UPDATE outbox.source_event SET event_type = repeat('é', 300) WHERE event_type = 'name';
+	COMMIT});
+states('bad', 'failed failed failed failed published', 'malformed events stop nothing');
+is($node->safe_psql('postgres', 'SELECT outbox.redrive()'), 4, 'they are redriven');
+states('bad', 'failed failed failed failed published', 'and refused again');
+
+my $before = logged($node, 'postgres');
+$node->safe_psql('postgres', 'SELECT outbox.unbridge()');
+bridge_to($node, 'postgres', $node, '0');
+put($node, 'last', 'last');
+ok(wait_logged($node, 'postgres', "$before last"), 'a reread does not log them twice');
+$node->safe_psql('postgres', q{SELECT outbox.discard('malformed', aggregate_id => 'bad')});
+ok(wait_source($node, 'time'), 'discarded ones leave the source when they are old enough');
+
+# Another source, in another encoding
+$node->safe_psql('postgres', q{CREATE DATABASE latin OWNER owner ENCODING LATIN1 LOCALE 'C' TEMPLATE template0});
+run_kit($node, 'latin');
+source_sql($node, 'owner', q{SELECT outbox.grant_bridge('sidecar'), outbox.enqueue_text('order', chr(233), 'latin', chr(252))}, 'latin');
+$node->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($node, 'sidecar', 'latin')));
+ok(wait_for_query($node, 'postgres', q{SELECT aggregate_id = chr(233) AND payload_text = chr(252) FROM outbox.events WHERE event_type = 'latin'}),
+	'another source is read from its beginning, and its text is converted');
+
+# Callers
+foreach my $conninfo ('host=h password=hush', 'postgres://u:hush@h/d', 'postgres://u:hush/x@h/d', 'sslpassword=hush', 'password hush', 'dbname=postgres://u:hush@h')
+{
+	my (undef, undef, $error) = $node->psql('postgres', "SELECT outbox.bridge('$conninfo')");
+
+	ok($error =~ /without a password/ && $error !~ /hush/, "$conninfo is refused, and not repeated");
+}
+unlike(slurp_file($node->logfile), qr/hush/, 'nor logged');
+
+$node->safe_psql(
+	'postgres', q{
+	CREATE ROLE operator IN ROLE pg_write_all_data;
+	SELECT outbox.grant_operator('operator');
+	GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO operator});
+is_deeply(
+	[
+		map { $_->[0] } sqlstates(
+			$node, 'postgres',
+			(map { +"SET LOCAL ROLE operator; $_" } q{SELECT outbox.bridge('host=/nonexistent')}, q{UPDATE outbox.bridge_source SET conninfo = 'host=/nonexistent'},
+				'SELECT outbox.forget_bridge_alarm() FROM outbox.bridge_status'),
+			map { +"SELECT outbox.bridge('host=/nonexistent', $_)" } 'NULL', q{'-1 s'}, q{'1 year'})
+	],
+	[qw(42501 42501 00000 22004 22023 22023)],
+	'only a superuser chooses the source, and keep is checked');
+is_deeply(
+	[ map { $_->[0] } sqlstates($node, 'shop', q{SET LOCAL ROLE app; SELECT outbox.source_read('{}')}, 'SET LOCAL ROLE sidecar; DELETE FROM outbox.source_event') ],
+	[qw(42501 42501)], 'on the source, only the sidecar reads, and only through the function');
+
+check_no_crash($node);
+done_testing();
