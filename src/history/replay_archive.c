@@ -28,6 +28,11 @@
 
 #define PATH_SIZE 4096
 
+/* The positions of a restored or promoted database jump by at least this much. */
+#define SHORTEST_JUMP 100000
+/* The clocks of a failover may differ by ten minutes. */
+#define CLOCK_SLACK_US 600000000
+
 /* A file of the archive, once it is open with the line where it stands. */
 typedef struct File
 {
@@ -52,7 +57,7 @@ typedef struct ArchiveSource
 	int			closed;			/* ... so many at the beginning are closed again */
 	int64_t		behind;			/* nothing up to this position is wanted */
 	OutboxHanded handed;
-	const char *handed_from;	/* the path of its file */
+	const File *handed_from; /* its file */
 	OutboxFileSpan *spans;		/* of all files of the database, wanted or not */
 	int			span_count;
 	bool		has_files;
@@ -157,6 +162,20 @@ find_lowest(ArchiveSource *source, File **file)
 
 /* ------------------------------------------------------------------- events */
 
+/*
+ * Whether an event is of a copy that ran beside the database of the last one. It then follows a jump and is older.
+ * A clock that was set back looks the same, but one database goes on in the same file or in a later range.
+ * Files without keys are of releases that allowed such a replay.
+ */
+static bool
+is_of_copy(const ArchiveSource *source, const File *file, const OutboxRow *row)
+{
+	const File *last = source->handed_from;
+
+	return last != NULL && last != file && file->span.range <= last->span.range && file->id_keys[0] != '\0' && last->id_keys[0] != '\0' &&
+		row->position - source->handed.position >= SHORTEST_JUMP && row->created_at < source->handed.created_at - CLOCK_SLACK_US;
+}
+
 /* Returns the event of the file's line, or OUTBOX_SOURCE_LATER if that is to be passed over. */
 static OutboxSourceResult
 read_line(ArchiveSource *source, File *file, OutboxRow *row)
@@ -175,13 +194,19 @@ read_line(ArchiveSource *source, File *file, OutboxRow *row)
 	}
 	if (!source->line.published || !outbox_replay_filter_matches(source->wish.filter, source->wish.envelope, row))
 		return OUTBOX_SOURCE_LATER;
+	if (is_of_copy(source, file, row))
+	{
+		snprintf(error, OUTBOX_SOURCE_TEXT_SIZE, "the archive has events of two servers; replay the positions up to %lld and from %lld separately",
+				 (long long) source->handed.position, (long long) row->position);
+		return OUTBOX_SOURCE_FAILED;
+	}
 	novelty = outbox_replay_hand(&source->handed, row, error);
 	if (novelty == OUTBOX_EVENT_FORK)
 	{
-		snprintf(error + strlen(error), OUTBOX_SOURCE_TEXT_SIZE - strlen(error), ", in \"%s\" and \"%s\"", source->handed_from, file->path);
+		snprintf(error + strlen(error), OUTBOX_SOURCE_TEXT_SIZE - strlen(error), ", in \"%s\" and \"%s\"", source->handed_from->path, file->path);
 		return OUTBOX_SOURCE_FAILED;
 	}
-	source->handed_from = file->path;
+	source->handed_from = file;
 	return novelty == OUTBOX_EVENT_NEW ? OUTBOX_SOURCE_ROW : OUTBOX_SOURCE_LATER;
 }
 
@@ -252,7 +277,7 @@ check_related(ArchiveSource *source, const File *lower, const File *higher)
 			return true;
 	}
 	return lower->id_keys[0] == '\0' || higher->id_keys[0] == '\0' ||
-		(higher->span.first_position - lower->span.last_position >= OUTBOX_SHORTEST_JUMP && higher->span.first_time > lower->span.last_time) ||
+		(higher->span.first_position - lower->span.last_position >= SHORTEST_JUMP && higher->span.first_time > lower->span.last_time) ||
 		complain_of_file(source, higher->path, "the directory has files of two servers; separate them by the id_keys in their manifests");
 }
 

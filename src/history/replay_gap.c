@@ -136,14 +136,6 @@ outbox_replay_hand(OutboxHanded *last, const OutboxRow *row, char error[OUTBOX_S
 	char		ids[2][37];
 	char		times[2][64];
 
-	/* An event after a jump is younger than those before it. The clocks of a failover may differ by ten minutes. */
-	if (last->position > 0 && row->position - last->position >= OUTBOX_SHORTEST_JUMP && row->created_at < last->created_at - 600000000)
-	{
-		snprintf(error, OUTBOX_SOURCE_TEXT_SIZE,
-				 "the archive has events of two servers, or the clock was set back; replay the positions up to %lld and from %lld separately",
-				 (long long) last->position, (long long) row->position);
-		return OUTBOX_EVENT_FORK;
-	}
 	if (row->position != last->position)
 	{
 		*last = (OutboxHanded) {row->position, row->event_id, row->created_at};

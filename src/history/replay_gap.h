@@ -11,9 +11,6 @@
 #include "history/replay_filter.h"
 #include "history/replay_source.h"
 
-/* The positions of a restored or promoted database jump by at least this much. */
-#define OUTBOX_SHORTEST_JUMP 100000
-
 /* These are the bounds of a range's events. Times are those of created_at, in microseconds since 1970. */
 typedef struct OutboxSpan
 {
@@ -66,7 +63,7 @@ typedef enum OutboxNovelty
 {
 	OUTBOX_EVENT_NEW,
 	OUTBOX_EVENT_AGAIN,			/* it was archived twice */
-	OUTBOX_EVENT_FORK			/* it is an event of another history, which the error describes */
+	OUTBOX_EVENT_FORK			/* it is another event of the same position, which the error describes */
 } OutboxNovelty;
 
 /* Compares the next event that the replay wants with the last one, and remembers it. */

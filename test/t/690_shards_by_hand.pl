@@ -51,12 +51,22 @@ publish_events($one, $db, 'anew', 3);
 like(purge_all($one, $db), qr/^removed\|3\|/, 'a database that began anew archives its events');
 is(dry_run($one, $db, $archive), 18, '... and continues the archive');
 
-# A copy that runs beside its original has the same keys, and only the times show it.
 $one->safe_psql($db, q{SELECT setval('outbox.position', last_value + 1000000) FROM outbox.position});
-publish_events($one, $db, 'beside', 2);
+publish_events($one, $db, 'earlier', 2);
 $one->safe_psql($db, q{UPDATE outbox.log SET created_at = created_at - interval '1 hour'});
 purge_all($one, $db);
-like(dry_run($one, $db, $archive), qr/ERROR: .*two servers/, 'older events after a jump of the positions are refused');
+is(dry_run($one, $db, $archive), 20, 'the archive of one server is replayed although its clock was set back');
+
+# A copy that runs beside its original has the same keys, and only the ranges and the times show it.
+$two->command_ok([ 'pg_dump', '-f', $two->basedir . '/dump', $one->connstr($db) ], 'another dump');
+$two->safe_psql($db, 'DROP SCHEMA outbox CASCADE');
+$two->command_ok([ 'psql', '-Xq', '-v', 'ON_ERROR_STOP=1', '-f', $two->basedir . '/dump', $two->connstr($db) ], 'a copy');
+$two->safe_psql($db, 'SELECT outbox.arm()');
+$two->safe_psql($db, q{SELECT setval('outbox.position', last_value + 1000000) FROM outbox.position});
+publish_events($_, $db, 'beside', 2) foreach $two, $one;
+$two->safe_psql($db, q{UPDATE outbox.log SET created_at = created_at - interval '1 hour'});
+purge_all($_, $db) foreach $one, $two;
+like(dry_run($one, $db, $archive), qr/ERROR: .*two servers/, 'a copy that has archived beside its original is refused');
 
 # ---------------------------------------------------------------- postgres_fdw
 
