@@ -37,6 +37,10 @@ BEGIN
         RAISE 'a node is paused, is not armed or does not answer' USING HINT = 'See all_nodes.health().';
     END IF;
 
+    -- Citus moves no shard while a new node lacks the reference tables.
+    PERFORM all_nodes.run_on(n.host, n.port, 'SELECT replicate_reference_tables()')
+    FROM all_nodes.list() n WHERE n.id = 0;
+
     -- Arming lets the target's positions jump to the clock. Each second of waiting puts them a million further ahead.
     highest := all_nodes.draw_position(source, source_port);
     PERFORM pg_sleep(1);

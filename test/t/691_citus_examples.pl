@@ -31,6 +31,7 @@ sub change
 
 run(q{CREATE ROLE shop LOGIN; CREATE TABLE orders (id bigint PRIMARY KEY, version bigint NOT NULL DEFAULT 0)});
 run(q{SELECT create_distributed_table('orders', 'id'); INSERT INTO orders SELECT generate_series(1, 20)});
+run(q{CREATE TABLE countries (code text PRIMARY KEY); SELECT create_reference_table('countries')});
 run("\\i $examples/$_.sql") foreach qw(forward nodes move);
 run(q{GRANT INSERT ON order_events TO shop; GRANT SELECT, UPDATE ON orders TO shop; SELECT all_nodes.prepare('shop', '/shop')});
 my $new = add_worker($coordinator, 'added', @options);
@@ -64,7 +65,7 @@ run("SELECT all_nodes.finish_move($nodes)");
 
 run("SELECT citus_set_node_property('127.0.0.1', " . $old->port . ", 'shouldhaveshards', false)");
 is(error_of("\\i $examples/rebalance.sql"), '', 'a plan is carried out');
-is(run('SELECT DISTINCT nodeport FROM pg_dist_shard_placement'), $new->port, '... and has drained the node');
+is(run(q{SELECT DISTINCT nodeport FROM citus_shards WHERE citus_table_type = 'distributed'}), $new->port, '... and has drained the node');
 PostgreSQL::Test::Utils::append_to_file($stop, '');
 ok($writer->finish, 'the writer had no error') or diag($complaints);
 run("SET ROLE shop; $round");
