@@ -1387,6 +1387,12 @@ COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the 
 CREATE FUNCTION outbox.rule_is_defined(kind text, rule_id bigint, target regclass)
 RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    -- A shard of Citus has copies of its table's row triggers, and only the table has the definition.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        IF relation_is_a_known_shard(target) THEN
+            RETURN true;
+        END IF;
+    END IF;
     WHILE target IS NOT NULL LOOP
         IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $1 AND r.id = $2 AND r.target = $3) THEN
             RETURN true;
@@ -2474,6 +2480,7 @@ BEGIN
     ELSIF octet_length(event_type) NOT BETWEEN 1 AND 255 THEN
         RAISE invalid_parameter_value USING MESSAGE = 'event_type must have 1 to 255 bytes';
     END IF;
+    PERFORM outbox.citus_refuse(target);
     PERFORM outbox.backfill_backlog();
 END $$;
 COMMENT ON FUNCTION outbox.backfill_check IS 'part of outbox.backfill(): refuses arguments that make no sense';
@@ -3198,6 +3205,7 @@ DECLARE
     function_name text;
     forwarding text;
     taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
     -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
@@ -3221,6 +3229,8 @@ BEGIN
     END LOOP;
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
                          outbox.adoption_columns("table", call || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
                    format($body$DECLARE
     outbox_table text := TG_RELID::regclass;
@@ -3253,6 +3263,7 @@ $mark$, "table", marking,
     EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
     -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
     EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
     EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
     EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
 END $$;
@@ -4021,6 +4032,8 @@ CREATE FUNCTION outbox.citus_is_used() RETURNS boolean LANGUAGE sql STABLE SET s
 $$;
 COMMENT ON FUNCTION outbox.citus_is_used() IS 'whether outbox.use_citus() is in force';
 CREATE FUNCTION outbox.use_citus() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    grantee text;
 BEGIN
     IF NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.rolname = current_user) THEN
         RAISE insufficient_privilege USING MESSAGE = 'must be superuser to call outbox.use_citus()';
@@ -4039,6 +4052,14 @@ BEGIN
     -- A restored dump has both, but Citus doesn't know the table.
     CREATE SCHEMA IF NOT EXISTS outbox_citus;
     CREATE TABLE IF NOT EXISTS outbox_citus.two_phase (unused integer);
+    -- Default privileges could let a role add a trigger, which would run as a superuser. Dumps need SELECT.
+    FOR grantee IN SELECT DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END
+                   FROM pg_class c, aclexplode(c.relacl) a
+                   WHERE c.oid = 'outbox_citus.two_phase'::regclass AND a.grantee <> c.relowner
+    LOOP
+        EXECUTE format('REVOKE INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER ON outbox_citus.two_phase FROM %s CASCADE',
+                       grantee);
+    END LOOP;
     -- PostgreSQL otherwise refuses the DELETE under a publication of all tables.
     ALTER TABLE outbox_citus.two_phase REPLICA IDENTITY FULL;
     PERFORM citus_add_local_table_to_metadata('outbox_citus.two_phase');
@@ -4062,7 +4083,7 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF EXISTS (SELECT FROM outbox.citus_tables() t WHERE t.relid = target) THEN
         RAISE feature_not_supported USING MESSAGE = format('table %s is managed by Citus', target),
-            DETAIL = 'Such a table cannot be captured, guarded or adopted, because its rows are written to shards.',
+            DETAIL = 'Such a table cannot be captured, backfilled, guarded or adopted, because its rows are in shards.',
             HINT = 'Call outbox.enqueue() in the transaction that writes the table.';
     END IF;
 END $$;
@@ -4078,7 +4099,8 @@ BEGIN
         UNION
         SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
                format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
-               format('Call outbox.un%s(), and enqueue in the transactions that write the table.', r.kind)
+               format('Run SET citus.enable_unsafe_triggers = on, and call outbox.un%s(). '
+                      'Enqueue in the transactions that write the table.', r.kind)
         FROM (SELECT u.kind, u.target FROM outbox.rules u UNION ALL SELECT 'adopt', a."table" FROM outbox.adoptions a) r
         JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
 END $$;

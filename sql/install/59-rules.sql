@@ -128,6 +128,12 @@ COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the 
 CREATE FUNCTION outbox.rule_is_defined(kind text, rule_id bigint, target regclass)
 RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    -- A shard of Citus has copies of its table's row triggers, and only the table has the definition.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        IF relation_is_a_known_shard(target) THEN
+            RETURN true;
+        END IF;
+    END IF;
     WHILE target IS NOT NULL LOOP
         IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $1 AND r.id = $2 AND r.target = $3) THEN
             RETURN true;

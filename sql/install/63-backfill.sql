@@ -370,6 +370,7 @@ BEGIN
     ELSIF octet_length(event_type) NOT BETWEEN 1 AND 255 THEN
         RAISE invalid_parameter_value USING MESSAGE = 'event_type must have 1 to 255 bytes';
     END IF;
+    PERFORM outbox.citus_refuse(target);
     PERFORM outbox.backfill_backlog();
 END $$;
 COMMENT ON FUNCTION outbox.backfill_check IS 'part of outbox.backfill(): refuses arguments that make no sense';

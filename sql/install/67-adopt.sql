@@ -179,6 +179,7 @@ DECLARE
     function_name text;
     forwarding text;
     taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
     -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
@@ -202,6 +203,8 @@ BEGIN
     END LOOP;
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
                          outbox.adoption_columns("table", call || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
                    format($body$DECLARE
     outbox_table text := TG_RELID::regclass;
@@ -234,6 +237,7 @@ $mark$, "table", marking,
     EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
     -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
     EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
     EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
     EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
 END $$;

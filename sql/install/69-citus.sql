@@ -21,6 +21,8 @@ $$;
 COMMENT ON FUNCTION outbox.citus_is_used() IS 'whether outbox.use_citus() is in force';
 
 CREATE FUNCTION outbox.use_citus() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    grantee text;
 BEGIN
     IF NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.rolname = current_user) THEN
         RAISE insufficient_privilege USING MESSAGE = 'must be superuser to call outbox.use_citus()';
@@ -39,6 +41,14 @@ BEGIN
     -- A restored dump has both, but Citus doesn't know the table.
     CREATE SCHEMA IF NOT EXISTS outbox_citus;
     CREATE TABLE IF NOT EXISTS outbox_citus.two_phase (unused integer);
+    -- Default privileges could let a role add a trigger, which would run as a superuser. Dumps need SELECT.
+    FOR grantee IN SELECT DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END
+                   FROM pg_class c, aclexplode(c.relacl) a
+                   WHERE c.oid = 'outbox_citus.two_phase'::regclass AND a.grantee <> c.relowner
+    LOOP
+        EXECUTE format('REVOKE INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER ON outbox_citus.two_phase FROM %s CASCADE',
+                       grantee);
+    END LOOP;
     -- PostgreSQL otherwise refuses the DELETE under a publication of all tables.
     ALTER TABLE outbox_citus.two_phase REPLICA IDENTITY FULL;
     PERFORM citus_add_local_table_to_metadata('outbox_citus.two_phase');
@@ -66,7 +76,7 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF EXISTS (SELECT FROM outbox.citus_tables() t WHERE t.relid = target) THEN
         RAISE feature_not_supported USING MESSAGE = format('table %s is managed by Citus', target),
-            DETAIL = 'Such a table cannot be captured, guarded or adopted, because its rows are written to shards.',
+            DETAIL = 'Such a table cannot be captured, backfilled, guarded or adopted, because its rows are in shards.',
             HINT = 'Call outbox.enqueue() in the transaction that writes the table.';
     END IF;
 END $$;
@@ -83,7 +93,8 @@ BEGIN
         UNION
         SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
                format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
-               format('Call outbox.un%s(), and enqueue in the transactions that write the table.', r.kind)
+               format('Run SET citus.enable_unsafe_triggers = on, and call outbox.un%s(). '
+                      'Enqueue in the transactions that write the table.', r.kind)
         FROM (SELECT u.kind, u.target FROM outbox.rules u UNION ALL SELECT 'adopt', a."table" FROM outbox.adoptions a) r
         JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
 END $$;

@@ -77,7 +77,7 @@ refuse_outside_trigger(void)
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot enqueue or accept an event in a query that Citus has sent to another node"),
 				 errdetail("That node could commit even if the transaction fails."),
-				 errhint("Read the distributed table in a WITH query that is MATERIALIZED, or in a statement of its own.")));
+				 errhint("Call the function in a statement that names no distributed table, within the same transaction.")));
 }
 
 /* Called before the transaction writes an event, a row of the inbox or a handler's effects. */
