@@ -3365,6 +3365,9 @@ BEGIN
     IF NOT FOUND THEN
         RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
     END IF;
+    -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
+    PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
+    FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
     EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
     -- A copy of the trigger on another table still needs the function.
     IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN

@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use IPC::Run;
 use OutboxArchive;
 use OutboxHistory;
 use OutboxLife;
@@ -83,6 +84,22 @@ INSERT INTO far VALUES (2);
 SELECT outbox.capture('orders', aggregate_id => '{id}'), outbox.guard('orders', aggregate_id => '{id}');
 SQL
 is($two->safe_psql($db, q{SELECT aggregate_id FROM outbox.events WHERE aggregate_type = 'orders'}), 2, 'a capture on the shard commits with its row');
+
+# The shard is held in its commit while the server with the foreign table crashes.
+$two->safe_psql($db, <<'SQL');
+CREATE SEQUENCE go;
+CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$
+	BEGIN WHILE pg_sequence_last_value('public.go') IS NULL LOOP PERFORM pg_sleep(0.02); END LOOP; RETURN NULL; END $$;
+CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON orders INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hold();
+SQL
+my $writer = IPC::Run::start([ 'psql', '-X', '-d', $one->connstr($db), '-c', 'INSERT INTO far VALUES (3)' ], '<', \'', '>&', \my $ignored);
+ok(wait_for_query($two, $db, q{SELECT count(*) = 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'}), 'the shard is about to commit');
+$one->stop('immediate');
+$writer->finish;
+$two->safe_psql($db, q{SELECT nextval('go')});
+ok(wait_for_query($two, $db, 'SELECT count(*) = 1 FROM orders WHERE id = 3'), '... and keeps its row when the other server crashes');
+is($two->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'orders' AND aggregate_id = '3'}), 1, '... with its event');
+$one->start;
 
 my $findings = q{SELECT object, severity, substring(problem FROM 'capture|guard') FROM outbox.lint() WHERE problem ~ 'foreign' ORDER BY 3};
 is($one->safe_psql($db, $findings), '', 'local partitions are not reported');
