@@ -38,9 +38,12 @@ BEGIN
         RAISE duplicate_schema USING MESSAGE = 'schema "outbox_citus" or a table in it does not belong to a superuser',
             HINT = 'Rename or drop the schema.';
     END IF;
-    -- A restored dump has both, but Citus doesn't know the table.
+    -- A restored dump has both. Citus doesn't know that table, and other roles may have had rights on it.
     CREATE SCHEMA IF NOT EXISTS outbox_citus;
-    CREATE TABLE IF NOT EXISTS outbox_citus.two_phase (unused integer);
+    IF to_regclass('outbox_citus.two_phase') IS NOT NULL THEN
+        DROP TABLE outbox_citus.two_phase;
+    END IF;
+    CREATE TABLE outbox_citus.two_phase (unused integer);
     -- Default privileges could let a role add a trigger, which would run as a superuser. Dumps need SELECT.
     FOR grantee IN SELECT DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END
                    FROM pg_class c, aclexplode(c.relacl) a
@@ -63,6 +66,8 @@ CREATE FUNCTION outbox.citus_commit_in_two_phases()
 RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_trigger_depth() > 0 AND NOT citus_is_coordinator() THEN
+        RETURN false;
+    ELSIF NOT EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = to_regclass('outbox_citus.two_phase')) THEN
         RETURN false;
     END IF;
     DELETE FROM outbox_citus.two_phase;

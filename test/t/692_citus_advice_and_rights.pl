@@ -22,7 +22,14 @@ sql(q{
 	SELECT create_distributed_table('orders', 'id');
 	INSERT INTO orders VALUES (1, 0);
 	ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO app, PUBLIC;
-	SELECT outbox.use_citus()});
+	CREATE SCHEMA outbox_citus;
+	CREATE TABLE outbox_citus.two_phase (unused integer);
+	CREATE FUNCTION complain() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''ran as %'', current_user; END';
+	CREATE TRIGGER t BEFORE DELETE ON outbox_citus.two_phase EXECUTE FUNCTION complain()});
+my $event = q{SELECT outbox.enqueue('restored', '1', 'e', '{}')};
+is(error_of($event), '', 'a restored table, which has got the default privileges, is not written');
+sql('SELECT outbox.use_citus()');
+is(error_of($event), '', '... and use_citus() keeps none of its triggers');
 like(error_of('SET ROLE app; CREATE TRIGGER t BEFORE DELETE ON outbox_citus.two_phase EXECUTE FUNCTION suppress_redundant_updates_trigger()'),
 	qr/permission denied/, 'default privileges allow no trigger on the table that a superuser writes');
 sql('DROP TRIGGER IF EXISTS t ON outbox_citus.two_phase');
