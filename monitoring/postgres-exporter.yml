@@ -124,6 +124,13 @@ outbox_subscription_parked:
     - durable: {usage: "LABEL", description: "durable consumer"}
     - now: {usage: "GAUGE", description: "parked messages that wait for an operator"}
 
+outbox_source:
+  query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - lag_seconds: {usage: "GAUGE", description: "how far the sidecar is behind its source; NaN if it is not known"}
+    - silence_seconds: {usage: "GAUGE", description: "time since the source last answered; NaN if it never has"}
+
 outbox_latency:
   query: "SELECT current_database() AS datname, replace(stage, ' ', '_') AS stage, le AS seconds, bucket AS seconds_bucket, sum AS seconds_sum, count AS seconds_count FROM outbox.latency_buckets()"
   metrics:

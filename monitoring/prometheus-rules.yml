@@ -49,6 +49,32 @@ groups:
         annotations:
           summary: "subscription {{ $labels.stream }}/{{ $labels.durable }} of database {{ $labels.datname }} is {{ $labels.state }}, so its lag may be unknown"
           description: "SELECT * FROM outbox.subscriptions there shows its last error."
+      - alert: OutboxSourceUnreachable
+        expr: outbox_health_reason_active{reason="source_unreachable"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "database {{ $labels.datname }} cannot read its source"
+          description: "SELECT * FROM outbox.bridge_status there shows the last error."
+      - alert: OutboxSourceTrimmed
+        expr: outbox_health_reason_active{reason="source_trimmed"}
+        labels: {severity: critical}
+        annotations:
+          summary: "the source of database {{ $labels.datname }} may have removed events that were not read"
+          description: "SELECT * FROM outbox.health() there says why, and what to do."
+      - alert: OutboxSourceRewound
+        expr: outbox_health_reason_active{reason="source_rewound"}
+        labels: {severity: warning}
+        annotations:
+          summary: "the source of database {{ $labels.datname }} may no longer have events that were published"
+          description: "SELECT * FROM outbox.health() there says why, and what to do."
+      - alert: OutboxSourceLate
+        expr: outbox_health_reason_active{reason="source_late"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "database {{ $labels.datname }} is behind in reading or trimming its source"
+          description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxDeadLetters
         expr: increase(outbox_stream_dead_letters_total[15m]) > 0
         labels: {severity: warning}

@@ -171,6 +171,16 @@ jobs:
         labels: [datname, stream, durable]
         values: [now]
         query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) GROUP BY stream, durable"
+      - name: outbox_source_lag_seconds
+        help: "how far the sidecar is behind its source; NaN if it is not known"
+        labels: [datname]
+        values: [lag_seconds]
+        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
+      - name: outbox_source_silence_seconds
+        help: "time since the source last answered; NaN if it never has"
+        labels: [datname]
+        values: [silence_seconds]
+        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
       - name: outbox_latency_quantile_seconds
         help: "time that events took in this stage since the last reset"
         labels: [datname, stage, quantile]

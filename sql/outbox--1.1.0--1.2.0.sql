@@ -4673,6 +4673,20 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 -- ---- sql/install/92-report-html.sql
 
+CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
+    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason IN ('stream_lost_events', 'source_trimmed')) THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
+                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
+                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
+                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
+                            FROM h r WHERE r.reason IS NOT NULL),
+                           '<p>No relay, stream, aggregate or transaction is in the way of anything.</p>'))
+    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
+END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 CREATE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
@@ -4694,6 +4708,17 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.html_subscriptions() IS 'each subscription''s state, lag, rate and parked messages';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+CREATE FUNCTION outbox.html_source() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_section('source', 'Source', 'The database whose events this sidecar fetches.',
+        outbox.html_table(x.l, outbox.html_row(x.l,
+            ARRAY[outbox.html_state(b.state), outbox.html_time(b.last_contact_at),
+                  outbox.html_duration(extract(epoch FROM b.lag)), outbox.html_number(b.events_read),
+                  outbox.html_number(b.events_refused), outbox.html_error(b.last_error)], NULL::text[]), NULL))
+    FROM outbox.bridge_status b, (SELECT '{State,@Last contact,#Lag,#Read,#Refused,Last error}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_source() IS 'the section on a sidecar''s source; null if there is none';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
 
 -- ---- sql/install/93-report-page.sql
 
@@ -4715,6 +4740,7 @@ BEGIN ATOMIC
         '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
         encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
         outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
         outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
         outbox.html_section('latency', 'Latency', 'Since the counters began; a percentile is at most an eighth too high.', outbox.html_latency()),
         outbox.html_section('backlog', 'Backlog', 'Committed and not published yet; estimated from a sample where there is much of it.', outbox.html_backlog()),

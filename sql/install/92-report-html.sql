@@ -99,7 +99,7 @@ BEGIN ATOMIC
     WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
     SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
                   CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
-                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason IN ('stream_lost_events', 'source_trimmed')) THEN 'Events may be lost' ELSE 'Events are stuck' END END,
                   coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
                                 outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
                                 CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
@@ -333,6 +333,18 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.html_subscriptions() IS 'each subscription''s state, lag, rate and parked messages';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+
+CREATE FUNCTION outbox.html_source() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_section('source', 'Source', 'The database whose events this sidecar fetches.',
+        outbox.html_table(x.l, outbox.html_row(x.l,
+            ARRAY[outbox.html_state(b.state), outbox.html_time(b.last_contact_at),
+                  outbox.html_duration(extract(epoch FROM b.lag)), outbox.html_number(b.events_read),
+                  outbox.html_number(b.events_refused), outbox.html_error(b.last_error)], NULL::text[]), NULL))
+    FROM outbox.bridge_status b, (SELECT '{State,@Last contact,#Lag,#Read,#Refused,Last error}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_source() IS 'the section on a sidecar''s source; null if there is none';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
 
 -- A report is passed on: what logs in stays here, and so do the paths of files.
 CREATE FUNCTION outbox.html_setting(name text, value text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp

@@ -146,6 +146,7 @@ BEGIN ATOMIC
         '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
         encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
         outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
         outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
         outbox.html_section('latency', 'Latency', 'Since the counters began; a percentile is at most an eighth too high.', outbox.html_latency()),
         outbox.html_section('backlog', 'Backlog', 'Committed and not published yet; estimated from a sample where there is much of it.', outbox.html_backlog()),

@@ -9,6 +9,7 @@ use Cwd qw(abs_path);
 use File::Basename qw(dirname);
 use HTTP::Tiny;
 use JSON::PP;
+use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -86,6 +87,10 @@ ok(wait_published($node, $db), 'published');
 ok(wait_for_query($node, $db, q{SELECT published >= 50 AND (SELECT sum(dead_letters) > 0 FROM outbox.stat_aggregate_types) FROM outbox.status()}), 'and counted');
 ok(wait_for_query($node, $db, 'SELECT applied = 50 FROM outbox.subscriptions'), 'and handled');
 
+add_source($node);
+$node->safe_psql($db, q{SELECT outbox.bridge('} . source_conninfo($node) . q{')});
+ok(wait_for_query($node, $db, 'SELECT last_contact_at IS NOT NULL AND lag IS NOT NULL FROM outbox.bridge_status'), 'a source is read');
+
 my $host = $node->host;
 $ENV{DATA_SOURCE_NAME} = "user=watcher host=$host port=" . $node->port . " dbname=$db sslmode=disable";
 launch("$dir/exporter.log", 'prometheus-postgres-exporter', "--web.listen-address=127.0.0.1:$exporter_port",
@@ -138,7 +143,7 @@ like($sql_metrics, qr/^sql_outbox_stream_published_events_total\{.*stream="OUTBO
 # --- Prometheus, with rules that don't wait
 my $rules = slurp_file("$monitoring/prometheus-rules.yml");
 my ($out, $err) = run_command([ 'promtool', 'check', 'rules', "$monitoring/prometheus-rules.yml" ]);
-like("$out$err", qr/SUCCESS: 9 rules found/, 'promtool accepts the rules');
+like("$out$err", qr/SUCCESS: 13 rules found/, 'promtool accepts the rules');
 append_to_file("$dir/standby.yml", <<"EOC");
 rule_files: ["$monitoring/prometheus-rules.yml"]
 tests:
@@ -154,6 +159,15 @@ tests:
         exp_samples: [{labels: '{instance="primary"}', value: 1}]
 EOC
 command_ok([ 'promtool', 'test', 'rules', "$dir/standby.yml" ], 'a standby runs no subscription, and that is no alert');
+append_to_file("$dir/source.yml", qq{rule_files: ["$monitoring/prometheus-rules.yml"]\ntests:\n} . join('', map { <<"EOC" } qw(unreachable trimmed rewound late)));
+  - interval: 1m
+    input_series: [{series: 'outbox_health_reason_active{datname="d", reason="source_$_"}', values: 1 1 1}]
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"OutboxSource.*", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="OutboxSource\u$_"}', value: 1}]
+EOC
+command_ok([ 'promtool', 'test', 'rules', "$dir/source.yml" ], "each of a source's four reasons has its alert");
 $rules =~ s/for: \d+m/for: 0s/g;
 $rules =~ s/lag_seconds > 300/lag_seconds > 1/;
 append_to_file("$dir/rules.yml", $rules);

@@ -92,6 +92,7 @@ typedef enum TopResult
 	TOP_REASONS,
 	TOP_LATENCY,
 	TOP_FLOW,
+	TOP_SOURCE,
 	TOP_ROWS
 } TopResult;
 

@@ -146,6 +146,26 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 	flush(frame, &parts);
 }
 
+/* Only a sidecar has this line. */
+static void
+add_source(TopFrame *frame, const TopSnapshot *now)
+{
+	static const char *const names[] = {"Source last contact", "lag"};
+	Parts parts = {.width = frame->width};
+	char text[32];
+
+	if (PQntuples(now->results[TOP_SOURCE]) == 0)
+		return;
+	for (int i = 0; i < 2; i++)
+	{
+		top_age(top_double(now, TOP_SOURCE, 0, i), text, sizeof(text));
+		put(&parts, "%s " TOP_BOLD "%s", names[i], top_value(now, TOP_SOURCE, 0, i) == NULL ? "-" : text);
+	}
+	top_clean(PQgetvalue(now->results[TOP_SOURCE], 0, 2), text, sizeof(text));
+	put(&parts, "%s", text);
+	flush(frame, &parts);
+}
+
 static void
 add_trouble(TopFrame *frame, const TopSnapshot *now)
 {
@@ -357,6 +377,7 @@ top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 	{
 		add_health(frame, state, now);
 		add_flow(frame, now, before);
+		add_source(frame, now);
 		add_trouble(frame, now);
 		if (!small)
 		{

@@ -35,6 +35,7 @@ struct TopLink
 	TopSnapshot *ready;
 	int			received;
 	bool has_stream_status; /* the database has that view, and the role may read it */
+	bool has_bridge_status;
 	bool		refused;		/* a statement failed */
 	char		error[TOP_ERROR_SIZE];
 	char		where[256];
@@ -44,10 +45,12 @@ static const char setup_query[] =
 	"SET client_encoding = 'UTF8'; SET default_transaction_read_only = on; SET statement_timeout = '10s'; SET lock_timeout = '5s'; SET jit = off;"
 	"SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 1;"
 	"SELECT extversion, EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
-	" WHERE n.nspname = 'outbox' AND c.relname = 'stream_status' AND pg_catalog.has_table_privilege(c.oid, 'SELECT'))"
+	" WHERE n.nspname = 'outbox' AND c.relname = 'stream_status' AND pg_catalog.has_table_privilege(c.oid, 'SELECT')),"
+	" EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
+	" WHERE n.nspname = 'outbox' AND c.relname = 'bridge_status' AND pg_catalog.has_table_privilege(c.oid, 'SELECT'))"
 	" FROM pg_catalog.pg_extension WHERE extname = 'outbox'";
 
-/* In the order of TopResult; the rows of a view follow. */
+/* In the order of TopResult; the source and the rows of a view follow. */
 static const char common_query[] =
 	"SELECT pg_catalog.current_database(), pg_catalog.to_char(pg_catalog.clock_timestamp(), 'HH24:MI:SS'),"
 	" extract(epoch FROM pg_catalog.clock_timestamp()), s.*, t.dead_letters, t.blocked_aggregates, t.retried,"
@@ -58,6 +61,9 @@ static const char common_query[] =
 	"SELECT verdict, reason, detail, remedy FROM outbox.health();"
 	"SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
 	"SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput ORDER BY minute DESC LIMIT 121;";
+static const char source_query[] =
+	"SELECT extract(epoch FROM pg_catalog.clock_timestamp() - last_contact_at), extract(epoch FROM lag), state FROM outbox.bridge_status;";
+static const char no_source_query[] = "SELECT WHERE false;";
 
 static void
 take_error(TopLink *link, const char *message)
@@ -163,6 +169,7 @@ take_result(TopLink *link, PGresult *result)
 		char		message[TOP_ERROR_SIZE];
 
 		link->has_stream_status = PQntuples(result) > 0 && PQgetvalue(result, 0, 1)[0] == 't';
+		link->has_bridge_status = PQntuples(result) > 0 && PQgetvalue(result, 0, 2)[0] == 't';
 		if (PQntuples(result) == 0)
 		{
 			snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: CREATE EXTENSION outbox, or name another database",
@@ -283,8 +290,9 @@ top_link_ask(TopLink *link, TopViewId view, const char *filter)
 	const TopView *wanted = &top_views[view];
 	const char *rows_query = link->has_stream_status || wanted->old_query == NULL ? wanted->query : wanted->old_query;
 	char	   *literal = filter[0] == '\0' ? NULL : PQescapeLiteral(link->connection, filter, strlen(filter));
-	size_t		size = sizeof(common_query) + strlen(rows_query) + (literal == NULL ? 8 : strlen(literal)) + 1;
+	size_t		size = sizeof(common_query) + sizeof(source_query) + strlen(rows_query) + (literal == NULL ? 8 : strlen(literal)) + 1;
 	char	   *query = malloc(size);
+	int used;
 
 	link->asked = calloc(1, sizeof(TopSnapshot));
 	if (query == NULL || link->asked == NULL)
@@ -295,11 +303,11 @@ top_link_ask(TopLink *link, TopViewId view, const char *filter)
 	}
 	link->asked->view = view;
 	snprintf(link->asked->filter, sizeof(link->asked->filter), "%s", filter);
-	memcpy(query, common_query, sizeof(common_query));
+	used = snprintf(query, size, "%s%s", common_query, link->has_bridge_status ? source_query : no_source_query);
 	/* the views' queries have at most one "%s" */
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wformat-nonliteral"
-	snprintf(query + sizeof(common_query) - 1, size - sizeof(common_query) + 1, rows_query, literal == NULL ? "NULL" : literal);
+	snprintf(query + used, size - (size_t) used, rows_query, literal == NULL ? "NULL" : literal);
 #pragma GCC diagnostic pop
 	send_query(link, query, LINK_BUSY);
 	PQfreemem(literal);
