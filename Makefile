@@ -37,7 +37,7 @@ endif
 PLAIN_LIBS = -lnats -lssl -lcrypto -lcurl -lz -lzstd -lpthread
 SHLIB_LINK = -Wl,-Bsymbolic $(ARCHIVES) $(PLAIN_LIBS)
 
-EXTRA_CLEAN = outbox-replay outbox-top $(ARCHIVES) $(wildcard src/*.d src/*/*.[od] src/tools/*/*.[od])
+EXTRA_CLEAN = outbox-replay outbox-sidecar outbox-top $(ARCHIVES) $(wildcard src/*.d src/*/*.[od] src/tools/*/*.[od])
 
 PG_CONFIG ?= pg_config
 PGXS := $(shell $(PG_CONFIG) --pgxs)
@@ -81,7 +81,12 @@ outbox-replay: $(CLI_OBJS) $(ARCHIVES)
 outbox-top: $(TOP_OBJS) src/tools/cli_common.o
 	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq -lncursesw -lm
 
-COMMANDS = outbox-replay outbox-top
+# The command outbox-sidecar: a shell script that runs a private server.
+outbox-sidecar: src/tools/sidecar.sh outbox.control
+	sed 's/@VERSION@/$(EXTVERSION)/' $< >$@
+	chmod +x $@
+
+COMMANDS = outbox-replay outbox-sidecar outbox-top
 
 # Distributions keep a server's programs off the PATH, so the commands get links. Packages and private servers get none.
 LINK_PREFIX ?= $(if $(DESTDIR),,$(if $(filter /usr/%,$(filter-out /usr/bin /usr/local/bin,$(bindir))),/usr/local))
@@ -97,7 +102,7 @@ all: $(COMMANDS)
 install: install-cli
 install-cli: $(COMMANDS)
 	$(MKDIR_P) '$(DESTDIR)$(bindir)' '$(DESTDIR)$(mandir)/man1'
-	$(INSTALL_PROGRAM) $(COMMANDS) '$(DESTDIR)$(bindir)'
+	$(INSTALL_SCRIPT) $(COMMANDS) '$(DESTDIR)$(bindir)'
 	$(INSTALL_DATA) $(COMMANDS:%=docs/man/%.1) '$(DESTDIR)$(mandir)/man1'
 	@$(call each_link,add_link)
 uninstall: uninstall-cli

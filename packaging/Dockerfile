@@ -3,7 +3,11 @@
 #   docker build -t outbox -f packaging/Dockerfile .
 #   docker run -e POSTGRES_PASSWORD=... outbox postgres -c shared_preload_libraries=outbox -c outbox.nats_url=nats://...
 #
-# and then CREATE EXTENSION outbox. The steps are those of scripts/package, which
+# and then CREATE EXTENSION outbox. Or as the sidecar of a managed database, see docs/managed.md:
+#
+#   docker run -e OUTBOX_SOURCE -e OUTBOX_NATS --health-cmd 'outbox-sidecar --check' outbox outbox-sidecar
+#
+# The steps are those of scripts/package, which
 # runs them in bare Debian systems: packages are built by packaging/debs, and
 # installed by apt-get with nothing but what they depend on.
 
@@ -18,4 +22,6 @@ COPY --from=build /packages /packages
 RUN apt-get update \
     && apt-get install -y --no-install-recommends /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb \
     && rm -rf /packages /var/lib/apt/lists/*
+# In the image's volume, which is /var/lib/postgresql/data before PostgreSQL 18, and its parent from then on.
+ENV OUTBOX_DATA=/var/lib/postgresql/data/sidecar
 CMD ["postgres", "-c", "shared_preload_libraries=outbox"]

@@ -171,7 +171,7 @@ sub run_example
 my ($run, $not_run) = (0, 0);
 # These pages have tests of their own, which run all their blocks and look at more.
 my %elsewhere = ('docs/wire-format.md' => '121_wire_format', 'docs/capture.md' => '100_capture', 'docs/migrating.md' => '122_adopt',
-	'docs/recovery.md' => '562_runbook_streams');
+	'docs/recovery.md' => '562_runbook_streams', 'docs/managed.md' => '661_managed_manual');
 like(slurp_file("$root/test/t/$elsewhere{$_}.pl"), qr/\Q$_\E/, "$_ is tested by t/$elsewhere{$_}.pl") foreach sort keys %elsewhere;
 my %only = map { $_ => 1 } @ARGV;
 foreach my $page (grep { m{^(README\.md|docs/)} && !$elsewhere{$_} && (!%only || $only{$_}) } @pages)

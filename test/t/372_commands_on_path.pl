@@ -11,7 +11,7 @@ use OutboxNode;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my @commands = qw(outbox-replay outbox-top);
+my @commands = qw(outbox-replay outbox-sidecar outbox-top);
 my ($bindir) = run_command([ 'pg_config', '--bindir' ]);
 my ($mandir) = run_command([ 'pg_config', '--mandir' ]);
 
@@ -63,7 +63,7 @@ like(make('install', @linked), qr{/links/bin/outbox-top was not linked}, 'make i
 unlink("$root/links/bin/outbox-replay");
 symlink('/another/server/outbox-replay', "$root/links/bin/outbox-replay") or die "symlink: $!";
 make('uninstall', @linked);
-is_deeply(files_in($root), [ map { "/links/bin/$_" } @commands ], "make uninstall keeps that file and another server's link");
+is_deeply(files_in($root), [ map { "/links/bin/$_" } qw(outbox-replay outbox-top) ], "make uninstall keeps that file and another server's link");
 is(slurp_file("$root/links/bin/outbox-top"), 'a script of the operator', 'the file is unchanged');
 
 make_path("$root/locked", { mode => oct('555') });

@@ -1,0 +1,56 @@
+# The examples of docs/managed.md run as printed, with this test's addresses and directory in place of the page's.
+
+use strict;
+use warnings;
+
+use IPC::Run;
+use OutboxDocs;
+use OutboxSidecar;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $source = new_source('source', kit => 0);
+my $data = PostgreSQL::Test::Utils::tempdir_short() . '/sidecar';
+my %ours = (
+	'db.example.com' => ($source->host =~ s{/}{%2F}gr) . ':' . $source->port,
+	'nats://nats.example.com' => $nats->url,
+	'/var/lib/outbox' => $data);
+my ($sidecar, $shown);
+
+local $ENV{OWNER_URL} = source_conninfo($source, 'owner');
+delete local $ENV{PGPORT};
+foreach my $block (blocks('docs/managed.md'))
+{
+	my $text = $block->{text};
+
+	$text =~ s/\Q$_\E/$ours{$_}/g foreach keys %ours;
+	if ($block->{language} eq 'sql')
+	{
+		source_sql($source, 'owner', $_) foreach (map { $_->[1] } @{ $block->{directives} }), $text;
+	}
+	elsif ($text =~ /^export OUTBOX_SOURCE='(.*)'\noutbox-sidecar (.*)\n\z/)
+	{
+		local $ENV{OUTBOX_SOURCE} = $1;
+		$sidecar = OutboxSidecar->start(split(' ', $2));
+		ok(wait_until(60, sub { sidecar_check($data) eq "0 ok\n" }), 'the sidecar becomes healthy') or diag($sidecar->log_text);
+	}
+	else
+	{
+		ok(IPC::Run::run([ 'sh', '-ec', $text ], '<', \'', '>', \$shown, '2>&1'), "line $block->{line}") or diag($shown);
+	}
+}
+like($shown, qr/^outbox-top /m, 'the operator reaches the sidecar');
+
+source_sql($source, 'owner', 'GRANT ALL ON orders TO app');
+source_sql($source, 'app', 'INSERT INTO orders VALUES (7, 1); UPDATE orders SET total = 2; DELETE FROM orders');
+ok(wait_until(60, sub { (($nats->info('OUTBOX') // {})->{messages} // 0) == 4 }), 'the events arrive');
+is_deeply(
+	[ map { "$_->{subject} $_->{payload}" } $nats->dump('OUTBOX', 'outbox.order.7.>') ],
+	[ map { qq{outbox.order.7.$_->[0] {"id": 7, "total": $_->[1]}} } [ insert => 1 ], [ update => 2 ], [ delete => 2 ] ],
+	'the trigger reports each change');
+is($sidecar->finish('TERM'), 0, 'the sidecar stops');
+
+done_testing();
