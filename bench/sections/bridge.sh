@@ -1,0 +1,343 @@
+# shellcheck shell=bash disable=SC2154,SC2034
+# A managed database: the kit on a server that preloads nothing, and outbox-sidecar beside it. Each side has a database:
+#
+#   polling       on the source, read by bench/peers/polling.js
+#   alone         on the sidecar's server, with the extension alone
+#   small, large  on the source, each with a database on the sidecar's server; small is new for each drain
+#   cost          on the source, with the kit and no sidecar
+#
+# bench/peers/stream.js times what arrives, and compares it with what was committed.
+
+AGGREGATES=10000
+
+# on SIDE COMMAND...: in the database where that side's events are enqueued.
+on() {
+	if [ "$1" = alone ]; then in_sidecar "$@"; else PGDATABASE=$1 "${@:2}"; fi
+}
+
+# in_sidecar SIDE COMMAND...: in the database that publishes them. The command's own database serves the large source.
+in_sidecar() { PGHOST=$WORK/sidecar PGPORT=5432 PGDATABASE=${1/large/postgres} "${@:2}"; }
+
+source_url() { echo "postgresql://sidecar@127.0.0.1:$source_port/$1"; }
+
+stream() { node "$peers/stream.js" "$@"; }
+
+# ------------------------------------------------------------------- sides
+
+# set_up_side SIDE FILE: the tables that stream.js expects, and the function peer.enqueue of that file of bench/peers.
+set_up_side() {
+	on "$1" sql <<-SQL
+		CREATE SCHEMA bench;
+		CREATE SCHEMA peer;
+		CREATE TABLE bench.aggregate (id integer PRIMARY KEY, events integer NOT NULL) WITH (fillfactor = 50);
+		INSERT INTO bench.aggregate SELECT i, 0 FROM generate_series(0, $AGGREGATES - 1) i;
+		CREATE FUNCTION bench.payload(aggregate integer, number integer, key text) RETURNS text LANGUAGE sql IMMUTABLE AS
+			\$\$SELECT rpad(format('{"aggregate":"%s","number":%s,"key":"%s","text":"', aggregate, number, key), 254, 'x') || '"}'\$\$;
+		\i $peers/$2
+	SQL
+}
+
+new_source() {
+	sql -c 'SET client_min_messages = warning' -c "DROP DATABASE IF EXISTS $1 WITH (FORCE)" -c "CREATE DATABASE $1 OWNER owner"
+	on "$1" quietly psql -X -v ON_ERROR_STOP=1 -U owner -f "$("$PG_CONFIG" --sharedir)/extension/outbox-source.sql" \
+		-c "SELECT outbox.grant_bridge('sidecar')"
+	set_up_side "$1" outbox.sql
+}
+
+wait_for_contact() {
+	in_sidecar "$1" wait_for 60 'SELECT last_contact_at IS NOT NULL FROM outbox.bridge_status' 2>/dev/null ||
+		die "the sidecar does not reach $1: $(tail -n 5 "$WORK/sidecar.log")"
+}
+
+new_small() {
+	in_sidecar postgres sql -c 'SET client_min_messages = warning' -c 'DROP DATABASE IF EXISTS small WITH (FORCE)' -c 'CREATE DATABASE small'
+	new_source small
+	in_sidecar small sql -o /dev/null -c 'CREATE EXTENSION outbox' -c "SELECT outbox.bridge('$(source_url small)')"
+	wait_for_contact small
+}
+
+start_sidecar() {
+	printf '%s\n' "outbox.max_in_flight = $WINDOW" 'outbox.stream_create = off' 'shared_buffers = 512MB' 'max_wal_size = 16GB' \
+		'checkpoint_timeout = 1h' 'jit = off' 'max_worker_processes = 16' >"$WORK/sidecar.conf"
+	outbox-sidecar --source "$(source_url large)" --nats "$NATS_URL" --data "$WORK/sidecar" --config "$WORK/sidecar.conf" \
+		</dev/null >"$WORK/sidecar.log" 2>&1 &
+	sidecar=$!
+	trap 'kill "$sidecar"; wait "$sidecar"; stop_brokers' EXIT
+	wait_for_contact large
+}
+
+# hold SIDE, release SIDE: between them nothing is fetched or published.
+hold() {
+	case $1 in
+		polling) [ -z "$relay" ] || { kill "$relay" && wait "$relay"; } || true; relay= ;;
+		alone) on alone hold_relay ;;
+		*)
+			sql -c "ALTER DATABASE $1 CONNECTION LIMIT 0"
+			wait_for 30 "SELECT count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity WHERE usename = 'sidecar' AND datname = '$1'" ||
+				die "the sidecar does not let go of $1"
+			;;
+	esac
+}
+
+release() {
+	case $1 in
+		polling) PGDATABASE=polling node "$peers/polling.js" library 1 <<<go >/dev/null & relay=$! ;;
+		alone) on alone release_relay ;;
+		*)
+			sql -c "ALTER DATABASE $1 CONNECTION LIMIT -1"
+			# The call ends the pause between attempts to connect.
+			in_sidecar "$1" sql -o /dev/null -c "SELECT outbox.bridge('$(source_url "$1")')"
+			wait_for 60 "SELECT count(*) > 0 FROM pg_stat_activity WHERE usename = 'sidecar' AND datname = '$1'" ||
+				die "the sidecar does not come back to $1"
+			;;
+	esac
+}
+
+# What follows is all that stream.js sees of this side.
+start_counting() {
+	on "$1" sql -c 'UPDATE bench.aggregate SET events = 0 WHERE events > 0' -c 'VACUUM ANALYZE bench.aggregate'
+	fresh_stream
+}
+
+# check_arrivals SIDE EVENTS [OPTION...]: leaves the result of stream.js in $line.
+check_arrivals() {
+	[ "$(stream wait "$2" 20)" -gt 0 ] || die "$1 has published nothing"
+	line=$(on "$1" stream check "${@:3}")
+	[[ $line == "stored=$2 lost=0 duplicates=0 disorder=0 "* ]] || die "$1 has not published its $2 events: $line"
+}
+
+# ------------------------------------------------------------------ drains
+
+# A thousand events in a transaction, and the statistics that autovacuum would have made meanwhile.
+enqueue_numbered() {
+	on "$1" sql <<-SQL
+		DO \$\$
+		DECLARE
+			enqueued bigint;
+		BEGIN
+			FOR n IN 0 .. $2 - 1 BY 1000 LOOP
+				WITH changed AS (
+					UPDATE bench.aggregate SET events = events + 1
+					WHERE id BETWEEN n % $AGGREGATES AND n % $AGGREGATES + 999 RETURNING id, events)
+				SELECT count(peer.enqueue(id::text, bench.payload(id, events, ''))) FROM changed INTO enqueued;
+				COMMIT;
+			END LOOP;
+		END \$\$;
+		ANALYZE;
+	SQL
+}
+
+# watch_worker SIDE: the peak of its memory, until the watcher is killed.
+watch_worker() {
+	local worker="FROM pg_stat_activity WHERE backend_type = 'outbox bridge' AND datname = current_database()"
+	in_sidecar "$1" wait_for 30 "SELECT count(*) = 1 $worker" || die "no worker reads $1"
+	rm -f "$WORK/memory"
+	watch_memory "$(in_sidecar "$1" sql -c "SELECT pid $worker")" "$WORK/memory" &
+	watcher=$!
+}
+
+# drain_side FIGURE SIDE EVENTS
+drain_side() {
+	local watcher=
+	hold "$2"
+	start_counting "$2"
+	enqueue_numbered "$2" "$3"
+	release "$2"
+	[[ $2 == polling || $2 == alone ]] || watch_worker "$2"
+	check_arrivals "$2" "$3"
+	record "$1" "$(value_of per_s "$line")"
+	hold "$2"
+	if [ -n "$watcher" ]; then
+		kill "$watcher" 2>/dev/null || true
+		record "$1_mb" "$(divide "$(cat "$WORK/memory")" 1024 1)"
+	fi
+}
+
+drain_polling() {
+	on polling sql -c 'TRUNCATE peer.outbox'
+	drain_side polling polling "$events"
+}
+
+drain_small() {
+	new_small
+	drain_side bridge small "$events"
+}
+
+# The transaction has an id as well as a snapshot, so it holds back both vacuum and the oldest running id.
+drain_under_snapshot() {
+	local holder
+	new_small
+	PGAPPNAME=holder sql -d small -c 'BEGIN ISOLATION LEVEL REPEATABLE READ' -c 'SELECT pg_current_xact_id()' \
+		-c 'SELECT pg_sleep(3600)' >/dev/null 2>&1 &
+	holder="FROM pg_stat_activity WHERE application_name = 'holder' AND backend_xid IS NOT NULL"
+	wait_for 30 "SELECT count(*) = 1 $holder" || die 'no snapshot is held'
+	drain_side held small "$events"
+	sql -o /dev/null -c "SELECT pg_terminate_backend(pid) $holder"
+}
+
+# It takes as long as all other drains together, so it has at most three turns.
+drain_large() { [ "$round" -gt 3 ] || drain_side large large $((10 * events)); }
+
+# ------------------------------------------------------------------ latency
+
+# send SIDE OPTION...: pgbench enqueues one event in a transaction, and logs when each commit returned.
+send() {
+	rm -f "$WORK"/sent.*
+	on "$1" quietly pgbench -n -M prepared -D n=0 -f "$WORK/event.sql" -l --log-prefix="$WORK/sent" "${@:2}"
+	sent=$(compgen -G "$WORK/sent.*")
+}
+
+# The first second lets the relay connect, and is not counted.
+at_rate() {
+	start_counting "$1"
+	release "$1"
+	send "$1" -c 4 -R 500 -T "$(pick 2 3 6)"
+	check_arrivals "$1" "$(wc -l <"$sent")" --log "$sent" --warm-up 1
+	record "$1_p50_ms" "$(divide "$(value_of p50_us "$line")" 1000 3)"
+	hold "$1"
+}
+
+# Nanoseconds of CPU that the sidecar's sessions have used on the source.
+source_cpu_ns() {
+	sql -c "SELECT sum(split_part(pg_read_file(format('/proc/%s/schedstat', pid)), ' ', 1)::bigint)
+		FROM pg_stat_activity WHERE usename = 'sidecar'"
+}
+
+# The pauses differ in length, so that the events don't all meet the same moment of the worker's nap.
+after_pause() {
+	local before start
+	start_counting small
+	sleep 2
+	before=$(source_cpu_ns) start=$(date +%s%N)
+	sleep "$(pick 1 3 10).$((RANDOM % 900 + 100))"
+	record idle_percent "$(divide $((100 * ($(source_cpu_ns) - before))) $(($(date +%s%N) - start)))"
+	send small -t 1
+	check_arrivals small 1 --log "$sent"
+	record first_s "$(divide "$(value_of p50_us "$line")" 1000000 3)"
+}
+
+# -------------------------------------------------------- the writer's cost
+
+set_up_business() {
+	local call="SELECT outbox.enqueue('order', (:customer)::text, 'placed', :payload)"
+	local insert="INSERT INTO plain_outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', (:customer)::text, 'placed', :payload)"
+	local side
+	for side in cost alone; do
+		on "$side" make_plain_table
+		on "$side" sql -c 'CREATE TABLE bench.orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer integer, total numeric)'
+	done
+	business "$call" >"$WORK/enqueue.sql"
+	business "$insert" >"$WORK/insert.sql"
+}
+
+business() {
+	cat <<-SQL
+		\set customer random(0, $AGGREGATES - 1)
+		BEGIN;
+		INSERT INTO bench.orders (customer, total) VALUES (:customer, 263.00);
+		UPDATE bench.aggregate SET events = events + 1 WHERE id = :customer;
+		$1;
+		COMMIT;
+	SQL
+}
+
+# cost FIGURE SIDE SCRIPT: the CPU time of one backend. It reports that itself, from inside the session, once it is warm.
+cost() {
+	local used
+	used=$(on "$2" pgbench -n -M prepared -t "$business_count" -D n=0 -D "payload=$JSON_PAYLOAD" -f - 2>&1 <<-SQL
+		\set n :n + 1
+		$(cat "$WORK/$3.sql")
+		\if :n = 100 or :n = $business_count
+		SELECT split_part(pg_read_file('/proc/self/schedstat'), ' ', 1)::bigint AS ns \gset
+		\shell echo cpu_ns :ns
+		\endif
+	SQL
+	) || die "pgbench: $used"
+	record "$1" "$(awk -v n=$((business_count - 100)) '$1 == "cpu_ns" { ns = $2 - ns } END { printf "%.1f", ns / n / 1000 }' <<<"$used")"
+}
+
+# ---------------------------------------------------------------------- run
+
+set_up_bridge() {
+	need nodejs node
+	need npm npm
+	install_missing
+	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
+	fresh_postgres "shared_preload_libraries = ''"
+	source_port=$PGPORT
+	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN' -c 'CREATE DATABASE polling'
+	set_up_side polling polling.sql
+	new_source cost
+	new_source large
+	start_sidecar
+	hold large
+	in_sidecar postgres sql -c 'CREATE DATABASE alone'
+	on alone sql -c 'CREATE EXTENSION outbox'
+	set_up_side alone outbox.sql
+	set_up_business
+	cat >"$WORK/event.sql" <<-SQL
+		\set id random(0, $AGGREGATES - 1)
+		\set n :n + 1
+		WITH changed AS (UPDATE bench.aggregate SET events = events + 1 WHERE id = :id RETURNING id, events)
+		SELECT peer.enqueue(id::text, bench.payload(id, events, :client_id || '.' || :n)) FROM changed;
+	SQL
+}
+
+# The large source gets its backlog in the first round, before the drain that wants ten times the kept events.
+bridge_round() {
+	in_turns "drain_side alone alone $events" drain_polling drain_small drain_under_snapshot drain_large "drain_side kept large $events"
+	in_turns 'at_rate alone' 'at_rate polling' 'at_rate small'
+}
+
+run_bridge() {
+	local figure
+	peers=$WORK/src/bench/peers relay=
+	events=$(pick 2000 20000 50000)
+	business_count=$(pick 300 2000 10000)
+	set_up_bridge
+	each_round bridge_round
+	release small
+	each_round after_pause
+	hold small
+	each_round in_turns 'cost plain_us cost insert' 'cost kit_us cost enqueue' 'cost extension_us alone enqueue'
+	record_ratios ratio_kit kit_us plain_us
+	record_ratios ratio_drain bridge polling
+	record_ratios ratio_p50 small_p50_ms polling_p50_ms
+	for figure in large kept held; do
+		record_ratios "ratio_$figure" "$figure" bridge
+		figures[memory]+=${figures[${figure}_mb]}
+	done
+	record most_mb "$(highest memory)"
+	record slowest_first_s "$(highest first_s)"
+}
+
+report_bridge() {
+	cat <<-TEXT
+		## bridge: a managed database and its sidecar
+
+		The source preloads nothing, and the sidecar reaches it over TCP on the same machine. A drain has $events events of 256 bytes, and lasts from the
+		first message to the last. The business transaction is an INSERT, an UPDATE and one event; its CPU time is that of the writer's backend.
+
+	TEXT
+	table_head '' 'business transaction, us' 'drain, events/s' 'commit to stream at 500/s, median, ms'
+	table_row 'the extension alone' "$(spread extension_us)" "$(spread alone)" "$(spread alone_p50_ms 2)"
+	table_row 'a plain INSERT, and the peer polling' "$(spread plain_us)" "$(spread polling)" "$(spread polling_p50_ms 2)"
+	table_row 'the kit and the bridge' "$(spread kit_us)" "$(spread bridge)" "$(spread small_p50_ms 2)"
+	printf '\nNo event is old enough to be trimmed during these drains. Memory is without shared buffers.\n\n'
+	table_head 'drain through the bridge' events/s "the worker's memory, MB"
+	table_row 'as above' "$(spread bridge)" "$(spread bridge_mb 1)"
+	table_row 'ten times the backlog' "$(spread large)" "$(spread large_mb 1)"
+	table_row 'at least ten times the kept events' "$(spread kept)" "$(spread kept_mb 1)"
+	table_row 'a held snapshot on the source' "$(spread held)" "$(spread held_mb 1)"
+	printf '\nOn an idle source, the session of the sidecar takes %s %% of a core. The next event reaches the stream after %s s.\n' \
+		"$(spread idle_percent 2)" "$(spread first_s 3)"
+	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
+	target 'drain, bridge / polling' ratio_drain at_least 1
+	target 'commit to stream at 500/s, bridge / polling, medians' ratio_p50 at_most 1.5
+	target 'an idle source, % of a core' idle_percent at_most 1
+	target 'the first event after a pause, slowest, s' slowest_first_s at_most 0.25 3
+	target 'drain with ten times the backlog / usual' ratio_large at_least 0.8
+	target 'drain with ten times the kept events / usual' ratio_kept at_least 0.8
+	target 'drain with a held snapshot / usual' ratio_held at_least 0.8
+	target "the worker's memory, highest, MB" most_mb at_most 64 1
+}
