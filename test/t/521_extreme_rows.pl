@@ -89,6 +89,7 @@ wait_for_query($node, 'postgres', "$settled AND EXISTS (SELECT FROM outbox.parke
 run(q{DELETE FROM outbox.replay_job; SELECT outbox.replay(from_position => 2, target_stream => 'AGAIN', target_prefix => 'again')});
 wait_for_query($node, 'postgres', q{SELECT state = 'done' FROM outbox.replay_job}) or die;
 run(q{SELECT outbox.verify(); DELETE FROM outbox.replay_job WHERE source = 'verify'; SELECT outbox.disarm()});
+run(q{SELECT outbox.bridge('host=/nonexistent', keep => '0')});
 
 # The parents stand for their children. An address is left out, because a worker would connect to it.
 my (%columns, @tables);
@@ -97,7 +98,7 @@ SELECT c.relname, quote_ident(a.attname), a.atttypid::regtype, a.attnotnull,
 	EXISTS (SELECT FROM pg_index i WHERE i.indisunique AND a.attnum = ANY (i.indkey)
 		AND (i.indrelid = c.oid OR i.indrelid IN (SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid)))
 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
-WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r' AND c.oid NOT IN (SELECT inhrelid FROM pg_inherits) AND a.attname !~ 'url'
+WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r' AND c.oid NOT IN (SELECT inhrelid FROM pg_inherits) AND a.attname !~ 'url|conninfo'
 ORDER BY 1, a.attnum
 SQL
 {
