@@ -35,7 +35,7 @@ ifdef WERROR
 PG_CFLAGS += -Werror
 endif
 PLAIN_LIBS = -lnats -lssl -lcrypto -lcurl -lz -lzstd -lpthread
-SHLIB_LINK = -Wl,-Bsymbolic $(ARCHIVES) $(PLAIN_LIBS)
+SHLIB_LINK = -Wl,-Bsymbolic $(ARCHIVES) $(PLAIN_LIBS) -lpq
 
 EXTRA_CLEAN = outbox-replay outbox-sidecar outbox-top $(ARCHIVES) $(wildcard src/*.d src/*/*.[od] src/tools/*/*.[od])
 
@@ -52,6 +52,9 @@ endif
 PLAIN_COMPILE = $(CC) $(CFLAGS) $(filter-out -I$(includedir_server) -I$(includedir_internal),$(CPPFLAGS))
 $(eval $(call plain_rules,src,src,$$(PLAIN_COMPILE)))
 $(shlib): $(ARCHIVES)
+
+# The bridge connects to its source with libpq.
+src/bridge/source.o src/bridge/source.bc: override CPPFLAGS += -I$(includedir)
 
 # The compiler notes each object's headers in a .d file; bitcode is made again whenever its object is.
 $(OBJS): override CFLAGS += -MMD -MP

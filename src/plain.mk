@@ -23,7 +23,3 @@ $(call plain_objects,$(1),$(2),$(PLAIN_FOLDERS)): $(2)/%.o: $(1)/%.c Makefile
 $$(foreach folder,$(PLAIN_FOLDERS),$$(eval $$(call plain_archive_rule,$(1),$(2),$$(folder))))
 -include $(patsubst %.o,%.d,$(call plain_objects,$(1),$(2),$(PLAIN_FOLDERS)))
 endef
-
-# The bridge connects to its source with libpq.
-outbox.so: SHLIB_LINK += -lpq
-src/bridge/source.o src/bridge/source.bc: override CPPFLAGS += -I$(includedir)
