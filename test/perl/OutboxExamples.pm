@@ -16,12 +16,13 @@ use Exporter 'import';
 use IPC::Run;
 use JSON::PP;
 use OutboxNode;
+use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(start_shop start_example run_example through_pool messages_of check_producer);
+our @EXPORT = qw(start_shop start_example run_example through_pool messages_of check_producer check_producer_on_kit);
 our @EXPORT_OK = qw(find_pooler start_pooler);
 
 my $password = 'of the examples';
@@ -47,6 +48,7 @@ sub start_pooler
 	append_to_file("$dir/pgbouncer.ini", <<"INI");
 [databases]
 $db = host=@{[ $server->host ]} port=@{[ $server->port ]}
+* = host=@{[ $server->host ]} port=@{[ $server->port ]}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = $port
@@ -69,6 +71,9 @@ sub start_shop
 	$nats = OutboxNats->start;
 	$node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ]);
 	$node->safe_psql('postgres', slurp_file(checkout() . "/examples/$_.sql")) foreach qw(schema roles);
+	add_source($node);
+	source_sql($node, 'owner', slurp_file(checkout() . '/examples/schema.sql')
+		  . q{GRANT SELECT, INSERT ON orders TO shop; SELECT outbox.grant_producer('shop')});
 
 	my $port = start_pooler($node, 'postgres', qw(shop billing));
 
@@ -143,6 +148,19 @@ sub check_producer
 	ok(!$ok, "$name: fails for an order that is refused");
 	like($err, qr/orders_total_check/, "$name: shows the database's error");
 	is(_counts(), $before, "$name: leaves neither order nor event");
+	return;
+}
+
+# The same program, unchanged, in a database that has the kit in place of the extension.
+sub check_producer_on_kit
+{
+	my ($name, $id, $command) = @_;
+	local $environment{PGDATABASE} = 'shop';
+	my ($ok, $out, $err) = run_example('shop', $command->($id, '9.50'));
+	my $event_id = source_sql($node, 'owner',
+		"SELECT event_id FROM outbox.source_event WHERE aggregate_id = '$id' AND headers ->> 'ce-producer' = '$name'");
+
+	ok($ok && $event_id ne '' && index($out, $event_id) >= 0, "$name: enqueues with the kit, too") or diag("$out$err");
 	return;
 }
 

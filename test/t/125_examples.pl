@@ -36,6 +36,8 @@ my %producer = (
 
 my $id = 0;
 check_producer($_, ++$id, $producer{$_}, traced => $_ eq 'node') foreach sort keys %producer;
+my $on_kit = 0;
+check_producer_on_kit($_, ++$on_kit, $producer{$_}) foreach qw(c node psql python);
 die 'the consumers would wait in vain for the missing orders' if $node->safe_psql('postgres', 'SELECT count(*) FROM orders') != $id;
 
 # ------------------------------------------------------------------ consumers

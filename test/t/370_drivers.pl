@@ -42,6 +42,10 @@ foreach my $name (sort keys %producer)
 {
 	check_producer($name, ++$id, sub { return @{ $producer{$name} }, @_ }, traced => 1);
 }
+foreach my $name (qw(go jdbc))
+{
+	check_producer_on_kit($name, ++$id, sub { return @{ $producer{$name} }, @_ });
+}
 
 # -------------------------------------------------------------------- recipes
 
