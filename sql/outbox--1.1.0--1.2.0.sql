@@ -2721,6 +2721,46 @@ ALTER TABLE outbox.subscription_failure ADD error_code text;
 
 -- ---- sql/install/65-inbox.sql
 
+CREATE OR REPLACE FUNCTION outbox.inbox_accept_version(
+    consumer text, event_id uuid, aggregate_type text, aggregate_id text, version bigint, dense boolean DEFAULT false)
+RETURNS text LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    last record;
+    missing boolean;
+BEGIN
+    PERFORM outbox.check_inbox_arguments(consumer, num_nulls(event_id, aggregate_type, aggregate_id, version, dense) > 0);
+    -- An argument brings its column's collation along, which would conflict with that of the table.
+    -- The aggregate's row is the lock: who comes second sees what the first has left.
+    LOOP
+        SELECT v.version, v.event_id INTO last FROM outbox.inbox_version v
+        WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+          AND v.aggregate_id = aggregate_id COLLATE "C" FOR UPDATE;
+        EXIT WHEN FOUND;
+        IF dense AND version > 1 THEN
+            missing := true;
+            EXIT;
+        END IF;
+        INSERT INTO outbox.inbox_version (consumer, aggregate_type, aggregate_id, version, event_id)
+        VALUES (consumer, aggregate_type, aggregate_id, version, event_id) ON CONFLICT DO NOTHING;
+        IF FOUND THEN
+            RETURN CASE WHEN outbox.inbox_accept(consumer, event_id) THEN 'new' ELSE 'duplicate' END;
+        END IF;
+    END LOOP;
+    missing := coalesce(missing, dense AND version > last.version + 1);
+    IF missing OR event_id = last.event_id OR version < last.version OR dense AND version = last.version THEN
+        RETURN CASE WHEN event_id = last.event_id OR EXISTS (
+                        SELECT FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
+                    WHEN missing THEN 'gap' ELSE 'stale' END;
+    END IF;
+    IF NOT outbox.inbox_accept(consumer, event_id) THEN
+        RETURN 'duplicate';
+    END IF;
+    UPDATE outbox.inbox_version v SET version = version, event_id = event_id
+    WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+      AND v.aggregate_id = aggregate_id COLLATE "C";
+    RETURN 'new';
+END $$;
 CREATE OR REPLACE FUNCTION outbox.inbox_set_version(consumer text, aggregate_type text, aggregate_id text, version bigint) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2729,12 +2769,26 @@ BEGIN
     PERFORM outbox.note_inbox(false);
     IF version IS NULL THEN
         DELETE FROM outbox.inbox_version v
-        WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id;
+        WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+          AND v.aggregate_id = aggregate_id COLLATE "C";
     ELSE
         INSERT INTO outbox.inbox_version AS v (consumer, aggregate_type, aggregate_id, version)
         VALUES (consumer, aggregate_type, aggregate_id, version)
         ON CONFLICT ON CONSTRAINT inbox_version_pkey DO UPDATE SET version = EXCLUDED.version, event_id = NULL;
     END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.inbox_forget(consumer text) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    forgotten bigint;
+BEGIN
+    PERFORM outbox.check_inbox_arguments(consumer, false);
+    DELETE FROM outbox.inbox_version v WHERE v.consumer = consumer COLLATE "C";
+    DELETE FROM outbox.inbox_consumer c WHERE c.consumer = consumer COLLATE "C";
+    DELETE FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C";
+    GET DIAGNOSTICS forgotten = ROW_COUNT;
+    RETURN forgotten;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.inbox_sweep(first_page bigint, pages integer) RETURNS bigint
 LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$

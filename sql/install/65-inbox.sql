@@ -104,10 +104,12 @@ DECLARE
     missing boolean;
 BEGIN
     PERFORM outbox.check_inbox_arguments(consumer, num_nulls(event_id, aggregate_type, aggregate_id, version, dense) > 0);
+    -- An argument brings its column's collation along, which would conflict with that of the table.
     -- The aggregate's row is the lock: who comes second sees what the first has left.
     LOOP
         SELECT v.version, v.event_id INTO last FROM outbox.inbox_version v
-        WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id FOR UPDATE;
+        WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+          AND v.aggregate_id = aggregate_id COLLATE "C" FOR UPDATE;
         EXIT WHEN FOUND;
         IF dense AND version > 1 THEN
             missing := true;
@@ -122,14 +124,15 @@ BEGIN
     missing := coalesce(missing, dense AND version > last.version + 1);
     IF missing OR event_id = last.event_id OR version < last.version OR dense AND version = last.version THEN
         RETURN CASE WHEN event_id = last.event_id OR EXISTS (
-                        SELECT FROM outbox.inbox i WHERE i.consumer = consumer AND i.event_id = event_id) THEN 'duplicate'
+                        SELECT FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
                     WHEN missing THEN 'gap' ELSE 'stale' END;
     END IF;
     IF NOT outbox.inbox_accept(consumer, event_id) THEN
         RETURN 'duplicate';
     END IF;
     UPDATE outbox.inbox_version v SET version = version, event_id = event_id
-    WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id;
+    WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+      AND v.aggregate_id = aggregate_id COLLATE "C";
     RETURN 'new';
 END $$;
 COMMENT ON FUNCTION outbox.inbox_accept_version IS
@@ -144,7 +147,8 @@ BEGIN
     PERFORM outbox.note_inbox(false);
     IF version IS NULL THEN
         DELETE FROM outbox.inbox_version v
-        WHERE v.consumer = consumer AND v.aggregate_type = aggregate_type AND v.aggregate_id = aggregate_id;
+        WHERE v.consumer = consumer COLLATE "C" AND v.aggregate_type = aggregate_type COLLATE "C"
+          AND v.aggregate_id = aggregate_id COLLATE "C";
     ELSE
         INSERT INTO outbox.inbox_version AS v (consumer, aggregate_type, aggregate_id, version)
         VALUES (consumer, aggregate_type, aggregate_id, version)
@@ -161,9 +165,9 @@ DECLARE
     forgotten bigint;
 BEGIN
     PERFORM outbox.check_inbox_arguments(consumer, false);
-    DELETE FROM outbox.inbox_version v WHERE v.consumer = consumer;
-    DELETE FROM outbox.inbox_consumer c WHERE c.consumer = consumer;
-    DELETE FROM outbox.inbox i WHERE i.consumer = consumer;
+    DELETE FROM outbox.inbox_version v WHERE v.consumer = consumer COLLATE "C";
+    DELETE FROM outbox.inbox_consumer c WHERE c.consumer = consumer COLLATE "C";
+    DELETE FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C";
     GET DIAGNOSTICS forgotten = ROW_COUNT;
     RETURN forgotten;
 END $$;
