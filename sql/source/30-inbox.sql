@@ -13,7 +13,7 @@ COMMENT ON SEQUENCE outbox.inbox_prune_step IS 'counts the calls of outbox.inbox
 
 -- The inbox has no index by age, so each call takes the next 1,000 pages.
 CREATE OR REPLACE FUNCTION outbox.inbox_prune() RETURNS bigint
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
     pages bigint := pg_relation_size('outbox.inbox') / current_setting('block_size')::integer;
     first_page bigint;

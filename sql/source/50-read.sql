@@ -148,7 +148,7 @@ DECLARE
 BEGIN
     IF sweep IS NULL OR NOT (sweep->>'full')::boolean AND moment - (sweep->>'began')::timestamptz
         NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '1 h') THEN
-        sweep := jsonb_build_object('began', moment, 'event', 0);
+        sweep := jsonb_build_object('began', moment, 'event', 0, 'pruned', sweep->'pruned');
     END IF;
     SELECT coalesce(jsonb_agg(jsonb_build_array(e.n, e.event_id, e.created_at)) FILTER (WHERE e.is_read), '[]'),
            max(e.n) FILTER (WHERE e.is_read), count(*) FILTER (WHERE e.is_read) >= most / 2,
@@ -192,9 +192,18 @@ BEGIN
     SELECT count(*), max(g.agg_hash) INTO locks, reached FROM gone g;
     sweep := sweep || jsonb_build_object('lock', CASE WHEN locks = most THEN reached ELSE 9223372036854775807 END,
                                          'full', (sweep->>'full')::boolean OR locks = most);
+    -- The inbox has no other cleaner here. A step reads up to 8 MB, so most calls take none.
+    IF (clock_timestamp() - (sweep->>'pruned')::timestamptz BETWEEN '0' AND '10 s') IS NOT TRUE THEN
+        sweep := sweep || jsonb_build_object('pruned', clock_timestamp());
+        BEGIN
+            PERFORM outbox.inbox_prune();
+        EXCEPTION WHEN lock_not_available THEN
+            NULL;  -- Events must not wait for whoever has locked the inbox.
+        END;
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_trim(outbox.source_receipt, interval, bigint[], jsonb) IS
-'part of outbox.source_read(): removes finished events, old receipts and the rows of unused locks';
+'part of outbox.source_read(): removes finished events, old receipts, unused locks and expired entries of the inbox';
 
 -- The settings keep the plans independent of the statistics. A call that trims returns no events, so that it holds
 -- no lock that writers need while a slow sidecar receives a page.
@@ -223,7 +232,8 @@ BEGIN
     is_valid := EXISTS (SELECT FROM outbox.source_receipt r
                         WHERE r.id = given.id AND r.xid = given.xid AND r.at = given.at AND r.xmin = r.xid::xid);
     -- A quiet source still renews the cursor, or each call would pass all rolled-back rows since the last event.
-    IF is_valid AND given.id = latest.id AND given.upto IS NULL AND NOT request ?| '{finished, insists}'
+    IF is_valid AND given.id = latest.id AND given.upto IS NULL
+        AND coalesce(request->'finished', request->'insists') IS NULL
         AND max_rows > 0 AND (sweep->>'full')::boolean IS NOT TRUE
         AND clock_timestamp() - given.at BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s') THEN
         IF NOT EXISTS (SELECT FROM outbox.source_unseen(given.seen)) THEN
@@ -244,7 +254,7 @@ BEGIN
     END IF;
     said := said || jsonb_build_object('rereads', c.seen IS NULL);
 
-    IF is_valid AND request ? 'finished' THEN
+    IF is_valid AND request->'finished' IS NOT NULL THEN
         step := outbox.source_trim(c, keep, ARRAY(SELECT jsonb_array_elements(request->'finished')::bigint), sweep);
         c := step.next;
         sweep := step.sweep;

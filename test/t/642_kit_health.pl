@@ -1,0 +1,64 @@
+# The source says whether a sidecar reads, and a sidecar prunes the source's inbox.
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxSource;
+use OutboxTest;
+use Test::More;
+
+my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ], extra => 'max_prepared_transactions = 2');
+add_source($node);
+$node->safe_psql('shop', 'CREATE ROLE watcher LOGIN');
+
+sub owner { return source_sql($node, 'owner', $_[0]) }
+sub health { return source_sql($node, 'watcher', 'SELECT verdict, reason, detail FROM outbox.health()') }
+
+sub last_read
+{
+	my ($when) = @_;
+
+	return owner("UPDATE outbox.source_receipt SET at = now() + interval '$when'");
+}
+
+owner(q{SELECT outbox.grant_monitor('watcher')});
+like(($node->psql('shop', 'SELECT outbox.health()', extra_params => [ '-U', 'app' ]))[2], qr/permission denied/, 'it takes a monitor');
+like(health(), qr/^warning\|no_sidecar\|/, 'a new source is not ok without a sidecar');
+put($node, 1, $_) foreach qw(a b);
+like(health(), qr/^critical\|sidecar_silent\|.*unread events: 2, since/, 'events that nobody has read are critical');
+
+owner(q{SELECT outbox.inbox_accept(c, gen_random_uuid()) FROM unnest('{old, new}'::text[]) c;
+	UPDATE outbox.inbox SET accepted_at = now() - interval '31 days' WHERE consumer = 'old'});
+owner(q{BEGIN; LOCK outbox.inbox; PREPARE TRANSACTION 'inbox'});
+bridge_to($node, 'postgres', $node);
+wait_for_query($node, 'postgres', q{SELECT progress->'sweep'->>'pruned' IS NOT NULL FROM outbox.bridge_source});
+put($node, 1, 'c');
+wait_logged($node, 'postgres', 'a b c');
+pass('a locked inbox does not hold up events');
+owner(q{COMMIT PREPARED 'inbox'});
+wait_for_query($node, 'shop', q{SELECT string_agg(consumer, ' ') FROM outbox.inbox}, expected => 'new');
+pass('the sidecar prunes the inbox');
+wait_for_query($node, 'shop', q{SELECT verdict = 'ok' FROM outbox.health()});
+
+$node->safe_psql('postgres', 'SELECT outbox.unbridge()');
+wait_for_query($node, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar' OR backend_type = 'outbox bridge'});
+last_read('-2 min');
+like(health(), qr/^critical\|sidecar_silent\|.*unread events: 0$/, 'silence is critical, also while nothing waits');
+put($node, 1, 'd');
+last_read('1 day');
+like(health(), qr/^critical\|sidecar_silent\|.*unread events: 1,/, 'a time in the future is no sign of life');
+last_read('0');
+is(health(), 'ok||', 'a new event may wait');
+owner(q{UPDATE outbox.source_event SET created_at = now() - interval '2 min'});
+like(health(), qr/^warning\|source_late\|.*unread events: 1,/, 'but not for long');
+
+owner(q{BEGIN; LOCK outbox.source_event; PREPARE TRANSACTION 'events'});
+like(health(), qr/^critical\|tables_locked\|/, 'a locked table gives a verdict');
+owner(q{ROLLBACK PREPARED 'events'});
+
+$node->set_standby_mode;
+$node->restart;
+like(health(), qr/^warning\|standby\|/, 'a standby does not judge by its copy of the receipts');
+
+check_no_crash($node);
+done_testing();
