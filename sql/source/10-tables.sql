@@ -1,10 +1,8 @@
 -- ---------------------------------------------------------------- tables
 
-CREATE SCHEMA IF NOT EXISTS outbox;
-
 -- As in the extension, each part names who may do what with its objects.
 CREATE TABLE IF NOT EXISTS outbox.privileges (
-    kind      text NOT NULL,  -- producer, consumer or bridge
+    kind      text NOT NULL,  -- producer, consumer, monitor or bridge
     privilege text NOT NULL,  -- EXECUTE: on all functions of that name; else on a relation
     object    name NOT NULL,
     columns   name[],
@@ -24,12 +22,10 @@ BEGIN
         protocol integer PRIMARY KEY,
         kit      text
     );
-    INSERT INTO outbox.source_version VALUES (1);
 
     CREATE TABLE outbox.source_settings (
         max_payload integer PRIMARY KEY CHECK (max_payload BETWEEN 1000000 AND 64 * 1024 * 1024)
     );
-    INSERT INTO outbox.source_settings VALUES (1000000);
 
     -- With a cache, the numbers of an aggregate's events would not rise in the order of their commits.
     CREATE SEQUENCE outbox.source_number AS bigint CACHE 1;
@@ -59,6 +55,9 @@ BEGIN
 
     CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
 END $$;
+-- A dump without data brings the tables without these rows.
+INSERT INTO outbox.source_version SELECT 1 WHERE NOT EXISTS (SELECT FROM outbox.source_version);
+INSERT INTO outbox.source_settings SELECT 1000000 WHERE NOT EXISTS (SELECT FROM outbox.source_settings);
 COMMENT ON TABLE outbox.source_version IS 'one row: the protocol that a sidecar must speak, and the version of the kit';
 COMMENT ON TABLE outbox.source_settings IS 'one row: the size in bytes of the largest event that may be enqueued';
 COMMENT ON SEQUENCE outbox.source_number IS 'numbers of events; those of rolled-back transactions are never used';

@@ -1,12 +1,14 @@
 -- ------------------------------------------------------ checks of events
 -- These refuse what src/enqueue/event_check.c refuses, in the same order. test/t/641_kit_enqueue.pl compares the two.
+-- Only the enqueue functions call them, and have set the search_path.
+-- An argument brings its column's collation along, so each comparison of text names its own.
 
 CREATE OR REPLACE FUNCTION outbox.source_value_complaint(value text) RETURNS text
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     bytes bytea := convert_to(value, 'UTF8');
     -- Unicode's white space, as UTF-8 in hexadecimal, because the database's encoding may lack these characters.
-    blank CONSTANT text := '(20|c285|c2a0|e19a80|e2808[0-9a]|e280a[89f]|e2819f|e38080|efbbbf)';
+    blank CONSTANT text COLLATE "C" := '(20|c285|c2a0|e19a80|e2808[0-9a]|e280a[89f]|e2819f|e38080|efbbbf)';
 BEGIN
     RETURN CASE
         WHEN length(bytes) > 65535 THEN 'is longer than 65535 bytes'
@@ -18,7 +20,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_value_complaint(text) IS 'why a text cannot be the value of a header; null if it can';
 
 CREATE OR REPLACE FUNCTION outbox.source_key_complaint(key text) RETURNS text
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     k text COLLATE "C" := key;
 BEGIN
@@ -37,11 +39,11 @@ END $$;
 COMMENT ON FUNCTION outbox.source_key_complaint(text) IS 'why a text cannot be the key of a header; null if it can';
 
 CREATE OR REPLACE FUNCTION outbox.source_check_header(key text, value text) RETURNS void
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v text COLLATE "C" := value;
     complaint text := outbox.source_key_complaint(key);
-    parts bigint[];
+    parts text[];
 BEGIN
     IF complaint IS NOT NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = format('header key "%s" is not allowed', key),
@@ -52,15 +54,15 @@ BEGIN
         NULL;
     ELSIF key = 'Nats-TTL' AND v <> 'never' THEN
         parts := regexp_match(regexp_replace(v, '^[0-9]+$', E'\\&s'),
-                              '^(?:([0-9]{1,9})h)?(?:([0-9]{1,9})m)?(?:([0-9]{1,9})s)?$');
-        IF coalesce(parts[1], 0) * 3600 + coalesce(parts[2], 0) * 60 + coalesce(parts[3], 0)
+                              '^(([0-9]{1,9})h|)(([0-9]{1,9})m|)(([0-9]{1,9})s|)$');
+        IF coalesce(parts[2]::bigint, 0) * 3600 + coalesce(parts[4]::bigint, 0) * 60 + coalesce(parts[6]::bigint, 0)
            NOT BETWEEN 1 AND 999999999 THEN
             complaint := 'is no time to live: "never", or 1 to 999999999 seconds, written like "90" or "1h30m"';
         END IF;
     ELSIF key = 'Nats-Schedule' AND v <> '@not_before' THEN
         complaint := 'is not "@not_before"';
     ELSIF lower(key COLLATE "C") = 'traceparent' THEN
-        IF v !~ '^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]*)?$'
+        IF v !~ '^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]*|)$'
            OR v ~ '^(ff|00.{54}|...0{32}|.{36}0{16})' THEN
             complaint := 'isn''t a W3C traceparent: 2, 32, 16 and 2 lower-case hexadecimal digits, joined by "-"';
         END IF;
@@ -80,7 +82,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_check_header(text, text) IS 'fails unless a header can be published';
 
 CREATE OR REPLACE FUNCTION outbox.source_headers(headers jsonb, not_before timestamptz) RETURNS jsonb
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     h record;
     keys text[] := '{}';
@@ -131,7 +133,7 @@ COMMENT ON FUNCTION outbox.source_headers(jsonb, timestamptz) IS
 'checks headers, and returns them without the unset ones and with the session''s trace context';
 
 CREATE OR REPLACE FUNCTION outbox.source_check_length(name text, value text, most integer) RETURNS void
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF length(convert_to(value, 'UTF8')) > most THEN
         RAISE program_limit_exceeded USING MESSAGE = name || ' is too long',
@@ -141,7 +143,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_check_length(text, text, integer) IS 'fails if an argument has too many bytes in UTF-8';
 
 CREATE OR REPLACE FUNCTION outbox.source_check_names(aggregate_type text, aggregate_id text, event_type text)
-RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS void LANGUAGE plpgsql STABLE AS $$
 DECLARE
     names CONSTANT text[] := '{aggregate_type, aggregate_id, event_type}';
     given CONSTANT text[] := ARRAY[aggregate_type, aggregate_id, event_type];
@@ -161,7 +163,7 @@ COMMENT ON FUNCTION outbox.source_check_names(text, text, text) IS 'checks the t
 
 CREATE OR REPLACE FUNCTION outbox.source_check_options(
     subject text, content_type text, dataschema text, occurred_at timestamptz, priority integer)
-RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS void LANGUAGE plpgsql STABLE AS $$
 DECLARE
     s text COLLATE "C" := subject;
     complaint text := CASE
@@ -198,7 +200,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_check_options IS 'checks the optional arguments of an event, except its headers';
 
 CREATE OR REPLACE FUNCTION outbox.source_check_size(payload integer, headers integer) RETURNS void
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     most integer := (SELECT s.max_payload FROM outbox.source_settings s);
 BEGIN
@@ -212,9 +214,9 @@ END $$;
 COMMENT ON FUNCTION outbox.source_check_size(integer, integer) IS 'fails if an event is too large';
 
 CREATE OR REPLACE FUNCTION outbox.source_check_on_conflict(on_conflict text) RETURNS void
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    IF on_conflict NOT IN ('error', 'return', '') THEN
+    IF on_conflict COLLATE "C" NOT IN ('error', 'return', '') THEN
         RAISE invalid_parameter_value USING MESSAGE = format('on_conflict must not be "%s"', on_conflict),
             HINT = 'It is ''error'' (the default), or ''return'' to return the event_id and add nothing when it exists.';
     END IF;

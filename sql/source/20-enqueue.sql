@@ -22,11 +22,9 @@ DECLARE
     body bytea := %4$s;
     id uuid := event_id;
 BEGIN
-    -- PL/pgSQL prepares each expression anew in every transaction, so the common event passes one short test.
+    -- PL/pgSQL prepares each expression anew in every transaction, so a short test stands before each group of checks.
     IF (octet_length(aggregate_type) BETWEEN 1 AND 255 AND octet_length(aggregate_id) BETWEEN 1 AND 512
-        AND octet_length(event_type) BETWEEN 1 AND 255 AND length(body) <= 1000000 AND priority = 0
-        AND num_nonnulls(headers, subject, occurred_at, content_type, dataschema) = 0 AND on_conflict = 'error'
-        AND coalesce(current_setting('outbox.traceparent', true), '') = ''
+        AND octet_length(event_type) BETWEEN 1 AND 255 AND body IS NOT NULL
         AND getdatabaseencoding() = 'UTF8') IS NOT TRUE
     THEN
         PERFORM outbox.source_check_names(aggregate_type, aggregate_id, event_type);
@@ -34,16 +32,22 @@ BEGIN
             RAISE null_value_not_allowed USING MESSAGE = 'payload must not be null', HINT =
                 'For the JSON value null write ''null''; for an empty body use outbox.enqueue_bytes with an empty bytea.';
         END IF;
-        subject := nullif(subject, '');
-        content_type := nullif(content_type, '');
-        dataschema := nullif(dataschema, '');
+    END IF;
+    IF (subject IS NULL AND content_type IS NULL AND dataschema IS NULL AND occurred_at IS NULL AND priority = 0
+        AND on_conflict COLLATE "C" IN ('error', 'return')) IS NOT TRUE
+    THEN
+        subject := nullif(subject COLLATE "C", '');
+        content_type := nullif(content_type COLLATE "C", '');
+        dataschema := nullif(dataschema COLLATE "C", '');
         priority := coalesce(priority, 0);
-        PERFORM outbox.source_check_options(subject, content_type, dataschema, occurred_at, priority);
+        PERFORM outbox.source_check_options(subject, content_type, dataschema, occurred_at, priority),
+                outbox.source_check_on_conflict(on_conflict);
+    END IF;
+    IF headers IS NOT NULL OR length(body) > 1000000 OR current_setting('outbox.traceparent', true) <> '' THEN
         headers := outbox.source_headers(headers, not_before);
         IF length(body) + coalesce(octet_length(headers::text), 0) > 1000000 THEN
             PERFORM outbox.source_check_size(length(body), coalesce(octet_length(headers::text), 0));
         END IF;
-        PERFORM outbox.source_check_on_conflict(on_conflict);
     END IF;
 
     -- The lock comes before the number, so an aggregate's numbers rise in the order of the commits.

@@ -17,6 +17,21 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.grant_kind(name, text) IS 'grants one kind of access to a role';
 
+CREATE OR REPLACE FUNCTION outbox.source_check_grant(role name, verb text) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.privileges) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'table outbox.privileges is empty',
+            DETAIL = 'It was truncated, or restored without its data.', HINT = 'Run outbox-source.sql again.';
+    ELSIF verb = 'revoke'
+          AND role = (SELECT pg_get_userbyid(c.relowner) FROM pg_class c WHERE c.oid = 'outbox.privileges'::regclass) THEN
+        RAISE invalid_grant_operation USING MESSAGE = format('role "%s" owns the kit, and keeps its privileges', role),
+            DETAIL = 'The calls of all other roles run with them.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_check_grant(name, text) IS
+'fails if a grant or revocation would have no effect, or would lock out other roles';
+
 DO $$
 DECLARE
     f record;
@@ -27,11 +42,12 @@ BEGIN
         FROM unnest('{grant, revoke}'::text[]) verb, (VALUES
             ('producer', 'to enqueue events'),
             ('consumer', 'to use the inbox'),
+            ('monitor', 'to call outbox.health()'),
             ('bridge', 'to read and remove all events, as a sidecar does')) k (kind, meaning)
     LOOP
         EXECUTE format('CREATE OR REPLACE FUNCTION outbox.%1$s_%2$s(role name) RETURNS void
             LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-            BEGIN ATOMIC SELECT outbox.%1$s_kind($1, %2$L); END',
+            BEGIN ATOMIC SELECT outbox.source_check_grant($1, %1$L); SELECT outbox.%1$s_kind($1, %2$L); END',
             f.verb, f.kind);
         EXECUTE format('COMMENT ON FUNCTION outbox.%s_%s(name) IS %L', f.verb, f.kind, f.comment);
     END LOOP;

@@ -2,7 +2,9 @@
 use strict;
 use warnings;
 
+use IPC::Run;
 use OutboxSource;
+use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
@@ -17,7 +19,9 @@ is(owner("BEGIN; SET search_path = ''; $kit SHOW search_path; ROLLBACK; SELECT t
 	qq{""\nt}, "it is part of a tool's transaction, and leaves its settings alone");
 owner('CREATE SCHEMA outbox; CREATE TABLE outbox.inbox ()');
 like(error_of('owner', $kit), qr/in use for something else/, "it refuses somebody else's schema");
-owner('DROP TABLE outbox.inbox; DROP SCHEMA outbox');
+owner('DROP TABLE outbox.inbox; GRANT ALL ON SCHEMA outbox TO PUBLIC');
+like(error_of('app', $kit), qr/belongs to role "owner"/, "and an empty one of another role's");
+unlike($kit, qr/[?]|\$\{/, 'it has nothing that Knex or Flyway would take for a placeholder');
 run_kit($source);
 is( owner(
 		q{SELECT count(*) FROM (SELECT nspowner, nspacl FROM pg_namespace WHERE nspname = 'outbox'
@@ -25,7 +29,7 @@ is( owner(
 			UNION ALL SELECT proowner, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace)
 			o (owner, acl), aclexplode(acl) WHERE grantee <> owner}),
 	0,
-	'default privileges give nobody access');
+	"neither default privileges nor the schema's earlier ones give anybody access");
 
 my $work = q{SELECT outbox.enqueue('order', 1, 'created', '{}'), outbox.inbox_accept('c', gen_random_uuid())};
 owner(q{SELECT outbox.grant_producer('app'), outbox.grant_consumer('app'), outbox.grant_bridge('sidecar')});
@@ -48,6 +52,34 @@ is(source_sql($source, 'sidecar', 'SELECT outbox.inbox_prune()'), 2, "pruning go
 owner(q{SELECT outbox.revoke_producer('app')});
 like(error_of('app', $work), qr/permission denied for function enqueue/, 'a producer can be revoked');
 is(error_of('app', q{SELECT outbox.inbox_accept('c', gen_random_uuid())}), '', 'and stays a consumer');
+
+like(error_of('owner', q{SELECT outbox.revoke_producer('owner')}), qr/owns the kit/, 'the owner keeps what the functions need');
+
+# Another role of the migrations brings back what was dropped.
+$source->safe_psql('shop', 'CREATE ROLE migrator LOGIN IN ROLE owner');
+owner('DROP FUNCTION outbox.health, outbox.source_check_names');
+is(source_sql($source, 'migrator', "BEGIN; $kit SELECT current_user; COMMIT"), 'migrator', 'a member of the owner can update');
+is(error_of('owner', q{SELECT outbox.enqueue('a', '1', 'e', '{}', priority => 1)}), '', 'and the new functions belong to the owner');
+is(owner(q{SELECT has_function_privilege('app', 'outbox.health()', 'EXECUTE')}), 'f', 'a missing function is granted to nobody');
+
+# Test databases are often made from a dump of the schema.
+$source->safe_psql('postgres', "CREATE DATABASE $_ OWNER owner") foreach qw(copy race);
+source_sql($source, 'owner', (run_command([ 'pg_dump', '--schema-only', '-n', 'outbox', '-d', source_conninfo($source, 'owner') ]))[0], 'copy');
+like(($source->psql('copy', q{SELECT outbox.grant_producer('app')}))[2], qr/Run outbox-source.sql again/, 'without its rows, a grant fails');
+run_kit($source, 'copy');
+is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source_version, outbox.source_settings', 'copy'),
+	'1|1000000', 'and the kit brings them back');
+
+# Two instances migrate at once, and the second has looked for the kit before it waits.
+source_sql($source, 'owner', "BEGIN; $kit PREPARE TRANSACTION 'first'", 'race');
+my $error = '';
+my $second = IPC::Run::start(
+	[ 'psql', '-Xq1', '-c', q{SELECT to_regclass('outbox.source_version')}, '-f', kit_file(), source_conninfo($source, 'owner', 'race') ],
+	'>', '/dev/null', '2>', \$error);
+wait_for_query($source, 'race', q{SELECT count(*) = 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted});
+source_sql($source, 'owner', q{COMMIT PREPARED 'first'}, 'race');
+$second->finish;
+is($error, '', 'of two first runs, the second waits and succeeds');
 
 owner(q{UPDATE outbox.source_version SET kit = '1.100.0'});
 like(error_of('owner', $kit), qr/which is newer/, 'an older kit is refused');

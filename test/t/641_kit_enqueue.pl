@@ -9,11 +9,16 @@ use Test::More;
 
 my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ]);
 add_source($node);
-$node->safe_psql('postgres', q{SELECT outbox.grant_producer('app')});
+$node->safe_psql('postgres', q{SELECT outbox.grant_producer('app'), outbox.grant_consumer('app')});
+
+# A column's collation reaches the functions that get its value. This one ignores case and punctuation.
+$node->safe_psql(
+	$_, q{CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2-ka-shifted', deterministic = false);
+	CREATE TABLE loose AS SELECT 'A' COLLATE loose AS id; GRANT SELECT ON loose TO app}) foreach qw(postgres shop);
 
 my $signatures = q{SELECT proname, pg_get_function_arguments(oid), pg_get_function_result(oid), provolatile, proparallel, proisstrict
 	FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
-	AND proname ~ '^(enqueue(_text|_bytes|_many)?$|inbox_(accept|set|forget|configure)|(grant|revoke)_(producer|consumer))' ORDER BY 1, 2};
+	AND proname ~ '^(enqueue(_text|_bytes|_many)?$|health$|inbox_(accept|set|forget|configure)|(grant|revoke)_(producer|consumer|monitor))' ORDER BY 1, 2};
 is($node->safe_psql('shop', $signatures), $node->safe_psql('postgres', $signatures), 'the signatures are the same');
 
 my $trace = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
@@ -50,6 +55,10 @@ my @calls = (
 			$trace =~ s/-\w{32}/'-' . '0' x 32/er, $trace =~ s/-\w{16}-/'-' . '0' x 16 . '-'/er)),
 	header('tracestate', quoted('a=b , ,c=d e', qw(a a= =b A=b 1=b 1@a=b a@1=b a=b=c a=@), ',',
 			(map { ('k' x $_ . '=v', 'k=' . 'v' x $_) } 256, 257), (map { 'k' x $_ . '@a=v' } 241, 242), map { 'a=b,' x $_ } 32, 33)),
+	(map { "enqueue('a', (SELECT id FROM loose), 'e', '{}', $_)" }
+		  q{content_type => 'a/b'}, q{subject => '.'}, q{dataschema => '-'}, q{on_conflict => 'RETURN'}),
+	(map { "inbox_accept_version('c', gen_random_uuid(), 'a', (SELECT id FROM loose), $_)" } 2, 3, 1),
+	"inbox_set_version('c', 'a', (SELECT id FROM loose), NULL)",
 	with("event_id => $id", "event_id => $id", "event_id => $id, on_conflict => 'return'"),
 	(map { "enqueue_many($_)" } q{'{a}', '{1,2,1}', '{e}', '{1,2,3}', priority => '{1,NULL,3}'}, q{'{a}', '{}', '{e}', '{1}'},
 		q{'[5:5]={a}', '{{1,2},{3,4}}', '{e}', '{1}', subject => '[0:0]={s}'}, q{'{a}', '{1,2}', '{e}', '{1,2,3}'},
@@ -85,7 +94,7 @@ is_deeply([ grep { /^42/ } @$expected ], [], 'no call is misspelled or denied');
 is_deeply($stored, $log, 'both have stored the same events');
 
 like(($node->psql('postgres', slurp_file(kit_file())))[2], qr/has the extension/, 'the kit is refused beside the extension');
-like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/ERROR:  schema "outbox"/, 'and the extension beside the kit');
+like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/holds the kit/, 'and the extension beside the kit');
 
 # The move from the kit to the extension, once the sidecar has published all and is stopped.
 source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id)");
