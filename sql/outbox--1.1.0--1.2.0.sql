@@ -12,8 +12,8 @@ BEGIN
     PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     IF to_regclass('outbox.source_version') IS NOT NULL THEN
         RAISE duplicate_schema USING MESSAGE = 'schema "outbox" holds the kit, outbox-source.sql',
-            HINT = 'A database has either the kit or the extension. Do not drop the kit while it has unpublished events. '
-                   'See docs/managed.md.';
+            HINT = 'A database has either the kit or the extension. '
+                   'Do not drop the kit while it has unpublished events. See docs/managed.md.';
     END IF;
     WITH home AS (SELECT n.oid, n.nspowner, n.nspacl FROM pg_namespace n WHERE n.nspname = 'outbox'),
     superusers AS (SELECT r.oid FROM pg_roles r WHERE r.rolsuper),
@@ -2755,7 +2755,8 @@ BEGIN
     missing := coalesce(missing, dense AND version > last.version + 1);
     IF missing OR event_id = last.event_id OR version < last.version OR dense AND version = last.version THEN
         RETURN CASE WHEN event_id = last.event_id OR EXISTS (
-                        SELECT FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
+                        SELECT FROM outbox.inbox i
+                        WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
                     WHEN missing THEN 'gap' ELSE 'stale' END;
     END IF;
     IF NOT outbox.inbox_accept(consumer, event_id) THEN

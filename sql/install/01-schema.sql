@@ -13,8 +13,8 @@ BEGIN
     PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     IF to_regclass('outbox.source_version') IS NOT NULL THEN
         RAISE duplicate_schema USING MESSAGE = 'schema "outbox" holds the kit, outbox-source.sql',
-            HINT = 'A database has either the kit or the extension. Do not drop the kit while it has unpublished events. '
-                   'See docs/managed.md.';
+            HINT = 'A database has either the kit or the extension. '
+                   'Do not drop the kit while it has unpublished events. See docs/managed.md.';
     END IF;
     WITH home AS (SELECT n.oid, n.nspowner, n.nspacl FROM pg_namespace n WHERE n.nspname = 'outbox'),
     superusers AS (SELECT r.oid FROM pg_roles r WHERE r.rolsuper),

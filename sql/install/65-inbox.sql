@@ -124,7 +124,8 @@ BEGIN
     missing := coalesce(missing, dense AND version > last.version + 1);
     IF missing OR event_id = last.event_id OR version < last.version OR dense AND version = last.version THEN
         RETURN CASE WHEN event_id = last.event_id OR EXISTS (
-                        SELECT FROM outbox.inbox i WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
+                        SELECT FROM outbox.inbox i
+                        WHERE i.consumer = consumer COLLATE "C" AND i.event_id = event_id) THEN 'duplicate'
                     WHEN missing THEN 'gap' ELSE 'stale' END;
     END IF;
     IF NOT outbox.inbox_accept(consumer, event_id) THEN

@@ -17,15 +17,16 @@ BEGIN
     END IF;
     SELECT r.at, r.name INTO latest FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1;
     SELECT * INTO waiting FROM outbox.source_waiting(most);
-    backlog := format('unread events: %s', waiting.events) || CASE WHEN waiting.events = most THEN ' or more' ELSE '' END
-        || coalesce(', since ' || waiting.oldest, '');
+    backlog := format('unread events: %s', waiting.events)
+        || CASE WHEN waiting.events = most THEN ' or more' ELSE '' END || coalesce(', since ' || waiting.oldest, '');
 
     IF latest.at IS NULL AND waiting.events = 0 THEN
         RETURN QUERY VALUES ('warning', 'no_sidecar', 'no sidecar has read yet; ' || backlog,
             'Start a sidecar. See docs/managed.md.');
     ELSIF (latest.at BETWEEN clock_timestamp() - patience AND clock_timestamp() + patience) IS NOT TRUE THEN
         RETURN QUERY VALUES ('critical', 'sidecar_silent',
-            format('no sidecar has read %s; %s', coalesce('since ' || latest.at || ' (' || latest.name || ')', 'yet'), backlog),
+            format('no sidecar has read %s; %s',
+                   coalesce('since ' || latest.at || ' (' || latest.name || ')', 'yet'), backlog),
             'Start the sidecar, or read last_error in its outbox.bridge_status. See docs/managed.md.');
     ELSIF waiting.oldest < clock_timestamp() - patience THEN
         RETURN QUERY VALUES ('warning', 'source_late', format('the sidecar (%s) is behind; %s', latest.name, backlog),

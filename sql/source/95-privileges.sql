@@ -23,8 +23,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM outbox.privileges) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'table outbox.privileges is empty',
             DETAIL = 'It was truncated, or restored without its data.', HINT = 'Run outbox-source.sql again.';
-    ELSIF verb = 'revoke'
-          AND role = (SELECT pg_get_userbyid(c.relowner) FROM pg_class c WHERE c.oid = 'outbox.privileges'::regclass) THEN
+    ELSIF verb = 'revoke' AND role = (SELECT pg_get_userbyid(c.relowner) FROM pg_class c
+                                      WHERE c.oid = 'outbox.privileges'::regclass) THEN
         RAISE invalid_grant_operation USING MESSAGE = format('role "%s" owns the kit, and keeps its privileges', role),
             DETAIL = 'The calls of all other roles run with them.';
     END IF;
