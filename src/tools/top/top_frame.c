@@ -310,7 +310,7 @@ static const char *const help_lines[] = {
 	"unhandled    messages that are known to wait for subscriptions",
 	"in, out      events committed, and published, in a second",
 	"Commit to ack, enqueue to commit, ack to settle: see outbox.latency",
-	"What waits, by type and subject, is estimated where it is much.",
+	"A large backlog is estimated from a sample.",
 	"*            in a subject: any aggregate's id",
 	"SLOTS        of 64 shares of the aggregates",
 	"DEPTH        events behind the failed one, 10,000 at most",
