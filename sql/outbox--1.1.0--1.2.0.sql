@@ -3957,6 +3957,8 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     most integer := current_setting('outbox.max_pending')::integer;
 BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
     IF most > 0 THEN
         max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
                      WHERE s.database = current_database());
@@ -3994,12 +3996,15 @@ RETURN pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(
 COMMENT ON FUNCTION outbox.substitute_id(uuid, timestamptz) IS
 'the id under which the log has a source''s event whose own id was used before';
 CREATE FUNCTION outbox.bridge_repeated(
-    rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_id text, payload bytea)
+    rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_type text,
+    aggregate_id text, event_type text, payload bytea)
 RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
-    IF rereads AND EXISTS (SELECT FROM outbox.log l WHERE l.event_id = event_id AND l.aggregate_id = aggregate_id
-                           AND l.payload = payload AND coalesce(l.occurred_at = occurred_at, true)) THEN
+    IF (rereads OR occurred_at = created_at) AND EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.event_id = event_id AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type, l.payload)
+            IS NOT DISTINCT FROM (occurred_at, aggregate_type, aggregate_id, event_type, payload)) THEN
         RETURN NULL;
     END IF;
     RETURN outbox.substitute_id(event_id, created_at);

@@ -150,14 +150,20 @@ BEGIN
         NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '1 h') THEN
         sweep := jsonb_build_object('began', moment, 'event', 0, 'pruned', sweep->'pruned');
     END IF;
-    SELECT coalesce(jsonb_agg(jsonb_build_array(e.n, e.event_id, e.created_at)) FILTER (WHERE e.is_read), '[]'),
+    -- Old events may be those that had to stay, so they make the sweep no later than it is old itself.
+    SELECT coalesce(jsonb_agg(jsonb_build_array(e.n, e.event_id, e.created_at))
+                        FILTER (WHERE e.is_old AND e.is_read), '[]'),
            max(e.n) FILTER (WHERE e.is_read), count(*) FILTER (WHERE e.is_read) >= most / 2,
-           moment - keep - least(min(e.created_at) FILTER (WHERE e.is_read IS NOT TRUE),
-                                 CASE WHEN count(*) = most THEN max(e.created_at) END)
+           greatest(moment - keep - min(e.created_at) FILTER (WHERE e.is_old AND e.is_read IS NOT TRUE),
+                    CASE WHEN count(*) FILTER (WHERE e.is_old) = most THEN least(
+                        moment - keep - max(e.created_at) FILTER (WHERE e.is_old),
+                        moment - (sweep->>'began')::timestamptz) END)
     INTO offer, reached, is_full, overdue
-    FROM (SELECT e.n, e.event_id, e.created_at, e.xid < pg_snapshot_xmin(seen) AS is_read FROM outbox.source_event e
-          WHERE e.n > (sweep->>'event')::bigint ORDER BY e.n LIMIT most) e
-    WHERE e.created_at < moment - keep AND isfinite(e.created_at);
+    FROM (SELECT e.n, e.event_id, e.created_at, e.xid < pg_snapshot_xmin(seen) AS is_read,
+                 e.created_at < moment - keep AND isfinite(e.created_at) AS is_old
+          FROM outbox.source_event e WHERE e.n > (sweep->>'event')::bigint ORDER BY e.n LIMIT most) e
+    -- The sweep waits at young events, but passes those from a clock that was far ahead.
+    WHERE e.created_at NOT BETWEEN moment - keep AND moment + interval '1 h';
     sweep := sweep || jsonb_strip_nulls(jsonb_build_object('event', reached, 'full', is_full, 'at', moment));
 END $$;
 COMMENT ON FUNCTION outbox.source_offer(pg_snapshot, interval, jsonb) IS
@@ -282,7 +288,8 @@ BEGIN
         above := greatest(above, latest.reserved);
     END IF;
     -- The margin is for events that are enqueued on the sidecar itself meanwhile.
-    c.reserved := greatest(latest.reserved, CASE WHEN numbers = '{}' THEN 0 ELSE above + cardinality(numbers) + 1000 END);
+    c.reserved := greatest(latest.reserved,
+                           above + CASE WHEN numbers = '{}' THEN 0 ELSE cardinality(numbers) + 1000 END);
     SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar',
            request->>'started', request->>'name'
     INTO c.id, c.xid, c.at, c.sidecar, c.started, c.name;

@@ -163,9 +163,11 @@ static bool
 substitute_id(int row, OutboxNewEvent *event, bool rereads)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid types[] = {BOOLOID, UUIDOID, TIMESTAMPTZOID, TIMESTAMPTZOID, TEXTOID, BYTEAOID};
+	Oid types[] = {BOOLOID, UUIDOID, TIMESTAMPTZOID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID, BYTEAOID};
 	Datum values[] = {BoolGetDatum(rereads), UUIDPGetDatum(&event->event_id), 0, TimestampTzGetDatum(event->occurred_at),
-					  CStringGetTextDatum(event->aggregate_id), PointerGetDatum(event->payload)};
+					  CStringGetTextDatum(event->aggregate_type), CStringGetTextDatum(event->aggregate_id),
+					  CStringGetTextDatum(event->event_type), PointerGetDatum(event->payload)};
+	const char nulls[lengthof(types)] = {' ', ' ', ' ', event->occurred_at_given ? ' ' : 'n', ' ', ' ', ' ', ' '};
 	TimestampTz created_at;
 	Datum id;
 	bool is_known;
@@ -173,8 +175,8 @@ substitute_id(int row, OutboxNewEvent *event, bool rereads)
 	(void) read_int64(row, SOURCE_CREATED_AT, &created_at);
 	values[2] = TimestampTzGetDatum(created_at);
 	if (plan == NULL)
-		SPI_keepplan(plan = SPI_prepare("SELECT outbox.bridge_repeated($1, $2, $3, $4, $5, $6)", lengthof(types), types));
-	if (SPI_execute_plan(plan, values, NULL, false, 1) != SPI_OK_SELECT)
+		SPI_keepplan(plan = SPI_prepare("SELECT outbox.bridge_repeated($1, $2, $3, $4, $5, $6, $7, $8)", lengthof(types), types));
+	if (SPI_execute_plan(plan, values, nulls, false, 1) != SPI_OK_SELECT)
 		elog(ERROR, "could not call outbox.bridge_repeated()");
 	id = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &is_known);
 	if (is_known)

@@ -189,6 +189,7 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 		event = outbox_held_build(&row, address);
 	else
 		event = outbox_held_broken(row.home, row.row.position, row.agg_hash, TextDatumGetCString(refusal));
+	event->schedule.created = row.created_at;
 	MemoryContextSwitchTo(caller);
 	MemoryContextReset(scratch);
 	return event;

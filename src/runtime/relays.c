@@ -5,10 +5,12 @@
  */
 #include "runtime/relays.h"
 
+#include "miscadmin.h"
 #include "storage/latch.h"
 
 #include "runtime/clock.h"
 #include "runtime/compat.h"
+#include "runtime/consumers.h"
 #include "runtime/settings.h"
 
 /* This process is a relay that has said when the next one is needed, so its own end calls none. */
@@ -253,7 +255,8 @@ outbox_backlog_check(OutboxDatabase *database)
 {
 	int64		count;
 
-	if (outbox_max_pending == 0 || database == NULL)
+	/* The bridge asks only for as many events as fit, and the estimate would count the positions that it has just skipped. */
+	if (outbox_max_pending == 0 || database == NULL || pg_atomic_read_u32(&database->consumers->bridge_pid) == (uint32) MyProcPid)
 		return;
 	count = pending(database);
 	if (count >= outbox_max_pending)
