@@ -32,7 +32,7 @@
 
 #define MIN_NAP_MS 2
 #define MAX_NAP_MS 200
-#define MAX_RETRY_MS 2000
+#define MAX_RETRY_MS 10000
 #define MAX_ARGUMENTS 5
 
 typedef struct Statement
@@ -190,7 +190,8 @@ work(void)
 	if ((error = outbox_source_read(conninfo, request)) != NULL)
 	{
 		note_error(error);
-		return retry_ms = Min(Max(2 * retry_ms, MAX_NAP_MS), MAX_RETRY_MS);
+		/* Each attempt may cost the source a connection and an error in its log, and a spare sidecar tries for ever. */
+		return retry_ms = Min(Max(retry_ms + retry_ms / 4, MAX_NAP_MS), MAX_RETRY_MS);
 	}
 	retry_ms = 0;
 	if (outbox_source_rows() > 1)

@@ -171,7 +171,11 @@ receive_page(void)
 		}
 		PQclear(result);
 		if (error != NULL)
+		{
+			/* A source that is cut off before its last message logs a lost connection too. */
+			(void) await_result(began);
 			break;
+		}
 	}
 	return error == NULL && PQtransactionStatus(connection) != PQTRANS_IDLE ? "the source has not committed" : error;
 }
