@@ -370,6 +370,8 @@ if [ -n "$check" ]; then
 fi
 split_source "${OUTBOX_SOURCE:-}"
 split_nats "${OUTBOX_NATS:-}"
+# PostgreSQL would take a bare number as seconds.
+[[ ! ${OUTBOX_KEEP:-} =~ ^[0-9.]*[1-9][0-9.]*$ ]] || refuse '--keep needs a unit, as in "3 days"'
 [[ -z $config || -r $config && ! -d $config ]] || die "cannot read the settings in $config as user $(id -un)"
 # The next user may have no right to the current directory.
 cd /
