@@ -296,6 +296,8 @@ BEGIN
     INSERT INTO outbox.source_receipt SELECT c.*;
     -- FLUSH: this commit makes the events' commits durable, on synchronous standbys too.
     PERFORM set_config('synchronous_commit', 'on', true);
+    -- The commit follows the page. A sidecar that stops receiving would hold back VACUUM, and block its successor.
+    PERFORM set_config('tcp_user_timeout', '10s', true);
 
     answer := said || jsonb_strip_nulls(jsonb_build_object('cursor', c, 'sweep', sweep, 'above', above));
     RETURN NEXT;
