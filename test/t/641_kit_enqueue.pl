@@ -2,6 +2,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs;
 use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -98,18 +99,13 @@ like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/holds the kit/, 'an
 
 # The move from the kit to the extension, once the sidecar has published all and is stopped.
 source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id)");
-$node->safe_psql(
-	'shop', q{BEGIN;
-	ALTER SCHEMA outbox RENAME TO outbox_kit;
-	CREATE EXTENSION outbox;
-	INSERT INTO outbox.inbox SELECT * FROM outbox_kit.inbox;
-	INSERT INTO outbox.inbox_version SELECT * FROM outbox_kit.inbox_version;
-	INSERT INTO outbox.inbox_consumer SELECT * FROM outbox_kit.inbox_consumer;
-	SELECT setval('outbox.position', 5000), outbox.grant_producer('app'), outbox.grant_consumer('app');
-	COMMIT});
+source_sql($node, 'sidecar', q{SELECT count(*) FROM outbox.source_read(jsonb_build_object('protocol', 1, 'rows', 10, 'bytes', 1000, 'keep', 60,
+	'position', 5000000000, 'sidecar', gen_random_uuid(), 'started', now(), 'name', 'test'))});
+$node->safe_psql('shop', map { $_->{text} } grep { $_->{text} =~ /outbox_kit/ } blocks('docs/migrating.md'));
 is(source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id), outbox.enqueue('a', 1, 'e', '{}') IS NOT NULL"),
 	'f|t', 'after a move to the extension, the same calls work and the inbox remembers');
-is($node->safe_psql('shop', 'SELECT position > 5000 FROM outbox.events'), 't', "positions go on above the sidecar's");
+is($node->safe_psql('shop', 'SELECT position > 5000000000 FROM outbox.events'), 't', "positions go on above the sidecar's");
+ok(wait_for_query($node, 'shop', q{SELECT backlog = 1 FROM outbox.status() WHERE database = 'shop'}), 'and the jump is no backlog');
 
 check_no_crash($node);
 done_testing();
