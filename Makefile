@@ -67,8 +67,8 @@ sql/outbox--$(EXTVERSION).sql: $(sort $(wildcard sql/install/*.sql)) outbox.cont
 	cat $(filter %.sql,$^) >$@
 
 # So is the kit for a database that can't have the extension. It borrows from the install script.
-outbox-source.sql: sql/source/build sql/source/frame.in $(wildcard sql/source/*.sql sql/install/*.sql) outbox.control
-	sh sql/source/build $(EXTVERSION) $(sort $(wildcard sql/source/*.sql)) >$@ || { rm $@; exit 1; }
+outbox-source.sql: sql/source/assemble sql/source/frame.in $(wildcard sql/source/*.sql sql/install/*.sql) outbox.control
+	sh sql/source/assemble $(EXTVERSION) $(sort $(wildcard sql/source/*.sql)) >$@ || { rm $@; exit 1; }
 
 # The command outbox-replay: the plain folders, and a few files of its own.
 CLI_OBJS = $(patsubst %.c,%.o,$(wildcard src/tools/*.c src/tools/cli/*.c))
