@@ -11,6 +11,7 @@
 #include "enqueue/enqueued.h"
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
+#include "log/citus.h"
 #include "log/clock_record.h"
 #include "log/log.h"
 #include "log/log_scan.h"
@@ -316,6 +317,12 @@ outbox_loss_record(OutboxRelay *relay)
 
 void
 outbox_loss_save_marks(OutboxRelay *relay)
+{
+}
+
+/* The simulated database has no Citus. */
+void
+outbox_citus_before_write(void)
 {
 }
 
