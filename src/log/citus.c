@@ -87,7 +87,10 @@ outbox_citus_before_write(void)
 	static FullTransactionId done_in;
 	OutboxOwnWork work;
 
-	if (likely(known_absent) || FullTransactionIdEquals(done_in, GetTopFullTransactionId()) || !outbox_citus_is_installed())
+	/* No transaction id is assigned here, because a standby could not do that. */
+	if (likely(known_absent) || (FullTransactionIdIsValid(done_in) && FullTransactionIdEquals(done_in, GetTopFullTransactionIdIfAny())))
+		return;
+	if (!outbox_citus_is_installed())
 		return;
 	if (strncmp(application_name, INTERNAL_SESSION, strlen(INTERNAL_SESSION)) == 0)
 		refuse_outside_trigger();
