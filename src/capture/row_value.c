@@ -10,6 +10,8 @@
  */
 #include "capture/row_value.h"
 
+#include <locale.h>
+
 #include "access/htup_details.h"
 #include "access/transam.h"
 #include "catalog/pg_type.h"
@@ -27,11 +29,13 @@
 #include "utils/json.h"
 #include "utils/jsonb.h"
 #include "utils/lsyscache.h"
-#include "utils/pg_locale.h"
 #include "utils/uuid.h"
 
 #include "runtime/fixed_settings.h"
 #include "wire/encode.h"
+
+/* From utils/pg_locale.h, which needs the headers of ICU. Debian does not install those with the server's. */
+extern struct lconv *PGLC_localeconv(void);
 
 /* How a type is written. */
 enum
