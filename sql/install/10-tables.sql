@@ -58,7 +58,7 @@ CREATE TABLE outbox.log (
     inserted_by       text,                  -- the role, of an INSERT into outbox.events
     after_reset       boolean,               -- true: the stream may know its event_id from before an outbox.reset()
     inserted_by_oid   oid,                   -- of that role; NULL also if a version before 1.2.0 wrote the row
-    refusal           text                   -- why the bridge has refused the event, which makes it a dead letter
+    refusal           text                   -- why no relay may send it: the bridge's reason, or 'erased'
 );
 -- Empty as the table is: without it the planner can't merge the children by position.
 CREATE INDEX log_position ON outbox.log (position);
@@ -119,6 +119,16 @@ BEGIN
     END LOOP;
 END $$;
 
+-- A publication of all tables allows outbox.erase() its UPDATE only with these.
+DO $$
+BEGIN
+    -- The update runs this again.
+    ALTER TABLE ONLY outbox.log REPLICA IDENTITY FULL;
+    FOR i IN 0..7 LOOP
+        EXECUTE pg_catalog.format('ALTER TABLE outbox.log_%1$s REPLICA IDENTITY USING INDEX log_%1$s_position', i);
+    END LOOP;
+END $$;
+
 -- NOT VALID spares the update a scan of the ledger. Readers check each row, see src/log/ledger_row.c.
 ALTER TABLE outbox.ledger ADD CONSTRAINT ledger_positions CHECK (
     bucket BETWEEN 0 AND 9007199254740991 AND lo BETWEEN 0 AND hi AND hi < 1024
@@ -131,7 +141,8 @@ CREATE TABLE outbox.ring (
     generation    bigint      NOT NULL,
     opened_at     timestamptz NOT NULL,
     closed_at     timestamptz,               -- since then it takes no more events, but of transactions that were open
-    last_position bigint                     -- no event above it is in there; NULL: it may still get some
+    last_position bigint,                    -- no event above it is in there; NULL: it may still get some
+    erasures      bigint                     -- how often outbox.erase() has changed its events; NULL: never
 );
 COMMENT ON TABLE outbox.ring IS 'the children of the log that are in use, in the order in which they took new events';
 

@@ -114,7 +114,7 @@ SELECT l.position, l.event_id, l.aggregate_type, l.aggregate_id, l.event_type, l
             ELSE 'pending' END AS publish_state,
        CASE WHEN d.state IN ('r', 'f', 'b', 'p', 'x') THEN NULL ELSE outbox.settled_at(l.position) END AS published_at,
        coalesce(d.attempts, CASE WHEN outbox.settled_at(l.position) IS NOT NULL THEN 1 ELSE 0 END) AS attempts,
-       d.next_attempt_at, d.last_error, l.agg_key
+       d.next_attempt_at, CASE WHEN l.refusal = 'erased' THEN l.refusal ELSE d.last_error END AS last_error, l.agg_key
 FROM outbox.log l
 LEFT JOIN outbox.delivery d ON d.position = l.position
 WHERE (SELECT outbox.snapshot_is_complete());

@@ -85,10 +85,8 @@ BEGIN
           WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
           ORDER BY d.position FOR UPDATE) locked;
     -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
-    -- A publication of all tables forbids even an update of no rows, because the log has no replica identity.
-    IF EXISTS (SELECT FROM outbox.log l WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ') THEN
-        UPDATE outbox.log l SET refusal = NULL WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ';
-    END IF;
+    UPDATE outbox.log l SET refusal = NULL
+    WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ' AND l.refusal <> 'erased';
     WITH changed AS (
         UPDATE outbox.delivery d
         SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL

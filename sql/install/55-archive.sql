@@ -19,7 +19,7 @@ CREATE TABLE outbox.archives (
     state          "char"      NOT NULL CHECK (state IN ('w', 'd')),
     archived_at    timestamptz NOT NULL DEFAULT clock_timestamp(),
     removed_at     timestamptz,                   -- since then the events aren't in the log any more
-    -- While the range is in the log: what isn't in the archive, and how many rows the ledger had, by which changes are noticed.
+    -- While the range is in the log: what isn't in the archive, and outbox.range_changes(), by which changes are noticed.
     kept           bigint[],
     ledger_rows    bigint      NOT NULL
 );
@@ -43,6 +43,18 @@ FROM outbox.archives a
 WHERE a.kind = 'f' AND a.state = 'd' AND a.file IS NOT NULL;
 COMMENT ON VIEW outbox.archive_files IS 'the files that were written to outbox.archive_directory';
 
+CREATE FUNCTION outbox.range_changes(child integer) RETURNS bigint
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    changes bigint;
+BEGIN
+    EXECUTE format('SELECT count(*) # coalesce((SELECT r.erasures << 40 FROM outbox.ring r WHERE r.child = $1), 0)
+                    FROM outbox.ledger_%s', child) INTO changes USING child;
+    RETURN changes;
+END $$;
+COMMENT ON FUNCTION outbox.range_changes(integer) IS
+'a number that changes when an event of a range is published or erased, which outdates its archive';
+
 CREATE FUNCTION outbox.archive_plan(
     child integer, before timestamptz, dead_before timestamptz, max_kept integer,
     OUT range bigint, OUT ledger_rows bigint, OUT kept bigint[], OUT has_file boolean, OUT has_url boolean)
@@ -50,7 +62,7 @@ LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
     SELECT r.generation INTO range FROM outbox.ring r WHERE r.child = child;
-    EXECUTE format('SELECT count(*) FROM outbox.ledger_%s', child) INTO ledger_rows;
+    ledger_rows := outbox.range_changes(child);
     SELECT a.kept INTO kept FROM outbox.archives a
     WHERE a.range = range AND a.state = 'd' AND a.ledger_rows = ledger_rows AND a.removed_at IS NULL
       AND NOT EXISTS (SELECT FROM outbox.range_keeps(child, before, dead_before, max_kept) k WHERE k <> ALL (a.kept))
@@ -84,4 +96,5 @@ It returns one row for each known file, each unknown file, and each range that w
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{archives, archive_troubles, archive_plan, archive_trouble}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);

@@ -57,7 +57,8 @@ BEGIN
     IF job.source = 'log' THEN
         -- Scalar sub-selects: by index, whatever statistics say.
         statement := 'SELECT l.* FROM outbox.log l
-            WHERE coalesce((SELECT d.state = ''d'' FROM outbox.delivery d WHERE d.position = l.position), outbox.settled_at(l.position) IS NOT NULL)';
+            WHERE coalesce((SELECT d.state = ''d'' FROM outbox.delivery d WHERE d.position = l.position), outbox.settled_at(l.position) IS NOT NULL)
+              AND l.refusal IS NULL';
         IF job.aggregate_id IS NOT NULL THEN
             statement := statement || format(' AND l.agg_key = ANY (%L)', outbox.aggregate_keys(job.aggregate_type, job.aggregate_id, job.from_position));
         END IF;

@@ -131,7 +131,7 @@ BEGIN
                      WHERE s.database = current_database());
     END IF;
     RETURN QUERY
-        SELECT b.conninfo, b.progress || jsonb_build_object(
+        SELECT b.conninfo, b.progress || outbox.bridge_erasures() || jsonb_build_object(
                    'protocol', 1, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
                    'started', pg_postmaster_start_time())
@@ -158,7 +158,7 @@ BEGIN
     reserved := greatest((answer->'cursor'->>'reserved')::bigint, 0);
     rereads := answer @> '{"rereads": true}';
     trims := answer ? 'offer';
-    has_more := trims OR (answer->'cursor' ? 'upto') IS TRUE;
+    has_more := trims OR answer ? 'erasures' OR (answer->'cursor' ? 'upto') IS TRUE;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_answer(jsonb) IS 'for the bridge''s worker: what it must know of a source''s answer';
 
@@ -179,8 +179,9 @@ RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS 
 BEGIN
     IF (rereads OR occurred_at = created_at) AND EXISTS (
         SELECT FROM outbox.log l
-        WHERE l.event_id = event_id AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type, l.payload)
-            IS NOT DISTINCT FROM (occurred_at, aggregate_type, aggregate_id, event_type, payload)) THEN
+        WHERE l.event_id = event_id AND (l.payload = payload OR l.refusal = 'erased')
+          AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type)
+              IS NOT DISTINCT FROM (occurred_at, aggregate_type, aggregate_id, event_type)) THEN
         RETURN NULL;
     END IF;
     RETURN outbox.substitute_id(event_id, created_at);
@@ -217,7 +218,8 @@ RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS
 #variable_conflict use_variable
 BEGIN
     UPDATE outbox.bridge_source b
-    SET progress = jsonb_strip_nulls(jsonb_build_object('cursor', answer->'cursor', 'sweep', answer->'sweep')),
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'cursor', answer->'cursor', 'sweep', answer->'sweep', 'erased', answer->'erased')),
         last_contact_at = clock_timestamp(), last_error = NULL,
         events_read = least(b.events_read::numeric + added, 9e18),
         events_refused = least(b.events_refused::numeric + refused, 9e18),
@@ -230,6 +232,9 @@ BEGIN
     WHERE b.conninfo = conninfo AND b.progress->'cursor' IS NOT DISTINCT FROM request->'cursor';
     IF NOT FOUND THEN
         RETURN NULL;
+    END IF;
+    IF answer ?| '{erasures, erase_again}' THEN
+        PERFORM outbox.bridge_erased(answer);
     END IF;
     RETURN CASE WHEN answer ? 'offer' THEN jsonb_build_object('finished', outbox.bridge_finished(answer->'offer'))
                 ELSE '{}' END;

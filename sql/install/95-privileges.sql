@@ -153,7 +153,7 @@ BEGIN
         ('reader', 'to read all events with their payloads'),
         ('tenant', 'to read its own events in outbox.own_events, as the policies of outbox.log define them'),
         ('monitor', 'to read states, counters and errors, but no payloads or headers'),
-        ('operator', 'to monitor, redrive, discard, pause, purge, arm, route, verify, replay and manage subscriptions')) AS k(name, meaning) LOOP
+        ('operator', 'to monitor, redrive, discard, pause, purge, arm, route, verify, erase, replay and manage subscriptions')) AS k(name, meaning) LOOP
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.grant_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
             BEGIN ATOMIC SELECT outbox.grant_kind($1, %1$L); END', kind.name);
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp

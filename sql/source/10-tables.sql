@@ -52,6 +52,8 @@ BEGIN
         payload           bytea       NOT NULL
     );
     CREATE INDEX source_event_xid ON outbox.source_event (xid);
+    -- An erasure finds an aggregate's events by this.
+    CREATE INDEX source_event_aggregate ON outbox.source_event (hashtext(aggregate_id COLLATE "C"));
 
     CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
 END $$;

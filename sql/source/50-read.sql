@@ -24,7 +24,13 @@ BEGIN
         upto     pg_snapshot,           -- and those up to number "after" of this one, which end at number "last"
         name     text        NOT NULL
     );
+
+    CREATE TABLE outbox.source_erasure (
+        n       bigint PRIMARY KEY,
+        erasure jsonb  NOT NULL UNIQUE  -- as the sidecar has sent it
+    );
 END $$;
+COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for a new or restored one';
 COMMENT ON TABLE outbox.source_receipt IS
 'one row for each cursor that a sidecar was given. The row with the highest id says which sidecar works';
 
@@ -211,6 +217,64 @@ END $$;
 COMMENT ON FUNCTION outbox.source_trim(outbox.source_receipt, interval, bigint[], jsonb) IS
 'part of outbox.source_read(): removes finished events, old receipts, unused locks and expired entries of the inbox';
 
+-- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
+-- Returns the ids of the last removed events that the sidecar has read. Some may have reached it after its call.
+CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb, c outbox.source_receipt) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text;
+    of_id text;
+    known bigint;
+    ids jsonb;
+BEGIN
+    INSERT INTO outbox.source_erasure SELECT coalesce(max(s.n), 0) + 1, $1 - 'ids' FROM outbox.source_erasure s
+    ON CONFLICT DO NOTHING;
+    BEGIN
+        of_type := convert_from(decode(erasure->>'type', 'hex'), 'UTF8');
+        of_id := convert_from(decode(erasure->>'id', 'hex'), 'UTF8');
+    EXCEPTION WHEN untranslatable_character THEN
+        RETURN '[]';
+    END;
+    -- The clocks may differ, but all events before one that the sidecar has erased are older than its call (TURN).
+    known := (SELECT max(e.n) FROM outbox.source_event e
+              WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
+                AND e.aggregate_type = of_type AND e.aggregate_id = of_id);
+    WITH gone AS (
+        DELETE FROM outbox.source_event e
+        WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
+          AND e.aggregate_type = of_type AND e.aggregate_id = of_id
+          AND (e.created_at <= (erasure->>'at')::timestamptz OR e.n <= known)
+        RETURNING e.n, e.xid, e.event_id)
+    SELECT coalesce(jsonb_agg(r.event_id), '[]') INTO ids
+    FROM (SELECT g.event_id FROM gone g
+          WHERE pg_visible_in_snapshot(g.xid, c.seen) OR g.n <= c.after AND pg_visible_in_snapshot(g.xid, c.upto)
+          ORDER BY g.n DESC LIMIT 10) r;
+    RETURN ids;
+END $$;
+COMMENT ON FUNCTION outbox.source_erase(jsonb, outbox.source_receipt) IS
+'part of outbox.source_read(): removes the events of an erased aggregate';
+
+-- ERASE: the answer has the request's erasures, or else those on record that the sidecar has not seen.
+CREATE OR REPLACE FUNCTION outbox.source_erasures(request jsonb, c outbox.source_receipt, is_valid boolean)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    seen bigint := CASE WHEN is_valid THEN coalesce((request->>'erased')::bigint, 0) ELSE 0 END;
+    erasures jsonb;
+BEGIN
+    IF NOT is_valid AND request->'erase' IS NOT NULL THEN
+        RETURN '{"erase_again": true}';
+    ELSIF request->'erase' <> '[]' THEN
+        SELECT jsonb_agg(e || jsonb_build_object('ids', outbox.source_erase(e, c))) INTO erasures
+        FROM jsonb_array_elements(request->'erase') e;
+    ELSE
+        SELECT jsonb_agg(s.erasure), coalesce(max(s.n), seen) INTO erasures, seen
+        FROM (SELECT * FROM outbox.source_erasure r WHERE r.n > seen ORDER BY r.n LIMIT 100) s;
+    END IF;
+    RETURN jsonb_strip_nulls(jsonb_build_object('erasures', erasures, 'erased', nullif(seen, 0)));
+END $$;
+COMMENT ON FUNCTION outbox.source_erasures(jsonb, outbox.source_receipt, boolean) IS
+'part of outbox.source_read(): exchanges erasures with the sidecar';
+
 -- The settings keep the plans independent of the statistics. A call that trims returns no events, so that it holds
 -- no lock that writers need while a slow sidecar receives a page.
 CREATE OR REPLACE FUNCTION outbox.source_read(request jsonb)
@@ -239,7 +303,7 @@ BEGIN
                         WHERE r.id = given.id AND r.xid = given.xid AND r.at = given.at AND r.xmin = r.xid::xid);
     -- A quiet source still renews the cursor, or each call would pass all rolled-back rows since the last event.
     IF is_valid AND given.id = latest.id AND given.upto IS NULL
-        AND coalesce(request->'finished', request->'insists') IS NULL
+        AND coalesce(request->'finished', request->'insists', request->'erase'->0) IS NULL
         AND max_rows > 0 AND (sweep->>'full')::boolean IS NOT TRUE
         AND clock_timestamp() - given.at BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s') THEN
         IF NOT EXISTS (SELECT FROM outbox.source_unseen(given.seen)) THEN
@@ -258,7 +322,11 @@ BEGIN
         c := outbox.source_rewind(c);
         sweep := NULL;
     END IF;
-    said := said || jsonb_build_object('rereads', c.seen IS NULL);
+    said := said || jsonb_build_object('rereads', c.seen IS NULL) || outbox.source_erasures(request, c, is_valid);
+    -- No event is read until both sides have the same erasures.
+    IF coalesce(said->'erasures', said->'erase_again') IS NOT NULL THEN
+        max_rows := 0;
+    END IF;
 
     IF is_valid AND request->'finished' IS NOT NULL THEN
         step := outbox.source_trim(c, keep, ARRAY(SELECT jsonb_array_elements(request->'finished')::bigint), sweep);

@@ -228,8 +228,13 @@ send_batch(OutboxRun *run)
 	{
 		OutboxRunMessage *next = &run->batch[run->batch_at];
 
-		if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), &wait_us) ||
-			!outbox_player_send_to(player, next->broker, &next->message, next->position, next->created_at, next->aggregate))
+		if (run->leaves_out != NULL && run->leaves_out(next))
+		{
+			if (player->lenient != NULL)
+				player->lenient->refused(player->lenient, next->position, "the event was erased meanwhile");
+		}
+		else if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), &wait_us) ||
+				 !outbox_player_send_to(player, next->broker, &next->message, next->position, next->created_at, next->aggregate))
 			break;
 		free(next->block);
 		run->batch_at++;

@@ -55,6 +55,7 @@ typedef struct Replay
 	OutboxReplaySource *counter; /* counts the events of the log; NULL: total is known */
 	int64		counted;
 	int64		count_at;
+	int64		left_out;		/* erased events, which the source and its total include */
 } Replay;
 
 static Replay replay;
@@ -76,7 +77,7 @@ get_figures(OutboxReplayFigures *figures)
 	else if (outbox_run_find_trouble(&replay.run, BROKER_OFFLINE, &status))
 		snprintf(text, sizeof(text), "not connected: %s", status.text);
 	*figures = (OutboxReplayFigures) {
-		.total = replay.total,
+		.total = replay.total < 0 || replay.open != NULL ? replay.total : Max(replay.total - replay.left_out, job->done + player->done),
 		.done = job->done + player->done,
 		.ahead = outbox_player_ahead(player),
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),
@@ -94,6 +95,8 @@ tell(OutboxRun *run)
 
 	get_figures(&figures);
 	word = outbox_replay_tell(replay.job, &figures);
+	/* outbox.erase() takes the new figures as a sign that none of its events is sent any more. */
+	outbox_replay_load_erasures(replay.job, replay.worker->database);
 	run->paused = word == OUTBOX_REPLAY_WAIT;
 	run->cancelled = word == OUTBOX_REPLAY_CEASE;
 	replay.tell_at = outbox_clock_now() + TELL_US;
@@ -171,6 +174,16 @@ next_row(OutboxReplaySource *source, OutboxRow *row)
 	if (got == OUTBOX_SOURCE_FAILED)
 		outbox_job_worker_check();
 	return got;
+}
+
+static bool
+leaves_out(const OutboxRunMessage *message)
+{
+	bool		is_erased = outbox_replay_is_erased(message);
+
+	replay.left_out += is_erased;
+	replay.run.expected -= is_erased;
+	return is_erased;
 }
 
 static void
@@ -305,6 +318,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->owner = &owner;
 	run->envelope = &replay.envelope;
 	run->target_stream = job->target_stream;
+	run->leaves_out = leaves_out;
 	run->done_before = job->done;
 	/* The log itself raises an error for events that retention removes meanwhile. */
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;

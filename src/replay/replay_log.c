@@ -272,7 +272,7 @@ outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
 }
 
 /*
- * Shows the next rows to a function, published or not. False: those were the last. A payload is
+ * Shows the next rows to a function, published or not, but not erased. False: those were the last. A payload is
  * left empty, unless the structured envelope may have to encode it, which changes its size.
  */
 bool
@@ -299,6 +299,9 @@ outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *
 		event.settled_at = outbox_ledger_settled_at(source->ledger, source->behind);
 		event.id_given = DatumGetBool(heap_getattr(scan->tuple, LOG_ID_GIVEN, scan->desc, &isnull));
 		event.published = is_published(source, source->behind);
+		/* Only outbox.erase() gives a published event a refusal. No stream should have that event. */
+		if (event.published && !heap_attisnull(scan->tuple, LOG_REFUSAL, scan->desc))
+			continue;
 		event.has_failed = source->delivery_position == source->behind;
 		MemoryContextReset(source->row_memory);
 		MemoryContextSwitchTo(source->row_memory);

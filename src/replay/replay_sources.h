@@ -51,6 +51,10 @@ extern bool outbox_replay_is_outside(const OutboxReplayJob *job);
 extern OutboxSourceResult outbox_replay_outside_next(OutboxReplaySource *source, OutboxRow *row);
 extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind);
 
+/* replay_erased.c */
+extern void outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
+extern bool outbox_replay_is_erased(const OutboxRunMessage *message);
+
 /* replay_row.c */
 typedef struct OutboxRowShape OutboxRowShape;
 extern OutboxRowShape *outbox_row_shape(TupleDesc desc);

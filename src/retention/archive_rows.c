@@ -226,6 +226,9 @@ add_row(Batch *batch, int64 position)
 	keep_bytes(&event);
 	if (!add_delivery(batch, &event))
 		return false;
+	/* Only outbox.erase() gives a published event a refusal. With this state, no reader of the archive sends it. */
+	if (strcmp(event.state, "published") == 0 && !heap_attisnull(batch->log.tuple, LOG_REFUSAL, batch->log.desc))
+		event.state = "discarded";
 	if (rows->with_streams)
 		event.stream = stream_of(batch, &event);
 	if (rows->as_lines)

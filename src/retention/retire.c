@@ -318,7 +318,7 @@ count_settled(Datum kept)
 /*
  * Whether it is still right to keep just these: nothing that was to go was
  * redriven, nothing that stays was published, and nothing at all was published
- * since the range was archived. No stream has been found to have lost its events.
+ * or erased since the range was archived. No stream has been found to have lost its events.
  */
 static bool
 is_still_right(const OutboxRetention *retention, int child, const OutboxArchived *archived, Datum kept, int settled)
@@ -330,10 +330,8 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 
 	if (count_settled(kept) != settled)
 		return false;
-	outbox_retire_run(psprintf("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
-							   " AND outbox.loss_trouble($2) IS NULL"
-							   " AND (NOT $5 OR (SELECT pg_catalog.count(*) FROM outbox.ledger_%d) = $6)",
-							   child),
+	outbox_retire_run("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
+					  " AND outbox.loss_trouble($2) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
 					  lengthof(types), types, values);
 	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
 }
@@ -429,8 +427,9 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 		settled = count_settled(kept);
 	else
 		kept = read_kept(retention, child, &count, &settled);
+	/* Without the row locks, the copies would keep what outbox.erase() removes meanwhile. */
 	if (count > 0)
-		outbox_retire_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1)",
+		outbox_retire_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1) FOR SHARE",
 								   pg_atomic_read_u32(&retention->database->children->current_child), child),
 						  1, &type, &kept);
 	note_purge(retention, child, events, count);

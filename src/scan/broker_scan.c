@@ -30,6 +30,9 @@
 /* If the last messages were removed meanwhile, none says that it is the last. Then so many new consumers must be empty. */
 #define EMPTY_ANSWERS 3
 
+/* JetStream's code for a sequence without a message. It may also say so in the text of a failed deletion. */
+#define SEQUENCE_NOT_FOUND 10043
+
 /* A gentle scan's longest pause. It is far from the time after which the server removes an idle consumer. */
 #define MAX_PAUSE_US 100000
 
@@ -160,6 +163,42 @@ read_to_end(BrokerScan *scan)
 	return look(scan) && has_read_enough(scan, up_to);
 }
 
+/* The server overwrites the message in its file. One that has gone meanwhile counts as deleted. */
+static bool
+delete_message(BrokerScan *scan, int64_t sequence)
+{
+	const BrokerConfig *config = &scan->settings->config;
+	natsMsg *answer = NULL;
+	AckReply refusal;
+	char json[40];
+	bool gone;
+
+	snprintf(json, sizeof(json), "{\"seq\":%lld}", (long long) sequence);
+	(void) broker_side_ask(&scan->side, "STREAM.MSG.DELETE.", config->stream, json, config->connect_timeout_ms, &answer);
+	if (broker_side_read_refusal(&scan->side, answer, &refusal))
+		gone = refusal.error_code == SEQUENCE_NOT_FOUND || strstr(refusal.description, "no message found") != NULL;
+	else
+	{
+		gone = memmem(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), "\"success\":true", strlen("\"success\":true")) != NULL;
+		refusal = (AckReply) {.description = "the answer is not from JetStream"};
+	}
+	natsMsg_Destroy(answer);
+	broker_side_describe(&scan->side, scan->result.text, "delete from", &refusal, "");
+	return gone;
+}
+
+/* In a stream that was created again, the same sequences belong to other messages. */
+static void
+delete_messages(BrokerScan *scan, const BrokerErasure *erasure)
+{
+	BrokerScanResult *result = &scan->result;
+
+	broker_text(result->text, "stream \"%s\" was replaced while it was read", scan->settings->config.stream);
+	while (result->deleted < erasure->count && strcmp(result->extent.created, erasure->created) == 0 && !atomic_load(&scan->stop) &&
+		   delete_message(scan, erasure->sequences[result->deleted]))
+		result->deleted++;
+}
+
 static void
 read_stream(BrokerScan *scan)
 {
@@ -167,6 +206,8 @@ read_stream(BrokerScan *scan)
 
 	if (!look(scan))
 		return;
+	if (scan->name[0] == '\0' && scan->erasure != NULL)
+		delete_messages(scan, scan->erasure);
 	if (scan->name[0] == '\0' || result->facts.interest_retention || result->facts.workqueue_retention)
 	{
 		result->end = BROKER_SCAN_UNREAD;
@@ -209,7 +250,7 @@ scan_main(void *argument)
 /* ---------------------------------------------------------------- the owner */
 
 BrokerScan *
-broker_scan_start(const BrokerConfig *config, const char *name)
+broker_scan_start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure)
 {
 	BrokerScan *scan = calloc(1, sizeof(BrokerScan));
 	pthread_t thread;
@@ -219,6 +260,7 @@ broker_scan_start(const BrokerConfig *config, const char *name)
 	atomic_init(&scan->holders, 1);
 	scan->sockets[0] = scan->sockets[1] = -1;
 	snprintf(scan->name, sizeof(scan->name), "%s", name);
+	scan->erasure = erasure;
 	scan->settings = broker_settings_create(config);
 	if (scan->settings != NULL && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, scan->sockets) == 0 &&
 		fcntl(scan->sockets[0], F_SETFL, O_NONBLOCK) == 0)

@@ -1,6 +1,6 @@
 /*
  * broker_scan.h
- *	  Reads the headers of all messages in a stream, and changes nothing in it.
+ *	  Reads the headers of all messages in a stream, or deletes some of them.
  *
  * A thread does the reading. It writes an OutboxSighting for each message with an
  * id of our form to a socket, so it goes no faster than its owner reads. The rules
@@ -13,6 +13,18 @@
 #include "wire/sighting.h"
 
 typedef struct BrokerScan BrokerScan;
+
+/* What a scan does for outbox.erase(). The thread may use it until the process ends. */
+typedef struct BrokerErasure
+{
+	const char *type; /* these two are encoded as attributes are */
+	const char *id;
+	OutboxSubjectList own; /* the subjects that name this aggregate */
+	OutboxSubjectList named; /* those that name any */
+	int64_t *sequences; /* of the messages that a scan without a name deletes ... */
+	int64_t count;
+	const char *created; /* ... if the stream is still the one that was created then */
+} BrokerErasure;
 
 typedef enum BrokerScanEnd
 {
@@ -32,14 +44,18 @@ typedef struct BrokerScanResult
 	int64_t first_read;			/* the sequence of the first message that was read */
 	OutboxAmount read;
 	OutboxAmount replayed;		/* the copies from replays and repairs among those */
+	int64_t deleted;			/* of an erasure's messages; if these are not all, text says why */
 	char server_time[40];		/* the server's clock ("": unknown) at some moment ... */
 	int64_t asked_us;			/* ... between these two of CLOCK_REALTIME */
 	int64_t answered_us;
 	char text[BROKER_TEXT_SIZE];
 } BrokerScanResult;
 
-/* The name is for a temporary consumer; with an empty one, no message is read. Returns NULL when out of memory, descriptors or threads. */
-extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *name);
+/*
+ * The name is for a temporary consumer; with an empty one, no message is read. The erasure may be NULL.
+ * Returns NULL when out of memory, descriptors or threads.
+ */
+extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure);
 
 /* The socket doesn't block. At its end of file, the result is complete. */
 extern int broker_scan_fd(const BrokerScan *scan);

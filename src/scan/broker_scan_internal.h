@@ -23,6 +23,7 @@ struct BrokerScan
 	BrokerSettings *settings;
 	int sockets[2]; /* the owner's end, and the thread's */
 	char name[64];
+	const BrokerErasure *erasure;
 
 	BrokerSide side;
 	_Atomic int64_t unused_limit_us;

@@ -130,6 +130,26 @@ note_size(BrokerScanResult *result, const char *subject, const char *block, size
 		result->replayed = (OutboxAmount) {result->replayed.messages + 1, result->replayed.bytes + bytes};
 }
 
+/* A replay may have put a prefix of any length before the subject. */
+static bool
+has_subject(const OutboxSubjectList *list, const char *subject, OutboxCopyKind kind)
+{
+	const char *dot = kind == OUTBOX_COPY_REPLAYED ? strchr(subject, '.') : NULL;
+	bool found = outbox_subject_list_covers(list, subject);
+
+	for (; dot != NULL && !found; dot = strchr(dot + 1, '.'))
+		found = outbox_subject_list_covers(list, dot + 1);
+	return found;
+}
+
+static void
+note_aggregate(const BrokerErasure *erasure, const char *subject, const char *block, size_t size, OutboxSighting *sighting)
+{
+	sighting->names_erased = outbox_sighting_names(block, size, erasure->type, erasure->id, &sighting->has_attributes) ||
+		(!sighting->has_attributes && has_subject(&erasure->own, subject, sighting->kind));
+	sighting->names_any = sighting->has_attributes || has_subject(&erasure->named, subject, sighting->kind);
+}
+
 static BrokerPull
 take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 {
@@ -161,6 +181,8 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 	sighting->through = scan->result.read;
 	sighting->sequence = scan->sequence;
 	sighting->subject = outbox_sighting_hash(delivery.subject, strlen(delivery.subject));
+	if (is_ours && scan->erasure != NULL)
+		note_aggregate(scan->erasure, delivery.subject, block, size, sighting);
 	request->count += is_ours;
 	request->left--;
 	/* The server says nothing when a message takes exactly the last byte of a request. */

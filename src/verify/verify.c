@@ -20,6 +20,7 @@
 #include "replay/replay_send.h"
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
+#include "wire/encode.h"
 
 /* In pg_locks: locktype advisory, objsubid 107. */
 #define LOCK_CLASS_REPAIR 107
@@ -163,6 +164,20 @@ work(OutboxJobWorker *worker)
 		finish(current, worker, state, NULL);
 }
 
+/* A step of outbox.erase() has no row in outbox.replay_job. The id only names its consumer. */
+static void
+erase(OutboxJobWorker *worker)
+{
+	current->order->begun = true;
+	current->database = worker->database;
+	current->job = &worker->job;
+	outbox_encode_uuid(current->order->batch_id.data, worker->job.id);
+	outbox_replay_give_way();
+	current->envelope = outbox_replay_prepare(worker);
+	outbox_verify_erase(current);
+	current->order->answer.done = true;
+}
+
 static void
 stop(OutboxJobWorker *worker, const ErrorData *error)
 {
@@ -175,8 +190,9 @@ void
 OutboxVerifyMain(Datum main_arg)
 {
 	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
+	static const OutboxJobKind erasing = {.waits_for_place = true, .work = erase, .stop = stop};
 
 	outbox_job_worker_connect(DatumGetObjectId(main_arg));
 	current = attach();
-	outbox_job_worker_run(&kind);
+	outbox_job_worker_run(current->order->erasure[0] == '\0' ? &kind : &erasing);
 }

@@ -1,6 +1,6 @@
 /*
  * verify_call.c
- *	  The session's side of outbox.verify(): it starts a worker and waits.
+ *	  The session's side of outbox.verify() and outbox.erase(): it starts a worker and waits.
  *
  * A job's row would stay invisible until the caller commits, so the order goes
  * through dynamic shared memory, and so does an error on its way back.
@@ -16,15 +16,24 @@
 
 #include "verify/verify_private.h"
 #include "log/database.h"
+#include "log/text.h"
 #include "runtime/invalid_settings.h"
 #include "runtime/replayers.h"
 #include "runtime/worker.h"
 
 PG_FUNCTION_INFO_V1(outbox_verify_in_worker);
+PG_FUNCTION_INFO_V1(outbox_erase_in_worker);
 
-static void
-write_order(VerifyOrder *order, FunctionCallInfo fcinfo)
+static VerifyOrder *
+create_order(const char *function, dsm_segment **segment)
 {
+	VerifyOrder *order;
+
+	outbox_call_require(function);
+	outbox_database_require_committed(function);
+	outbox_config_require(OUTBOX_WORK_PUBLISH);
+	*segment = dsm_create(sizeof(VerifyOrder), 0);
+	order = dsm_segment_address(*segment);
 	memset(order, 0, sizeof(*order));
 	if (!pg_strong_random(order->batch_id.data, UUID_LEN))
 		ereport(ERROR,
@@ -34,6 +43,12 @@ write_order(VerifyOrder *order, FunctionCallInfo fcinfo)
 	order->batch_id.data[6] = (order->batch_id.data[6] & 0x0f) | 0x40;
 	order->batch_id.data[8] = (order->batch_id.data[8] & 0x3f) | 0x80;
 	namestrcpy(&order->caller, GetUserNameFromId(GetSessionUserId(), false));
+	return order;
+}
+
+static void
+write_order(VerifyOrder *order, FunctionCallInfo fcinfo)
+{
 	for (int i = 0; i < lengthof(order->bounds); i++)
 	{
 		order->has_bound[i] = !PG_ARGISNULL(i);
@@ -52,7 +67,7 @@ end_worker(int code, Datum handle)
 
 /* The worker ends with the call, however that ends. */
 static void
-run_worker(dsm_handle order, const OutboxAnswer *answer)
+run_worker(const char *function, dsm_handle order, const OutboxAnswer *answer)
 {
 	BackgroundWorker worker;
 	BackgroundWorkerHandle *handle;
@@ -63,21 +78,21 @@ run_worker(dsm_handle order, const OutboxAnswer *answer)
 	handle = outbox_call_start(&worker);
 	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	{
-		outbox_call_wait("outbox.verify()", handle, OUTBOX_WORKER_REPLAY, answer);
+		outbox_call_wait(function, handle, OUTBOX_WORKER_REPLAY, answer);
 	}
 	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 }
 
 static void
-require_done(const VerifyOrder *order)
+require_done(const char *function, const VerifyOrder *order)
 {
 	if (!order->begun && order->answer.sqlstate == 0)
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
-				 errmsg("the worker of outbox.verify() could not begin"),
+				 errmsg("the worker of %s could not begin", function),
 				 errdetail("At most %d replays and verifies run at once in a database. The server log shows any other cause.", OUTBOX_MAX_REPLAYERS),
 				 errhint("Wait for a job of outbox.replays to end, or cancel one.")));
-	outbox_call_require_done("outbox.verify()", &order->answer);
+	outbox_call_require_done(function, &order->answer);
 }
 
 /* outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair) RETURNS uuid */
@@ -86,19 +101,32 @@ outbox_verify_in_worker(PG_FUNCTION_ARGS)
 {
 	pg_uuid_t *batch_id = palloc(sizeof(pg_uuid_t));
 	dsm_segment *segment;
-	VerifyOrder *order;
+	VerifyOrder *order = create_order("outbox.verify()", &segment);
 
-	outbox_call_require("outbox.verify()");
-	outbox_database_require_committed("outbox.verify()");
-	outbox_config_require(OUTBOX_WORK_PUBLISH);
-	segment = dsm_create(sizeof(VerifyOrder), 0);
-	order = dsm_segment_address(segment);
 	write_order(order, fcinfo);
 	if (order->repair)
 		PreventCommandIfReadOnly("a repair by outbox.verify()");
-	run_worker(dsm_segment_handle(segment), &order->answer);
-	require_done(order);
+	run_worker("outbox.verify()", dsm_segment_handle(segment), &order->answer);
+	require_done("outbox.verify()", order);
 	*batch_id = order->batch_id;
 	dsm_detach(segment);
 	PG_RETURN_UUID_P(batch_id);
+}
+
+/* outbox.erase_in_worker(step text, stream text) RETURNS text */
+Datum
+outbox_erase_in_worker(PG_FUNCTION_ARGS)
+{
+	dsm_segment *segment;
+	VerifyOrder *order = create_order("outbox.erase()", &segment);
+	Datum result;
+
+	/* The space keeps an empty step from starting a verify. */
+	snprintf(order->erasure, sizeof(order->erasure), " %s", text_to_cstring(PG_GETARG_TEXT_PP(0)));
+	text_to_cstring_buffer(PG_GETARG_TEXT_PP(1), order->stream, sizeof(order->stream));
+	run_worker("outbox.erase()", dsm_segment_handle(segment), &order->answer);
+	require_done("outbox.erase()", order);
+	result = outbox_text_datum(order->erasure);
+	dsm_detach(segment);
+	PG_RETURN_DATUM(result);
 }

@@ -33,7 +33,7 @@
 
 static BrokerScan *scan = NULL;
 
-/* Records the progress now and then. Returns false if the job was cancelled. */
+/* Records the progress now and then; an erasure has no job for that. Returns false if the job was cancelled. */
 static bool
 go_on(OutboxVerify *verify, int64 done, int64 total)
 {
@@ -42,7 +42,7 @@ go_on(OutboxVerify *verify, int64 done, int64 total)
 	OutboxReplayFigures figures = {.total = total, .done = done};
 
 	outbox_worker_check(0);
-	if (now < verify->tell_at && calls == verify->replay_calls)
+	if (verify->erasure != NULL || (now < verify->tell_at && calls == verify->replay_calls))
 		return true;
 	verify->tell_at = now + TELL_US;
 	verify->replay_calls = calls;
@@ -244,7 +244,7 @@ start_scan(const OutboxVerify *verify, const char *stream, const char *name)
 	config.stream = stream;
 	config.stream_subjects = subjects;
 	outbox_signals_block(&saved);
-	scan = broker_scan_start(&config, name);
+	scan = broker_scan_start(&config, name, verify->erasure);
 	outbox_signals_restore(&saved);
 	if (scan == NULL)
 		ereport(ERROR,
@@ -276,7 +276,9 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 		return true;
 	}
 	count = (arrivals->bytes + got) / sizeof(OutboxSighting);
-	for (size_t i = 0; i < count; i++)
+	if (verify->erasure != NULL)
+		outbox_verify_erase_take(verify, arrivals->sightings, count);
+	for (size_t i = 0; i < count && verify->erasure == NULL; i++)
 	{
 		const OutboxSighting *seen = &arrivals->sightings[i];
 		VerifyMessage message = {
@@ -318,7 +320,7 @@ finish_scan(const OutboxVerify *verify, const char *stream, BrokerScanResult *re
 {
 	*result = *broker_scan_result(scan);
 	end_scan(SCAN_GRACE_MS);
-	if (result->end == BROKER_SCAN_DENIED || result->end == BROKER_SCAN_FAILED)
+	if (verify->erasure == NULL && (result->end == BROKER_SCAN_DENIED || result->end == BROKER_SCAN_FAILED))
 		ereport(ERROR,
 				(errcode(result->end == BROKER_SCAN_DENIED ? ERRCODE_INSUFFICIENT_PRIVILEGE : ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
 				 errmsg("could not verify stream \"%s\": %s", stream, result->text),

@@ -34,6 +34,7 @@ typedef struct VerifyOrder
 
 	bool begun;
 	OutboxAnswer answer;
+	char erasure[8192]; /* a step of outbox.erase() as JSON, and then its result; "": this is a verify */
 } VerifyOrder;
 
 /* In the order of the columns of outbox.verify_runs. */
@@ -205,6 +206,7 @@ typedef struct VerifyStream
 struct OutboxVerify
 {
 	VerifyOrder *order;
+	BrokerErasure *erasure; /* NULL: this is a verify */
 	OutboxDatabase *database;
 	const OutboxReplayJob *job;
 	const OutboxEnvelope *envelope;
@@ -254,6 +256,10 @@ extern bool outbox_verify_file_read(BufFile *file, void *record, size_t size);
 extern bool outbox_verify_read_log(OutboxVerify *verify);
 extern bool outbox_verify_read_stream(OutboxVerify *verify, int index);
 extern void outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result);
+
+/* verify_erase.c */
+extern void outbox_verify_erase(OutboxVerify *verify);
+extern void outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count);
 
 /* verify_identity.c */
 typedef enum VerifyLikeness

@@ -110,6 +110,21 @@ outbox_sighting_read(const char *block, size_t size, OutboxSighting *sighting)
 	return sighting->position != 0;
 }
 
+static bool
+is_text(Span value, const char *text)
+{
+	return value.text != NULL && value.len == strlen(text) && memcmp(value.text, text, value.len) == 0;
+}
+
+bool
+outbox_sighting_names(const char *block, size_t size, const char *type, const char *id, bool *has_attributes)
+{
+	Span found_type = FIND(block, size, "ce-aggregatetype");
+
+	*has_attributes = found_type.text != NULL;
+	return is_text(found_type, type) && is_text(FIND(block, size, "ce-subject"), id);
+}
+
 int64_t
 outbox_sighting_payload_size(const char *block, size_t size)
 {

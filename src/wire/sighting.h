@@ -43,12 +43,18 @@ typedef struct OutboxSighting
 	int64_t stored_at; /* in microseconds, by the server's clock */
 	uint64_t subject; /* its hash */
 	OutboxCopyKind kind;
+	bool has_attributes; /* these three are for the caller to set, and only in a scan for an erasure */
+	bool names_erased; /* by its attributes, or else by its subject */
+	bool names_any;
 } OutboxSighting;
 
 /* The block is as on the wire, and needs no NUL. Returns false if the message has no id in any form of ours. */
 extern bool outbox_sighting_read(const char *block, size_t size, OutboxSighting *sighting);
 
 extern uint64_t outbox_sighting_hash(const char *text, size_t len);
+
+/* Whether the headers name this aggregate, whose texts are encoded as attributes are. */
+extern bool outbox_sighting_names(const char *block, size_t size, const char *type, const char *id, bool *has_attributes);
 
 /* Returns the size of the payload that a consumer for headers only has left out, or 0. */
 extern int64_t outbox_sighting_payload_size(const char *block, size_t size);

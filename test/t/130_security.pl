@@ -155,7 +155,7 @@ my @calls = (
 	q{SELECT count(*) FROM outbox.report_backlog(5)}, q{SELECT count(*) FROM outbox.report_blocked(5, NULL)}, q{SELECT count(*) FROM outbox.report_dead_letters(5, NULL)},
 	q{SELECT count(*) FROM outbox.stream_states()},
 	q{SELECT count(*) FROM outbox.pending_positions()}, q{SELECT count(*) FROM outbox.report_subjects(5, NULL)}, q{SELECT count(*) FROM outbox.report_html()},
-	q{SELECT * FROM outbox.verify(from_time => 'tomorrow')},
+	q{SELECT * FROM outbox.verify(from_time => 'tomorrow')}, q{SELECT * FROM outbox.erase('t', 'nobody', dry_run => true)},
 	'BEGIN',    # so that no worker begins
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},

@@ -1,4 +1,4 @@
-# redrive() works under a publication of all tables, although the log has no replica identity.
+# redrive() works under a publication of all tables.
 
 use strict;
 use warnings;

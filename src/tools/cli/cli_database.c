@@ -157,6 +157,7 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 /* The parameters are those of run_filtered(). */
 #define WANTED_EVENTS \
 	" FROM outbox.events WHERE position >= $1::bigint AND position <= $2::bigint AND publish_state = 'published'" \
+	" AND last_error IS DISTINCT FROM 'erased'" \
 	" AND created_at >= " FROM_TIME " AND created_at <= " TO_TIME \
 	" AND ($5::text IS NULL OR event_type = $5) AND ($6::text IS NULL OR aggregate_type = $6) AND ($7::text IS NULL OR aggregate_id = $7)"
 

@@ -1,0 +1,1 @@
+ALTER TABLE outbox.ring ADD erasures bigint;

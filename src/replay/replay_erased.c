@@ -1,0 +1,71 @@
+/*
+ * replay_erased.c
+ *	  The events that no replay and no repair may send, because outbox.erase() has erased them.
+ *
+ * The run asks just before it sends a message. That covers every source, and
+ * also the messages that were built before the erasure.
+ */
+#include "postgres.h"
+
+#include "catalog/pg_type.h"
+#include "executor/spi.h"
+#include "utils/builtins.h"
+#include "utils/hsearch.h"
+
+#include "log/log.h"
+#include "replay/replay_sources.h"
+#include "runtime/replayers.h"
+
+/* An aggregate's events are erased up to this position, and up to this time. */
+typedef struct Erased
+{
+	uint64 aggregate;
+	int64 position;
+	int64 created_at;
+} Erased;
+
+static HTAB *erased = NULL;
+
+static void
+add_erasure(HeapTuple tuple, TupleDesc desc)
+{
+	OutboxRow row = {.aggregate_type = outbox_event_utf8(SPI_getvalue(tuple, desc, 1)), .aggregate_id = outbox_event_utf8(SPI_getvalue(tuple, desc, 2))};
+	uint64 aggregate = outbox_source_aggregate(&row);
+	Erased *entry = hash_search(erased, &aggregate, HASH_ENTER, NULL);
+	bool isnull;
+
+	entry->position = DatumGetInt64(SPI_getbinval(tuple, desc, 3, &isnull));
+	entry->created_at = DatumGetInt64(SPI_getbinval(tuple, desc, 4, &isnull));
+}
+
+/* Reads the erasures at first, and again whenever the replayers were called. Call this outside a transaction. */
+void
+outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database)
+{
+	static uint32 loaded_calls;
+	uint32 calls = pg_atomic_read_u32(&database->replayers->replay_calls);
+	HASHCTL shape = {.keysize = sizeof(uint64), .entrysize = sizeof(Erased)};
+	Oid type = TEXTOID;
+	Datum source;
+
+	if (erased != NULL && calls == loaded_calls)
+		return;
+	loaded_calls = calls;
+	if (erased == NULL)
+		erased = hash_create("outbox erasures", 64, &shape, HASH_ELEM | HASH_BLOBS);
+	outbox_replay_begin();
+	source = CStringGetTextDatum(job->source);
+	if (SPI_execute_with_args("SELECT * FROM outbox.erased_from($1)", 1, &type, &source, NULL, false, 0) != SPI_OK_SELECT)
+		elog(ERROR, "could not read outbox.erasures");
+	for (uint64 i = 0; i < SPI_processed; i++)
+		add_erasure(SPI_tuptable->vals[i], SPI_tuptable->tupdesc);
+	outbox_replay_end();
+}
+
+bool
+outbox_replay_is_erased(const OutboxRunMessage *message)
+{
+	const Erased *entry = hash_search(erased, &message->aggregate, HASH_FIND, NULL);
+
+	return entry != NULL && (message->position <= entry->position || message->created_at <= entry->created_at);
+}
