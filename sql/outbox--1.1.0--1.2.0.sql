@@ -4344,12 +4344,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
               UNION ALL SELECT NULL, current_setting('outbox.subject_template')) t (aggregate_type, template)
     ), naming AS (
         SELECT * FROM templates t
-        WHERE '{aggregate_id}' = ANY (t.tokens) AND (t.aggregate_type IS NOT NULL OR '{aggregate_type}' = ANY (t.tokens))
+        WHERE '{aggregate_id}' = ANY (t.tokens)
+          AND (t.aggregate_type IS NOT NULL OR '{aggregate_type}' = ANY (t.tokens))
     )
     SELECT DISTINCT regexp_replace(array_to_string(n.tokens, '.'), '[^.]*[{][^.]*', '*', 'g'), false FROM naming n
     UNION ALL
-    SELECT string_agg(CASE u.token WHEN '{event_type}' THEN '*' WHEN '>' THEN '>' ELSE split_part(s, '.', u.i::integer) END,
-                      '.' ORDER BY u.i), true
+    SELECT string_agg(CASE u.token WHEN '{event_type}' THEN '*' WHEN '>' THEN '>'
+                                   ELSE split_part(s, '.', u.i::integer) END, '.' ORDER BY u.i), true
     FROM naming n, unnest(n.tokens) WITH ORDINALITY u (token, i), outbox.subject_of($1->>'type', $1->>'id', 'e') s
     WHERE s IS NOT NULL AND n.aggregate_type IS NOT DISTINCT FROM
         (SELECT r.aggregate_type FROM outbox.routing r WHERE r.aggregate_type = $1->>'type')
@@ -4370,7 +4371,8 @@ COMMENT ON FUNCTION outbox.id_was_made_here(uuid, bigint) IS
 CREATE FUNCTION outbox.erase_proof(
     step jsonb, event_id uuid, "position" bigint, stored_at timestamptz, has_source boolean, has_batch boolean,
     has_attributes boolean, has_subject boolean)
-RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     e record;
@@ -4394,15 +4396,39 @@ BEGIN
                 OR EXISTS (SELECT FROM outbox.bridge_source));
 END $$;
 COMMENT ON FUNCTION outbox.erase_proof IS
-'part of outbox.erase(), for a message with the aggregate''s name or the id of one of its events: true if it is proven to be one of those events, null if it is another event, and otherwise false';
+'part of outbox.erase(), for a message with the aggregate''s name or the id of one of its events:
+true if it is proven to be one of those events, null if it is another event, and otherwise false';
+CREATE FUNCTION outbox.erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT $1->>'type', $1->>'id', $1->>'removed_until',
+           coalesce(string_agg(uuid_send(e.event_id), '' ORDER BY e.event_id), '')
+    FROM outbox.erase_events($1) e
+$$;
+COMMENT ON FUNCTION outbox.erase_plan(jsonb) IS 'part of outbox.erase(): what its scan of a stream looks for';
+CREATE FUNCTION outbox.subject_hash(subject text) RETURNS numeric
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    bytes bytea := convert_to(subject, 'UTF8');
+    hash numeric := 14695981039346656037;
+BEGIN
+    FOR i IN 0..length(bytes) - 1 LOOP
+        hash := hash - hash % 256 + ((hash % 256)::integer # get_byte(bytes, i));
+        hash := hash * 1099511628211 % 18446744073709551616;
+    END LOOP;
+    RETURN hash;
+END $$;
+COMMENT ON FUNCTION outbox.subject_hash(text) IS 'the hash by which a scan of a stream gives a message''s subject';
 CREATE FUNCTION outbox.erase_judge(step jsonb, stream text, messages jsonb)
 RETURNS TABLE (sequence bigint, is_proven boolean)
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     WITH judged AS MATERIALIZED (
         SELECT m.sequence, outbox.erase_proof($1, m.event_id, m.position, to_timestamp(m.stored_us / 1e6), m.has_source,
-                                              m.has_batch, m.has_attributes, m.has_subject) AS is_proven
+                                              m.has_batch, m.has_attributes, m.waits OR EXISTS (
+            SELECT FROM outbox.log l WHERE l.event_id = m.event_id AND CASE WHEN l.id_given THEN m.subject =
+                outbox.subject_hash(outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject)) END
+            OFFSET 0)) AS is_proven
         FROM jsonb_to_recordset($3) m (sequence bigint, event_id uuid, position bigint, stored_us bigint,
-            has_source boolean, has_batch boolean, has_attributes boolean, has_subject boolean)
+            subject numeric, has_source boolean, has_batch boolean, has_attributes boolean, waits boolean)
     ), failures AS (
         -- A handler's error may quote the message, and only the stream knows which message has a sequence.
         UPDATE outbox.subscription_failure f SET last_error = 'erased' FROM outbox.subscription s, judged j
@@ -4415,7 +4441,8 @@ COMMENT ON FUNCTION outbox.erase_judge IS 'part of outbox.erase(): says which me
 CREATE FUNCTION outbox.erase_parked(step jsonb) RETURNS TABLE (subscription integer, id bigint, is_proven boolean)
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.subscription, p.id, outbox.erase_proof(
-        $1, m.event_id, coalesce(substring(m.headers->>'ce-sequence' FROM '^0?([0-9]{1,18})$')::bigint, 0), m.published_at,
+        $1, m.event_id, coalesce(substring(m.headers->>'ce-sequence' FROM '^0?([0-9]{1,18})$')::bigint, 0),
+        m.published_at,
         coalesce(m.headers->>'ce-source' = coalesce(nullif(current_setting('outbox.cloudevents_source'), ''),
                                                     '/outbox/' || current_database()), false),
         EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id::text = m.headers->>'x-replay-batch-id'),
@@ -4499,7 +4526,8 @@ BEGIN
                          ORDER BY l.position DESC LIMIT 10))
         FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
 END $$;
-COMMENT ON FUNCTION outbox.bridge_erasures() IS 'for the bridge''s worker: the erasures that the source has not confirmed';
+COMMENT ON FUNCTION outbox.bridge_erasures() IS
+'for the bridge''s worker: the erasures that the source has not confirmed';
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -4603,8 +4631,10 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     r record;
 BEGIN
-    SELECT * INTO r FROM jsonb_to_record(outbox.erase_in_worker(step::text, stream)::jsonb) x (found bigint,
-        deleted bigint, unproven bigint, unnamed bigint, is_read boolean, is_absent boolean, consumes boolean, error text);
+    SELECT n[1] AS found, n[2] AS deleted, n[3] AS unproven, n[4] AS unnamed, n[5] = 1 AS is_read,
+           n[6] = 1 AS is_absent, n[7] = 1 AS consumes, split_part(result, chr(10), 2) AS error
+    INTO r FROM outbox.erase_in_worker(step::text, stream) result,
+                CAST(string_to_array(split_part(result, chr(10), 1), ' ') AS bigint[]) n;
     erased := CASE WHEN step @> '{"dry_run": true}' THEN r.found ELSE r.deleted END;
     remaining := CASE WHEN r.is_absent OR r.is_read AND r.unnamed = 0 THEN r.found - erased + r.unproven END;
     detail := nullif(concat_ws('; ',
@@ -4642,7 +4672,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     HAVING count(*) > 0
     UNION ALL
     SELECT 'other brokers', 'events that no known stream has acknowledged, as with an outside relay: ' || count(*)
-    FROM outbox.erase_events($1) e WHERE outbox.settled_at(e.position) IS NOT NULL AND outbox.stream_of(e.position) IS NULL
+    FROM outbox.erase_events($1) e
+    WHERE outbox.settled_at(e.position) IS NOT NULL AND outbox.stream_of(e.position) IS NULL
     HAVING count(*) > 0
     ORDER BY 1
 $$;
@@ -4666,7 +4697,8 @@ BEGIN
     -- A replay reads the record when it writes its progress. The second round is for what it had in flight.
     FOR round IN 1..2 LOOP
         replays := outbox.erase_wait(
-            'SELECT count(*) FROM outbox.replay_job j WHERE j.state = ''running'' AND j.updated_at <= ($1->>0)::timestamptz',
+            'SELECT count(*) FROM outbox.replay_job j
+             WHERE j.state = ''running'' AND j.updated_at <= ($1->>0)::timestamptz',
             jsonb_build_array(clock_timestamp()), '10 s');
         EXIT WHEN replays > 0;
     END LOOP;
@@ -4725,7 +4757,8 @@ BEGIN
              'they were committed during the call' || again),
             ('unpublished events', true,
              CASE WHEN dry_run THEN before.open
-                  ELSE (SELECT count(*) FROM outbox.delivery d WHERE d.position = ANY (before.positions) AND d.state = 'x') END,
+                  ELSE (SELECT count(*) FROM outbox.delivery d
+                        WHERE d.position = ANY (before.positions) AND d.state = 'x') END,
              coalesce((step->'unfinished')::bigint, 0),
              'no relay had discarded them when the streams were read, so one may still send them' || again),
             ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
@@ -4742,24 +4775,31 @@ BEGIN
         SELECT e.place, 0, NULL, e.detail FROM outbox.erase_elsewhere(step) e;
 END $$;
 COMMENT ON FUNCTION outbox.erase(text, text, boolean) IS
-'erases the payloads, headers and error texts of an aggregate''s events up to now, discards those that are not published, and deletes their messages from the streams. A rollback does not undo it.
+'erases the payloads, headers and error texts of an aggregate''s events up to now, discards those that are not
+published, and deletes their messages from the streams. A rollback does not undo it.
 
-It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
+It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try
+to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
+
+It waits 5 seconds for transactions that have enqueued, and reports any that stay open. On the source of a bridge, the
+events of a transaction that is still open count as later ones.
 
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and outbox.verify() would count it as a copy.
 - This database has generated its id, or has replayed it.
-- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must be a sidecar or have the setting outbox.cloudevents_source.
+- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must be a sidecar or have the
+  setting outbox.cloudevents_source.
 
-If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of the current template';
+If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
+the current template';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_judge,
-    erase_parked, erase_record, erase_data, erase_step, bridge_erasures, bridge_erased, erase_in_worker, erase_commit,
-    log_writers, erase_wait, check_erase, erase_stream, erase_streams, erase_elsewhere, erase_stop_senders,
-    erase_start}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+    subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures, bridge_erased,
+    erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams, erase_elsewhere,
+    erase_stop_senders, erase_start}'::name[]), '1.2.0';
 
 -- ---- sql/install/69-handled-by.sql
 

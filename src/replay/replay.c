@@ -77,7 +77,7 @@ get_figures(OutboxReplayFigures *figures)
 	else if (outbox_run_find_trouble(&replay.run, BROKER_OFFLINE, &status))
 		snprintf(text, sizeof(text), "not connected: %s", status.text);
 	*figures = (OutboxReplayFigures) {
-		.total = replay.total < 0 || replay.open != NULL ? replay.total : Max(replay.total - replay.left_out, job->done + player->done),
+		.total = replay.total < 0 || replay.left_out == 0 ? replay.total : Max(replay.total - replay.left_out, job->done + player->done),
 		.done = job->done + player->done,
 		.ahead = outbox_player_ahead(player),
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),

@@ -20,7 +20,6 @@
 #include "replay/replay_send.h"
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
-#include "wire/encode.h"
 
 /* In pg_locks: locktype advisory, objsubid 107. */
 #define LOCK_CLASS_REPAIR 107

@@ -11,23 +11,13 @@
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "utils/builtins.h"
-#include "utils/json.h"
 #include "utils/memutils.h"
 
 #include "log/log.h"
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
-#include "wire/encode.h"
 
-/* One of the aggregate's events in the log. The id comes first, because it is the key. */
-typedef struct Logged
-{
-	pg_uuid_t id;
-	uint64 subject;
-} Logged;
-
-static Logged *logged;
-static size_t logged_count;
+static bytea *logged; /* the sorted ids of the aggregate's events in the log */
 static int64 removed_until; /* messages that were stored up to then may have left the log */
 static StringInfoData sequences; /* an array of int64 */
 static int64 unproven;
@@ -44,67 +34,43 @@ run(const OutboxVerify *verify, const char *query, const char *argument)
 		elog(ERROR, "could not run \"%s\"", query);
 }
 
-/* The queries return no nulls. */
 static const char *
 text_at(uint64 row, int column)
 {
-	return outbox_event_utf8(SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column));
-}
+	const char *text = SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column);
 
-static const char *
-as_attribute(const char *text)
-{
-	size_t size = 3 * strlen(text) + 1;
-	char *encoded = MemoryContextAlloc(TopMemoryContext, size);
-
-	(void) outbox_encode_ce_value(text, encoded, size);
-	return encoded;
-}
-
-static int
-compare_ids(const void *a, const void *b)
-{
-	return memcmp(a, b, UUID_LEN);
+	return text == NULL ? "" : outbox_event_utf8(text);
 }
 
 static void
 read_plan(const OutboxVerify *verify, BrokerErasure *erasure)
 {
+	bool isnull;
+
 	outbox_replay_begin();
-	run(verify, "SELECT $1::jsonb->>'type', $1::jsonb->>'id', $1::jsonb->>'removed_until'", "");
-	erasure->type = as_attribute(text_at(0, 1));
-	erasure->id = as_attribute(text_at(0, 2));
+	run(verify, "SELECT * FROM outbox.erase_plan($1::jsonb)", "");
+	(void) outbox_encode_ce_value(text_at(0, 1), erasure->type, sizeof(erasure->type));
+	(void) outbox_encode_ce_value(text_at(0, 2), erasure->id, sizeof(erasure->id));
 	removed_until = pg_strtoint64(text_at(0, 3));
+	MemoryContextSwitchTo(TopMemoryContext);
+	logged = DatumGetByteaPCopy(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 4, &isnull));
 	run(verify, "SELECT * FROM outbox.erase_subjects($1::jsonb)", "");
 	for (uint64 i = 0; i < SPI_processed; i++)
 		outbox_subject_list_add(text_at(i, 2)[0] == 't' ? &erasure->own : &erasure->named, text_at(i, 1));
-	run(verify, "SELECT event_id, coalesce(outbox.subject_of(aggregate_type, aggregate_id, event_type, subject), '')"
-				" FROM outbox.erase_events($1::jsonb) ORDER BY event_id",
-		"");
-	logged_count = SPI_processed;
-	logged = MemoryContextAllocHuge(TopMemoryContext, logged_count * sizeof(Logged));
-	for (size_t i = 0; i < logged_count; i++)
-	{
-		const char *subject = text_at(i, 2);
-
-		(void) outbox_decode_uuid(text_at(i, 1), logged[i].id.data);
-		logged[i].subject = outbox_sighting_hash(subject, strlen(subject));
-	}
 	outbox_replay_end();
 }
 
-/* The members are the arguments of outbox.erase_proof(). */
 static void
-add_candidate(StringInfo json, const OutboxSighting *seen, int64 flags, const Logged *event)
+add_candidate(StringInfo json, const OutboxSighting *seen, int64 flags)
 {
 	char id[37];
 
 	outbox_encode_uuid(seen->event_id, id);
-	appendStringInfo(json, "%s{\"sequence\":%lld,\"event_id\":\"%s\",\"position\":%lld,\"stored_us\":%lld,"
-						   "\"has_source\":\"%d\",\"has_batch\":\"%d\",\"has_attributes\":\"%d\",\"has_subject\":\"%d\"}",
+	appendStringInfo(json, "%s{\"sequence\":%lld,\"event_id\":\"%s\",\"position\":%lld,\"stored_us\":%lld,\"subject\":%llu,"
+						   "\"has_source\":%d,\"has_batch\":%d,\"has_attributes\":%d,\"waits\":%d}",
 					 json->len == 0 ? "" : ",", (long long) seen->sequence, id, (long long) seen->position, (long long) seen->stored_at,
-					 (flags & VERIFY_HAS_OUR_SOURCE) != 0, (flags & VERIFY_HAS_OUR_BATCH) != 0, seen->has_attributes,
-					 event != NULL && (event->subject == seen->subject || seen->kind == OUTBOX_COPY_WAITING));
+					 (unsigned long long) seen->subject, (flags & VERIFY_HAS_OUR_SOURCE) != 0, (flags & VERIFY_HAS_OUR_BATCH) != 0,
+					 seen->has_attributes, seen->kind == OUTBOX_COPY_WAITING);
 }
 
 /* Takes the next sightings of the scan. Call this outside a transaction. */
@@ -117,10 +83,9 @@ outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, 
 	initStringInfo(&json);
 	for (const OutboxSighting *seen = sightings; seen < sightings + count; seen++)
 	{
-		const Logged *event = bsearch(seen->event_id, logged, logged_count, sizeof(Logged), compare_ids);
-
-		if (seen->names_erased || (event != NULL && !seen->has_attributes))
-			add_candidate(&json, seen, outbox_verify_identity_flags(verify, seen), event);
+		if (seen->names_erased ||
+			(!seen->has_attributes && bsearch(seen->event_id, VARDATA(logged), (VARSIZE(logged) - VARHDRSZ) / UUID_LEN, UUID_LEN, outbox_verify_compare_uuids) != NULL))
+			add_candidate(&json, seen, outbox_verify_identity_flags(verify, seen));
 		else if (!seen->names_any && removed_until != 0)
 			unnamed += seen->stored_at <= removed_until || seen->kind == OUTBOX_COPY_REPLAYED;
 	}
@@ -142,34 +107,34 @@ outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, 
 	pfree(json.data);
 }
 
-/* What a scan has found before it failed is deleted too. */
-static const char *
+/* A scan that has failed may have read another life of the stream, so nothing is deleted then. */
+static void
 erase_stream(OutboxVerify *verify, bool dry_run)
 {
 	static BrokerErasure erasure;
 	static VerifyStream stream;
 	BrokerScanResult deletion = {0};
-	StringInfoData error;
+	bool deletes;
 
-	MemoryContextSwitchTo(TopMemoryContext);
-	initStringInfo(&sequences);
-	initStringInfo(&error);
 	strlcpy(stream.name, verify->order->stream, sizeof(stream.name));
 	verify->streams = &stream;
 	verify->erasure = &erasure;
 	outbox_verify_identity_begin(verify);
 	read_plan(verify, &erasure);
+	MemoryContextSwitchTo(TopMemoryContext);
+	initStringInfo(&sequences);
 	(void) outbox_verify_read_stream(verify, 0);
 	OUTBOX_TEST_POINT("erase-read-stream");
 	erasure.sequences = (int64_t *) sequences.data;
 	erasure.count = sequences.len / (int) sizeof(int64);
 	erasure.created = stream.scan.extent.created;
-	if (!dry_run && erasure.count > 0)
+	deletes = !dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ;
+	if (deletes)
 		outbox_verify_look(verify, &stream, &deletion);
-	escape_json(&error, !dry_run && deletion.deleted < erasure.count ? deletion.text : stream.scan.text);
-	return psprintf("{\"found\":%lld,\"deleted\":%lld,\"unproven\":%lld,\"unnamed\":%lld,\"is_read\":\"%d\",\"is_absent\":\"%d\",\"consumes\":\"%d\",\"error\":%s}",
-					(long long) erasure.count, (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,
-					stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, error.data);
+	/* outbox.erase_stream() reads this. */
+	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d\n%s", (long long) erasure.count,
+			 (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,
+			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, deletes ? deletion.text : stream.scan.text);
 }
 
 /* The result takes the place of the step. */
@@ -186,5 +151,5 @@ outbox_verify_erase(OutboxVerify *verify)
 		strlcpy(order->erasure, text_at(0, 2), sizeof(order->erasure));
 	outbox_replay_end();
 	if (order->stream[0] != '\0')
-		strlcpy(order->erasure, erase_stream(verify, dry_run), sizeof(order->erasure));
+		erase_stream(verify, dry_run);
 }

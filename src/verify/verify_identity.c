@@ -16,8 +16,8 @@
 #include "verify/verify_private.h"
 #include "wire/encode.h"
 
-static int
-compare_batches(const void *a, const void *b)
+int
+outbox_verify_compare_uuids(const void *a, const void *b)
 {
 	return memcmp(a, b, UUID_LEN);
 }
@@ -47,7 +47,7 @@ outbox_verify_identity_begin(OutboxVerify *verify)
 int64
 outbox_verify_identity_flags(const OutboxVerify *verify, const OutboxSighting *seen)
 {
-	bool has_our_batch = seen->kind == OUTBOX_COPY_REPLAYED && bsearch(seen->batch_id, verify->batches, verify->batch_count, sizeof(pg_uuid_t), compare_batches) != NULL;
+	bool has_our_batch = seen->kind == OUTBOX_COPY_REPLAYED && bsearch(seen->batch_id, verify->batches, verify->batch_count, sizeof(pg_uuid_t), outbox_verify_compare_uuids) != NULL;
 
 	return (seen->structured ? VERIFY_IS_STRUCTURED : 0) | (seen->source == verify->source ? VERIFY_HAS_OUR_SOURCE : 0) | (has_our_batch ? VERIFY_HAS_OUR_BATCH : 0);
 }

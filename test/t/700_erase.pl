@@ -121,12 +121,16 @@ is(join(' ', map { $_->{state} } grep { $_->{aggregate_id} eq 'ann' && $_->{posi
 	'discarded ' x 8 . 'published', 'a later archive offers only the later event to its readers');
 is(scalar(grep { /new-ann/ } map { archived_lines($_) } glob("$directory/*.jsonl.*")), 0, 'and has none of the data');
 
+set_envelope('bare');
 sql(q{SELECT outbox.route('account', 'ACCOUNTS', partitions => 2)});
 put('account', $_, "routed-$_") foreach 'a.b c', 'd';
 wait_published($node, 'postgres');
-make_stream($nats, 'AGAIN', %{ ask($nats, 'STREAM.INFO.AGAIN')->{config} }, verb => 'UPDATE', deny_delete => JSON::PP::true());
-replay(q{target_stream => 'AGAIN', target_prefix => 'again.x'});
-like(erase(q{'account', 'a.b c'}, 'stream A'), qr{ACCOUNTS_. 1/0.* AGAIN 0/1$}, 'a partition is erased, and a stream that denies deletes is reported');
+purge_all($node, 'postgres');
+like(erase(q{'account', 'a.b c'}, 'ACCOUNTS'), qr{_. 1/0}, 'a routed aggregate is erased from its partition');
+is(stored('routed', 'ACCOUNTS_1'), 1, 'where the other one stays');
+make_stream($nats, 'ACCOUNTS_1', %{ ask($nats, 'STREAM.INFO.ACCOUNTS_1')->{config} }, verb => 'UPDATE', deny_delete => JSON::PP::true());
+like(sql(q{SELECT erased, remaining, detail FROM outbox.erase('account', 'd') WHERE place = 'stream ACCOUNTS_1'}),
+	qr/^0\|1\|.*not permitted/, 'a stream that denies deletes is reported');
 
 is_deeply(
 	[
