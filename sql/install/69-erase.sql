@@ -115,8 +115,8 @@ BEGIN
         END IF;
         -- These are the rules of src/verify/verify_identity.c, with a minute for the clocks.
         RETURN NOT e.id_given OR has_batch OR position <> 0 AND has_source OR has_subject
-            AND stored_at + interval '2 min' >= coalesce(e.settled_at, e.created_at)
-            AND stored_at - interval '1 min' <= greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before);
+            AND extract(epoch FROM stored_at) BETWEEN extract(epoch FROM coalesce(e.settled_at, e.created_at)) - 120
+                AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60;
     END IF;
     -- The default source is only the database's name. An id of our form that we have not made may be a namesake's.
     RETURN has_batch OR outbox.id_was_made_here(event_id, position)

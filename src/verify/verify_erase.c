@@ -10,6 +10,7 @@
 
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
+#include "miscadmin.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
@@ -125,6 +126,7 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	initStringInfo(&sequences);
 	(void) outbox_verify_read_stream(verify, 0);
 	OUTBOX_TEST_POINT("erase-read-stream");
+	CHECK_FOR_INTERRUPTS();
 	erasure.sequences = (int64_t *) sequences.data;
 	erasure.count = sequences.len / (int) sizeof(int64);
 	erasure.created = stream.scan.extent.created;

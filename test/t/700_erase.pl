@@ -122,7 +122,7 @@ is(join(' ', map { $_->{state} } grep { $_->{aggregate_id} eq 'ann' && $_->{posi
 is(scalar(grep { /new-ann/ } map { archived_lines($_) } glob("$directory/*.jsonl.*")), 0, 'and has none of the data');
 
 set_envelope('bare');
-sql(q{SELECT outbox.route('account', 'ACCOUNTS', partitions => 2)});
+sql(q{SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 2)});
 put('account', $_, "routed-$_") foreach 'a.b c', 'd';
 wait_published($node, 'postgres');
 purge_all($node, 'postgres');

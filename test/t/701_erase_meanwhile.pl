@@ -50,8 +50,8 @@ arm($node, 'postgres', 'erase-read-stream');
 my $call = in_background(q{SELECT outbox.erase('customer', 'dan')});
 wait_at_point($node, 'postgres', 'erase-read-stream') or die 'no scan';
 sql(q{SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'outbox replay'});
-$call->finish;
 release($node, 'postgres', 'erase-read-stream');
+$call->finish;
 is(sql('SELECT missing, repaired FROM outbox.verify(repair => true)') . stored('dan'), '0|01', 'a call that is killed leaves messages');
 is(unfinished('dan') . stored('dan') . stored('dan', 'AGAIN'), '00', 'the next call deletes them');
 
