@@ -603,8 +603,9 @@ BEGIN ATOMIC
     INSERT INTO outbox.subscription_failure AS f (subscription, stream_sequence, attempts, error_code, last_error)
     VALUES ($1, $2, $3::integer, $4, $5)
     ON CONFLICT (subscription, stream_sequence) DO UPDATE
-    SET attempts = f.attempts + EXCLUDED.attempts, error_code = EXCLUDED.error_code, last_error = EXCLUDED.last_error,
-        failed_at = EXCLUDED.failed_at;
+    SET attempts = f.attempts + EXCLUDED.attempts, error_code = EXCLUDED.error_code, failed_at = EXCLUDED.failed_at,
+        -- The text of outbox.erase() stays, because a new one could quote the message again.
+        last_error = CASE WHEN f.last_error = 'erased' THEN f.last_error ELSE EXCLUDED.last_error END;
 END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: counts an attempt that has failed or is about to begin';

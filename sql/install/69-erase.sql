@@ -233,6 +233,9 @@ BEGIN
     )
     SELECT count(*) INTO events FROM changed;
     DELETE FROM outbox.verify_finding f WHERE f.position = ANY (positions);
+    -- A worker keeps a message in memory between its attempts, and would park it in the end. So it is replaced.
+    UPDATE outbox.subscription s SET revision = s.revision % 2147483647 + 1
+    WHERE s.id IN (SELECT f.subscription FROM outbox.subscription_failure f WHERE f.last_error = 'erased');
     SELECT coalesce(sum(outbox.discard_messages(ARRAY[p.subscription], p.id, true)), 0) INTO parked
     FROM outbox.erase_parked(step) p WHERE p.is_proven;
     IF parked > 0 THEN

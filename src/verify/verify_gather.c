@@ -277,7 +277,7 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 	}
 	count = (arrivals->bytes + got) / sizeof(OutboxSighting);
 	if (verify->erasure != NULL)
-		outbox_verify_erase_take(verify, arrivals->sightings, count);
+		verify->take(verify, arrivals->sightings, count);
 	for (size_t i = 0; i < count && verify->erasure == NULL; i++)
 	{
 		const OutboxSighting *seen = &arrivals->sightings[i];

@@ -207,6 +207,7 @@ struct OutboxVerify
 {
 	VerifyOrder *order;
 	BrokerErasure *erasure; /* NULL: this is a verify */
+	void (*take)(OutboxVerify *verify, const OutboxSighting *sightings, size_t count); /* gets an erasure's messages */
 	OutboxDatabase *database;
 	const OutboxReplayJob *job;
 	const OutboxEnvelope *envelope;
@@ -259,7 +260,6 @@ extern void outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream,
 
 /* verify_erase.c */
 extern void outbox_verify_erase(OutboxVerify *verify);
-extern void outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count);
 
 /* verify_identity.c */
 typedef enum VerifyLikeness

@@ -60,6 +60,13 @@ is(unfinished('eve'), 'open transactions', 'a prepared transaction is reported')
 sql(q{COMMIT PREPARED 'p'});
 is(unfinished('eve') . stored('eve'), '0', 'and is erased by the next call');
 
+sql(q{CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'bad %', m.payload; END$$;
+	SELECT outbox.subscribe('OUTBOX', 'failing', 'fail', subject => 'outbox.customer.gus.>', max_attempts => 1000)});
+put('gus', 1);
+wait_for_query($node, 'postgres', q{SELECT last_error ~ 'secret-gus' FROM outbox.subscriptions}) or die 'no failure';
+is(unfinished('gus') . sql(q{SELECT count(*) FROM outbox.subscriptions WHERE last_error ~ 'secret'}), '0', "a handler's error is erased");
+ok(wait_for_query($node, 'postgres', 'SELECT held = 0 FROM outbox.subscriptions'), 'and its message is not tried again');
+
 $nats->freeze;
 put('fay', 3);
 wait_for_query($node, 'postgres', 'SELECT EXISTS (SELECT FROM outbox.in_flight_positions())') or die 'nothing in flight';
