@@ -379,7 +379,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{r
 -- ---- sql/install/30-operators.sql
 
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null for events that version 1.0.0 gave up';
+'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
 COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
 CREATE OR REPLACE FUNCTION outbox.redrive(
     event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
@@ -433,6 +433,9 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chose
 
 -- ---- sql/install/32-routes.sql
 
+COMMENT ON FUNCTION outbox.stream_of(bigint) IS
+'returns the stream that acknowledged the event at this position. Returns null if none has, or if no stream is on
+record, as for the events of an outside relay';
 CREATE OR REPLACE FUNCTION outbox.check_route(route outbox.routing) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -574,6 +577,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 
 -- ---- sql/install/37-stream-status.sql
 
+COMMENT ON VIEW outbox.stream_status IS
+'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
+server. Shared memory holds 512 states, and 8 more for each of outbox.max_databases. Each relay takes one for each
+routed stream. Further streams work, but their state is unknown';
 CREATE FUNCTION outbox.shell_word(word text) RETURNS text
 LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN word ~ '^[A-Za-z0-9_-]+$' THEN word ELSE '''' || replace(word, '''', $$'"'"'$$) || '''' END;
@@ -1103,6 +1110,13 @@ SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
 
 -- ---- sql/install/55-archive.sql
 
+COMMENT ON VIEW outbox.archive_files IS
+'the files that were written to outbox.archive_directory.
+
+A range that changes before its removal is archived again. The new file replaces the old one, unless another database
+wrote that, or it is from before the server''s last start or promotion. Such a file stays behind, and
+outbox.verify_archive() reports it as unknown. After a restart, the new file has its events too.
+If both files would have the same name, the range stays until you change the directory or delete the old file';
 CREATE FUNCTION outbox.range_changes(child integer) RETURNS bigint
 LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -2793,12 +2807,16 @@ COMMENT ON PROCEDURE outbox.backfill IS
   settings of captures. The whole table is read in any case. It is required if the capture has a condition.
   It is computed for each row, so write `EXISTS` instead of `IN` with a large subquery.
 - `batch_size` is the largest number of rows in a batch. A batch also ends after 100 ms.
-- `rate` is the largest number of events per second.
+- `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
+  that of the inserts may keep it from ending.
 
 It waits while more than 5,000 events are pending, or five times `batch_size` if that is more. It also waits while more
-than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending. It fails if the database is not
-armed, or if row-level security applies to the caller. While it waits for locks, a cancel may have to be repeated:
-PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock timeout.
+than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending, so if you keep thousands of
+them, raise `batch_size` above their number. Notices report the progress.
+
+It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
+cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock
+timeout. A row can be missed if its unique key changes meanwhile and the capture makes no event of that change.
 
 A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
 calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,

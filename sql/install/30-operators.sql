@@ -10,7 +10,7 @@ JOIN outbox.log l ON l.position = d.position
 WHERE d.state IN ('f', 'b', 'p') AND (SELECT outbox.snapshot_is_complete());
 COMMENT ON VIEW outbox.dead_letters IS 'the events that are no longer retried, and that nobody has redriven or discarded';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null for events that version 1.0.0 gave up';
+'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
 
 CREATE VIEW outbox.discarded_events AS
 SELECT d.position, l.event_id, l.aggregate_type, l.aggregate_id, l.event_type, d.attempts, d.last_code AS error_code, d.last_error,

@@ -40,7 +40,8 @@ COMMENT ON FUNCTION outbox.partition_of(text, integer) IS
 CREATE FUNCTION outbox.stream_of("position" bigint) RETURNS text
 LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stream_of';
 COMMENT ON FUNCTION outbox.stream_of(bigint) IS
-'returns the stream that acknowledged the event at this position. Returns null if none has, or if an outside relay or version 1.0.0 published the event';
+'returns the stream that acknowledged the event at this position. Returns null if none has, or if no stream is on
+record, as for the events of an outside relay';
 
 CREATE FUNCTION outbox.route_complaint(subject_template text, stream_config text) RETURNS text
 LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_route_complaint';

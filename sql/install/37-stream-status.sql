@@ -41,7 +41,10 @@ CREATE VIEW outbox.stream_status AS
 SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight, coalesce(g.published, 0) AS published, coalesce(g.bytes, 0) AS bytes,
        coalesce(g.failed, 0) AS failed, coalesce(g.dead_letters, 0) AS dead_letters, g.last_published, s.last_error
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
-COMMENT ON VIEW outbox.stream_status IS 'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the server';
+COMMENT ON VIEW outbox.stream_status IS
+'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
+server. Shared memory holds 512 states, and 8 more for each of outbox.max_databases. Each relay takes one for each
+routed stream. Further streams work, but their state is unknown';
 
 CREATE FUNCTION outbox.shell_word(word text) RETURNS text
 LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp

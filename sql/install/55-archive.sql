@@ -41,7 +41,13 @@ SELECT a.range, a.destination AS directory, a.file, a.first_position, a.last_pos
        a.text_bytes, a.file_bytes, a.sha256, a.archived_at, a.removed_at
 FROM outbox.archives a
 WHERE a.kind = 'f' AND a.state = 'd' AND a.file IS NOT NULL;
-COMMENT ON VIEW outbox.archive_files IS 'the files that were written to outbox.archive_directory';
+COMMENT ON VIEW outbox.archive_files IS
+'the files that were written to outbox.archive_directory.
+
+A range that changes before its removal is archived again. The new file replaces the old one, unless another database
+wrote that, or it is from before the server''s last start or promotion. Such a file stays behind, and
+outbox.verify_archive() reports it as unknown. After a restart, the new file has its events too.
+If both files would have the same name, the range stays until you change the directory or delete the old file';
 
 CREATE FUNCTION outbox.range_changes(child integer) RETURNS bigint
 LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$

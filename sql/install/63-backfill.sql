@@ -596,12 +596,16 @@ COMMENT ON PROCEDURE outbox.backfill IS
   settings of captures. The whole table is read in any case. It is required if the capture has a condition.
   It is computed for each row, so write `EXISTS` instead of `IN` with a large subquery.
 - `batch_size` is the largest number of rows in a batch. A batch also ends after 100 ms.
-- `rate` is the largest number of events per second.
+- `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
+  that of the inserts may keep it from ending.
 
 It waits while more than 5,000 events are pending, or five times `batch_size` if that is more. It also waits while more
-than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending. It fails if the database is not
-armed, or if row-level security applies to the caller. While it waits for locks, a cancel may have to be repeated:
-PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock timeout.
+than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending, so if you keep thousands of
+them, raise `batch_size` above their number. Notices report the progress.
+
+It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
+cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock
+timeout. A row can be missed if its unique key changes meanwhile and the capture makes no event of that change.
 
 A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
 calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,
