@@ -1,10 +1,11 @@
-# The README and the manual stay short, and the README's figures are those of bench/RESULTS.md.
+# The README and the manual stay short and describe the present release. The README's figures are those of bench/RESULTS.md.
 
 use strict;
 use warnings;
 
 use List::Util qw(max min sum);
 use OutboxDocs;
+use OutboxNode;
 use Test::More;
 
 sub count_words { return scalar(() = $_[0] =~ /\S+/g) }
@@ -14,6 +15,28 @@ my @manual = grep { m{^docs/} && $_ ne 'docs/reference.md' } pages();
 
 cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words of the README beside its code');
 cmp_ok(sum(map { count_words(page_text($_)) } @manual), '<=', 30_000, 'words of the manual beside the reference');
+
+# The catalog's comments count too, because psql shows those that the reference leaves out.
+my $root = checkout();
+my (undef, @older) = page_text('CHANGELOG.md') =~ /^## ([\d.]+),/mg;
+my $older = join('|', map { quotemeta } @older);
+my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/*.md $root/docs/man/* $root/sql/install/*.sql");
+my @naming;
+
+foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' } @files)
+{
+	my $text = page_text($file);
+
+	$text = join("\n", $text =~ /^COMMENT ON [^']*((?:'[^']*'\s*)+)/mg) if $file =~ /\.sql$/;
+	push @naming, map { "$file: $_" } $text =~ /(?<![\d.])($older)(?!\.?\d)/g;
+}
+is(join("\n", @naming), '', 'only upgrading.md and the changelog name older releases');
+
+my ($first, $common) = page_text('docs/reference.md') =~ /^## (.*?)\n(.*?)^## /ms;
+my @common = $common =~ /^\| \[`outbox\.(\w+)`\]/mg;
+
+is("$first: $common[0]", 'Common functions: enqueue', 'the reference begins with the common functions');
+cmp_ok(scalar(@common), '<=', 25, '... which are few');
 
 # Each relay's medians. One that falls behind has no latency.
 my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;
