@@ -2,6 +2,17 @@
 -- outbox.erase() waits and reports in the caller's session. Verify's worker makes the changes, so that they are
 -- committed at once and in order. A "step" describes the call to that worker: type, id, position, at, by, dry_run.
 
+-- ANALYZE would copy samples of the data into pg_statistic, where they outlive both an erasure and retention.
+DO $$
+BEGIN
+    -- The update runs this again.
+    ALTER TABLE outbox.log ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0;
+    ALTER TABLE outbox.delivery ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.replay_job ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.subscription_failure ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.parked_message ALTER message SET STATISTICS 0, ALTER last_error SET STATISTICS 0;
+END $$;
+
 CREATE TABLE outbox.erasures (
     aggregate_type text        NOT NULL,
     aggregate_id   text        NOT NULL,
@@ -26,12 +37,21 @@ COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge
 -- a query may mean anything.
 CREATE FUNCTION outbox.erased_from(source text)
 RETURNS TABLE (aggregate_type text, aggregate_id text, "position" bigint, unix_us bigint)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT e.aggregate_type, e.aggregate_id, CASE WHEN $1 = 'query' THEN 0 ELSE e.position END,
-           CASE WHEN $1 IN ('log', 'verify') THEN -9e18
-                ELSE least(greatest(extract(epoch FROM e.erased_at) * 1000000, -9e18), 9e18) END::bigint
-    FROM outbox.erasures e
-$$;
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF source NOT IN ('log', 'verify') THEN
+        RETURN QUERY
+            SELECT e.aggregate_type, e.aggregate_id, CASE WHEN source = 'query' THEN 0 ELSE e.position END,
+                   least(greatest(extract(epoch FROM e.erased_at) * 1000000, -9e18), 9e18)::bigint
+            FROM outbox.erasures e;
+    ELSIF EXISTS (SELECT FROM outbox.erasures) THEN
+        -- The worker keeps the rows in memory, so it gets none that are older than the log.
+        LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+        RETURN QUERY
+            SELECT e.aggregate_type, e.aggregate_id, e.position, -9e18::bigint
+            FROM outbox.erasures e WHERE e.position >= (SELECT min(l.position) FROM outbox.log l);
+    END IF;
+END $$;
 COMMENT ON FUNCTION outbox.erased_from(text) IS
 'for a replay from this kind of source: the position and the time up to which it leaves an aggregate''s events out';
 
@@ -233,6 +253,9 @@ BEGIN
     )
     SELECT count(*) INTO events FROM changed;
     DELETE FROM outbox.verify_finding f WHERE f.position = ANY (positions);
+    -- The error of a replay's source may quote any event.
+    UPDATE outbox.replay_job j SET last_error = substr(j.last_error, 1, 16) || 'erased'
+    WHERE j.last_error ~ '^SQLSTATE .{5}: (?!erased$)';
     -- A worker keeps a message in memory between its attempts, and would park it in the end. So it is replaced.
     UPDATE outbox.subscription s SET revision = s.revision % 2147483647 + 1
     WHERE s.id IN (SELECT f.subscription FROM outbox.subscription_failure f WHERE f.last_error = 'erased');
@@ -246,11 +269,11 @@ END $$;
 COMMENT ON FUNCTION outbox.erase_data(jsonb) IS
 'part of outbox.erase(): removes payloads, headers and error texts from the tables, and counts them';
 
--- Messages are deleted only after this commit, so no crash may undo it.
+-- Messages are deleted only after this commit, so no crash may undo it, and no failover to a synchronous standby.
 CREATE FUNCTION outbox.erase_step(step jsonb) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM set_config('synchronous_commit', 'local', true);
+    PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
     PERFORM outbox.erase_record(step);
     RETURN CASE WHEN step ? 'data' THEN outbox.erase_data(step) ELSE '{}' END;
 END $$;
@@ -418,16 +441,16 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 COMMENT ON FUNCTION outbox.erase_streams(jsonb) IS 'part of outbox.erase(): the streams that this database knows of';
 
--- Nothing of this is read, so it is unknown whether it has events of the aggregate.
+-- Nothing of this is read, so it is unknown whether it has events of the aggregate. An archive without ranges counts
+-- too, because retention may be writing the first one.
 CREATE FUNCTION outbox.erase_elsewhere(step jsonb) RETURNS TABLE (place text, detail text)
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE a.kind WHEN 'f' THEN 'archive files' ELSE 'ClickHouse' END,
-           format('ranges that were written before, and are not changed: %s, with positions %s to %s',
-                  count(DISTINCT a.range), min(a.first_position), max(a.last_position))
-    FROM outbox.archives a WHERE a.events > 0 GROUP BY a.kind
-    UNION ALL
-    SELECT 'archive', 'a range that could not be archived may have been written in part'
-    WHERE EXISTS (SELECT FROM outbox.archive_troubles)
+    SELECT k.place, concat('what was written before or during the call is not changed',
+                           '; it has positions ' || min(a.first_position) || ' to ' || max(a.last_position))
+    FROM (VALUES ('f', 'archive files', 'outbox.archive_directory'), ('u', 'ClickHouse', 'outbox.archive_url'))
+        k (kind, place, setting)
+    LEFT JOIN outbox.archives a ON a.kind::text = k.kind AND a.events > 0
+    WHERE a.id IS NOT NULL OR current_setting(k.setting) <> '' GROUP BY k.place
     UNION ALL
     SELECT 'other NATS servers', 'replays that had a target_url, see outbox.replays: ' || count(*)
     FROM outbox.replay_job j
@@ -477,6 +500,7 @@ CREATE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_r
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
+        'commit', current_setting('synchronous_commit'),
         'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
         -- A database that was promoted or restored may have forgotten events, and does not know when.
         'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint

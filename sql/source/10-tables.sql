@@ -54,6 +54,8 @@ BEGIN
     CREATE INDEX source_event_xid ON outbox.source_event (xid);
     -- An erasure finds an aggregate's events by this.
     CREATE INDEX source_event_aggregate ON outbox.source_event (hashtext(aggregate_id COLLATE "C"));
+    -- ANALYZE would copy samples of the data into pg_statistic, where they outlive an erasure.
+    ALTER TABLE outbox.source_event ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0;
 
     CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
 END $$;

@@ -179,7 +179,7 @@ next_row(OutboxReplaySource *source, OutboxRow *row)
 static bool
 leaves_out(const OutboxRunMessage *message)
 {
-	bool		is_erased = outbox_replay_is_erased(message);
+	bool		is_erased = outbox_replay_is_erased(message->aggregate, message->position, message->created_at);
 
 	replay.left_out += is_erased;
 	replay.run.expected -= is_erased;

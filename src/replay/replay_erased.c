@@ -30,12 +30,16 @@ static void
 add_erasure(HeapTuple tuple, TupleDesc desc)
 {
 	OutboxRow row = {.aggregate_type = outbox_event_utf8(SPI_getvalue(tuple, desc, 1)), .aggregate_id = outbox_event_utf8(SPI_getvalue(tuple, desc, 2))};
-	uint64 aggregate = outbox_source_aggregate(&row);
-	Erased *entry = hash_search(erased, &aggregate, HASH_ENTER, NULL);
 	bool isnull;
+	uint64 hashes[] = {outbox_source_aggregate(&row), DatumGetUInt64(SPI_getbinval(tuple, desc, 5, &isnull))};
 
-	entry->position = DatumGetInt64(SPI_getbinval(tuple, desc, 3, &isnull));
-	entry->created_at = DatumGetInt64(SPI_getbinval(tuple, desc, 4, &isnull));
+	for (int i = 0; i < lengthof(hashes); i++)
+	{
+		Erased *entry = hash_search(erased, &hashes[i], HASH_ENTER, NULL);
+
+		entry->position = DatumGetInt64(SPI_getbinval(tuple, desc, 3, &isnull));
+		entry->created_at = DatumGetInt64(SPI_getbinval(tuple, desc, 4, &isnull));
+	}
 }
 
 /* Reads the erasures at first, and again whenever the replayers were called. Call this outside a transaction. */
@@ -55,17 +59,18 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 		erased = hash_create("outbox erasures", 64, &shape, HASH_ELEM | HASH_BLOBS);
 	outbox_replay_begin();
 	source = CStringGetTextDatum(job->source);
-	if (SPI_execute_with_args("SELECT * FROM outbox.erased_from($1)", 1, &type, &source, NULL, false, 0) != SPI_OK_SELECT)
+	if (SPI_execute_with_args("SELECT *, outbox.aggregate_hash(aggregate_type, aggregate_id) FROM outbox.erased_from($1)", 1, &type, &source, NULL, false, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not read outbox.erasures");
 	for (uint64 i = 0; i < SPI_processed; i++)
 		add_erasure(SPI_tuptable->vals[i], SPI_tuptable->tupdesc);
 	outbox_replay_end();
 }
 
+/* The aggregate's hash is that of outbox_source_aggregate(), or that of the log. */
 bool
-outbox_replay_is_erased(const OutboxRunMessage *message)
+outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at)
 {
-	const Erased *entry = hash_search(erased, &message->aggregate, HASH_FIND, NULL);
+	const Erased *entry = hash_search(erased, &aggregate, HASH_FIND, NULL);
 
-	return entry != NULL && (message->position <= entry->position || message->created_at <= entry->created_at);
+	return entry != NULL && (position <= entry->position || created_at <= entry->created_at);
 }

@@ -193,7 +193,8 @@ read_payload_of(HeapTuple tuple, TupleDesc desc, int number, char kind, OutboxRo
 	}
 }
 
-static void
+/* Returns false, and gives the row an empty payload, if it has none. */
+static bool
 read_payload(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, OutboxRow *row)
 {
 	int			columns[] = {shape->payload, shape->payload_text, shape->payload_bytes};
@@ -208,12 +209,11 @@ read_payload(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, Outbo
 		if (!isnull)
 		{
 			read_payload_of(tuple, desc, columns[i], kind == NULL ? 0 : kind[0], row);
-			return;
+			return true;
 		}
 	}
-	ereport(ERROR,
-			(errcode(ERRCODE_NULL_VALUE_NOT_ALLOWED),
-			 errmsg("position %lld has no payload", (long long) row->position)));
+	set_payload(row, PAYLOAD_BYTES, "", 0);
+	return false;
 }
 
 /* All of it is in the current memory context afterwards, or in the tuple, and in UTF-8. */
@@ -222,6 +222,7 @@ outbox_row_read(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, Ou
 {
 	bool		occurred;
 	bool		created;
+	bool		has_payload;
 
 	memset(row, 0, sizeof(*row));
 	row->position = int64_of(tuple, desc, shape->position);
@@ -248,6 +249,10 @@ outbox_row_read(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, Ou
 		row->has_version = version != NULL;
 		row->aggregate_version = version == NULL ? 0 : pg_strtoint64(version);
 	}
-	read_payload(shape, tuple, desc, row);
+	has_payload = read_payload(shape, tuple, desc, row);
 	outbox_held_row_to_utf8(row);
+	if (!has_payload && !outbox_replay_is_erased(outbox_source_aggregate(row), row->position, row->created_at))
+		ereport(ERROR,
+				(errcode(ERRCODE_NULL_VALUE_NOT_ALLOWED),
+				 errmsg("position %lld has no payload", (long long) row->position)));
 }

@@ -53,7 +53,7 @@ extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job
 
 /* replay_erased.c */
 extern void outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
-extern bool outbox_replay_is_erased(const OutboxRunMessage *message);
+extern bool outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at);
 
 /* replay_row.c */
 typedef struct OutboxRowShape OutboxRowShape;

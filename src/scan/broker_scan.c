@@ -163,7 +163,10 @@ read_to_end(BrokerScan *scan)
 	return look(scan) && has_read_enough(scan, up_to);
 }
 
-/* The server overwrites the message in its file. One that has gone meanwhile counts as deleted. */
+/*
+ * The server overwrites the message in its file. One that has gone meanwhile counts as deleted,
+ * unless the stream has schedules: there it may have fallen due, and have a new sequence.
+ */
 static bool
 delete_message(BrokerScan *scan, int64_t sequence)
 {
@@ -176,7 +179,7 @@ delete_message(BrokerScan *scan, int64_t sequence)
 	snprintf(json, sizeof(json), "{\"seq\":%lld}", (long long) sequence);
 	(void) broker_side_ask(&scan->side, "STREAM.MSG.DELETE.", config->stream, json, config->connect_timeout_ms, &answer);
 	if (broker_side_read_refusal(&scan->side, answer, &refusal))
-		gone = refusal.error_code == SEQUENCE_NOT_FOUND || strstr(refusal.description, "no message found") != NULL;
+		gone = !scan->result.facts.allows_schedules && (refusal.error_code == SEQUENCE_NOT_FOUND || strstr(refusal.description, "no message found") != NULL);
 	else
 	{
 		gone = memmem(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), "\"success\":true", strlen("\"success\":true")) != NULL;

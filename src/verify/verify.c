@@ -115,6 +115,8 @@ compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
 		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, i))
 			return false;
 	}
+	/* An erasure is on record before it deletes a message. */
+	outbox_replay_load_erasures(verify->job, verify->database);
 	outbox_verify_compare(verify);
 	outbox_verify_record(verify);
 	return outbox_replay_tell(verify->job, &(OutboxReplayFigures) {.total = verify->repair_count}) != OUTBOX_REPLAY_CEASE;

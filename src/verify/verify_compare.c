@@ -138,7 +138,7 @@ match_event(Comparison *comparison, VerifyEvent *event)
 	}
 	else if (copies.doubtful)
 		add_finding(comparison, event, VERIFY_SAME_ID, 0);
-	else
+	else if (!outbox_replay_is_erased((uint64) event->aggregate, event->position, PG_INT64_MAX))
 	{
 		stream->newest_absent = Max(stream->newest_absent, event->latest);
 		outbox_verify_sort_put(comparison->absent, event);

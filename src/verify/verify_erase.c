@@ -16,6 +16,7 @@
 
 #include "log/log.h"
 #include "verify/verify_private.h"
+#include "runtime/meter.h"
 #include "runtime/test_points.h"
 
 static bytea *logged; /* the sorted ids of the aggregate's events in the log */
@@ -140,6 +141,19 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, deletes ? deletion.text : stream.scan.text);
 }
 
+/* The counters of errors keep the last text of an outside relay, which may quote any event. */
+static void
+erase_counted_errors(OutboxDatabase *database)
+{
+	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
+	for (int i = 0; i < OUTBOX_ERROR_CODES; i++)
+	{
+		if (strstr(database->meters->errors[i].last_error, "outside relay: ") != NULL)
+			strcpy(database->meters->errors[i].last_error, "erased");
+	}
+	LWLockRelease(&database->status_lock);
+}
+
 /* The result takes the place of the step. */
 void
 outbox_verify_erase(OutboxVerify *verify)
@@ -155,4 +169,6 @@ outbox_verify_erase(OutboxVerify *verify)
 	outbox_replay_end();
 	if (order->stream[0] != '\0')
 		erase_stream(verify, dry_run);
+	else
+		erase_counted_errors(verify->database);
 }

@@ -7,6 +7,7 @@ use warnings;
 
 use OutboxArchive;
 use OutboxClickhouse;
+use OutboxDocs;
 use OutboxLife;
 use OutboxReplay;
 use OutboxTest;
@@ -139,6 +140,28 @@ is("$code$out$err", '0', 'and --quiet is quiet');
 $out = '';
 IPC::Run::run([ 'script', '-qec', join(' ', 'outbox-replay', @to_small, '--to-position', $first + 9), '/dev/null' ], '<', '/dev/null', '>', \$out);
 like($out, qr{replayed \[=+\] 100% 10/10 }, 'a progress bar');
+
+# ---------------------------------------------------------------- erased
+
+my $table = $clickhouse->url;
+my $secrets = q{SELECT arrayStringConcat(arraySort(groupArray(payload)), ' ') FROM outbox_events WHERE payload LIKE 'secret%'};
+my $personal = q{SELECT outbox.enqueue_text('customer', id, 'changed', 'secret-' || id) FROM unnest('{ann,bob}'::text[]) id};
+
+$node->safe_psql($db, $personal);
+wait_published($node, $db) && purge_all($node, $db) or die 'not archived';
+$node->safe_psql($db, $personal);
+wait_published($node, $db) or die 'not published';
+is($node->safe_psql($db, q{SELECT erased, remaining FROM outbox.erase('customer', 'ann') WHERE place = 'ClickHouse'}), '0|', 'an erasure reports ClickHouse');
+purge_all($node, $db);
+is($clickhouse->query($secrets), 'secret-ann secret-bob secret-bob', 'later rows lack the data');
+$id = start_replay($node, $db, "clickhouse => '$table', aggregate_type => 'customer', target_prefix => 'e1', target_stream => 'E1'");
+ok(wait_replay($node, $db, $id, 'done'), 'a replay of the earlier rows ends as done');
+is(join(' ', map { $_->{payload} } $nats->dump('E1')), 'secret-bob secret-bob', 'and leaves the erased events out');
+
+my ($advice) = grep { $_->{text} =~ /^ALTER TABLE/ } blocks('docs/personal-data.md');
+$clickhouse->query($advice->{text} =~ s/'shop'/'$db'/r =~ s/'42'/'ann'/r);
+ok(wait_until(60, sub { $clickhouse->query($secrets) eq 'secret-bob secret-bob' }), "the manual's statement erases the earlier rows");
+like(dry("clickhouse => '$table', aggregate_type => 'customer'"), qr/^\|2\|/, 'and the table can still be replayed');
 
 # ---------------------------------------------------------------- errors
 

@@ -202,6 +202,7 @@ SQL
 		'1006|2', "$name: with what capture and adoption make now");
 	is_stored_once($nats, "$name: once", ids_of($server, $db, q{publish_state = 'published' AND aggregate_type IN ('held', 'between', 'published')}));
 	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.history('held', '1')}), 200, "$name: the index on aggregates has all events");
+	is($server->safe_psql($db, q{SELECT count(*) FROM pg_stats WHERE schemaname = 'outbox' AND attname = 'payload'}), 0, "$name: the statistics have no payloads");
 	is($server->safe_psql($db, q{SELECT outbox.inbox_accept('consumer', md5('1')::uuid)}), 'f', "$name: the inbox remembers");
 	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.lint() WHERE problem ~ 'adopted by version'}), $release eq '1.0.0' && $name =~ /dump|restore/ ? 1 : 0,
 		"$name: only an update gives an adoption the fixed settings");

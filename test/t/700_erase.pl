@@ -10,9 +10,9 @@ use OutboxVerify qw(counts_are);
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $nats = OutboxNats->start(max_payload => 8192);
+my $nats = OutboxNats->start;
 my $directory = archive_directory();
-my $node = new_cluster('main', nats => $nats, extra => "wal_level = logical\noutbox.archive_directory = '$directory'\n");
+my $node = new_cluster('main', nats => $nats, extra => "wal_level = logical\nmax_worker_processes = 16\njit = off\noutbox.archive_directory = '$directory'\n");
 
 sub sql { return $node->safe_psql($_[1] // 'postgres', "SET client_min_messages = error; $_[0]") }
 
@@ -39,21 +39,51 @@ sub stored
 	return scalar grep { "$_->{payload} @{[ values %{ $_->{headers} } ]}" =~ /$marker/ } map { $nats->dump($_) } @streams ? @streams : 'OUTBOX';
 }
 
-sub is_dumped
+# What a dump, the reports and the planner's statistics show, and every table and view.
+sub shown
 {
-	my ($marker) = @_;
-	my ($dump) = run_command([ 'pg_dump', $node->connstr('postgres') ]);
+	my @top = ('outbox-top', '-h', $node->host, '-p', $node->port, '--count', 1, '--view');
 
-	return $dump =~ /$marker|@{[ unpack('H*', $marker) ]}/ ? 1 : 0;
+	return (
+		dump => (run_command([ 'pg_dump', $node->connstr('postgres') ]))[0],
+		top => join('', map { (run_command([ @top, $_, 'postgres' ]))[0] } qw(dead errors)),
+		report => sql('SELECT outbox.report_html()'),
+		relations => sql(
+			q{SELECT format('TABLE %s', oid::regclass) FROM pg_class
+			WHERE relnamespace = 'outbox'::regnamespace AND relkind IN ('r', 'v') \gexec}),
+		statistics => sql('TABLE pg_stats'));
+}
+
+sub places_of
+{
+	my ($marker, %shown) = @_;
+
+	return join(' ', grep { $shown{$_} =~ /$marker|@{[ unpack('H*', $marker) ]}/ } sort keys %shown);
 }
 
 sub replay
 {
-	my ($arguments) = @_;
-	my $batch = sql("SELECT batch_id FROM outbox.replay($arguments)");
+	my ($source, $db) = @_;
+	my $batch = sql("SELECT batch_id FROM outbox.replay($source target_stream => 'AGAIN', target_prefix => 'again.x')", $db);
 
-	wait_for_query($node, 'postgres', "SELECT state NOT IN ('queued', 'running') FROM outbox.replays WHERE batch_id = '$batch'");
-	return sql("SELECT state, done, total, last_error FROM outbox.replays WHERE batch_id = '$batch'");
+	wait_for_query($node, $db // 'postgres', "SELECT state NOT IN ('queued', 'running') FROM outbox.replays WHERE batch_id = '$batch'");
+	return sql("SELECT state, done, total, last_error FROM outbox.replays WHERE batch_id = '$batch'", $db);
+}
+
+# How many events the command would send.
+sub command_count
+{
+	my (@source) = @_;
+
+	return ((run_command([ 'outbox-replay', @source, '--aggregate-type', 'customer', '--aggregate-id', 'ann' ]))[0] =~ /^all +(\d+)/m)[0];
+}
+
+sub set_workers
+{
+	my ($count) = @_;
+
+	sql("ALTER SYSTEM SET outbox.workers = $count; SELECT pg_reload_conf()");
+	return wait_for_query($node, 'postgres', "SELECT count(pid) = $count FROM outbox.status() WHERE database = 'postgres'");
 }
 
 sub set_envelope
@@ -85,24 +115,36 @@ foreach my $envelope (qw(structured bare binary))
 }
 put('customer', 'ann', 'foreign', '', 'other');
 wait_published($node, 'other') or die 'not published';
-is(replay(q{target_stream => 'AGAIN', target_prefix => 'again.x'}), 'done|12|12|', 'a replay makes copies');
+is(replay(''), 'done|12|12|', 'a replay makes copies');
 
-put('customer', 'ann', 'new-ann' . 'x' x 9000);
-wait_for_query($node, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
+# The errors of an outside relay, of a replay's query and of a handler quote the payload.
+set_workers(0) or die 'a relay stays';
+foreach my $id (qw(bob ann))
+{
+	put('customer', $id, "new-$id");
+	wait_for_query($node, 'postgres', q{SELECT outbox.fail(position, convert_from(payload, 'UTF8'), permanent => true) FROM outbox.claim(1, '1 s')})
+	  or die 'no dead letter';
+}
+set_workers(1) or die 'no relay';
+like(replay(q{query => 'SELECT * FROM outbox.events WHERE (payload #>> ''{}'')::integer > 0',}), qr/^stopped.*new-ann/, 'a replay fails');
 put('customer', 'ann', 'new-ann', q{, not_before => now() + interval '1 day'});
 sql(q{CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'bad %', m.payload; END$$;
 	SELECT outbox.subscribe('OUTBOX', 'failing', 'fail', max_attempts => 1)});
 put('customer', 'bob', 'new-bob');
-wait_for_query($node, 'postgres', 'SELECT count(*) = 20 FROM outbox.parked_messages') or diag(sql('SELECT count(*) FROM outbox.parked_messages'));
+wait_for_query($node, 'postgres', 'SELECT count(*) = 20 FROM outbox.parked_messages') or die 'not parked';
+sql(q{SELECT format('ANALYZE %s', oid::regclass) FROM pg_class WHERE relnamespace = 'outbox'::regnamespace AND relkind = 'r' \gexec});
 
 my $expected = 'archive files 0/?, log 8/0, parked messages 9/1, stream AGAIN 6/0, stream OUTBOX 9/?, unpublished events 2/0';
 
 is(erase(q{'customer', 'ann', dry_run => true}, ''), $expected, 'a dry run counts');
-is(stored('-ann') . is_dumped('new-ann') . sql('SELECT count(*) FROM outbox.erasures'), '910', 'and changes nothing');
+is(stored('-ann') . ' ' . places_of('new-ann', shown()), '9 dump relations report top', 'and changes nothing');
 is(erase(q{'customer', 'ann'}, ''), $expected, 'the call reports each place');
 is(stored('-ann', 'OUTBOX', 'AGAIN'), 0, 'the streams have none of the messages');
 is(stored('-bob', 'OUTBOX', 'AGAIN') . ' ' . stored('foreign'), '16 1', 'those of another aggregate and of another database stay');
-is(is_dumped('-ann') . is_dumped('-bob'), '01', 'a dump has only the other aggregate');
+my %shown = shown();
+is(places_of('-ann', %shown), '', 'no dump, table, view or report has the data');
+is(places_of('new-bob', %shown), 'dump relations report top', 'they have those of the other aggregate');
+is(sql(q{SELECT outbox.redrive(aggregate_id => 'ann')}), 0, 'no dead letter is left to redrive');
 is(sql(q{SELECT count(*), count(published_at), count(payload), min(last_error) FROM outbox.history('customer', 'ann')}),
 	'8|6|0|erased', 'the events stay, without their data');
 is(sql('SELECT count(*), min(discard_reason) FROM outbox.discarded_events'), '2|erased', 'the unpublished ones are discarded');
@@ -112,14 +154,23 @@ put('customer', 'ann', 'later');
 wait_published($node, 'postgres');
 is(stored('later'), 1, 'a later event is published');
 counts_are($node, 'repair => true', 'OUTBOX checked=8', 'verify misses nothing');
-is(replay(q{target_stream => 'AGAIN', target_prefix => 'again.x'}), 'done|8|8|', 'a replay of the log leaves the events out');
-is(replay(qq{archive => '$directory', target_stream => 'AGAIN', target_prefix => 'again.x'}), 'done|3|3|', 'so does one of older files');
-is(replay(q{query => 'SELECT * FROM outbox.events', target_stream => 'AGAIN', target_prefix => 'again.x'}), 'done|8|8|', 'and one of a query');
+is(replay(''), 'done|8|8|', 'a replay of the log leaves the events out');
+is(replay("archive => '$directory',"), 'done|3|3|', 'so does one of older files');
+is(replay(q{query => 'SELECT position, event_id, aggregate_type, aggregate_id, event_type, payload, created_at FROM outbox.events',}),
+	'done|9|9|', 'and one of a query');
 is(stored('-ann', 'OUTBOX', 'AGAIN') . ' ' . stored('later', 'AGAIN'), '0 2', 'only the later event is replayed');
+is(command_count('--from-database', $node->connstr('postgres')), 1, 'the command finds only that one in the database');
+
+sql('CREATE DATABASE copy');
+sql($shown{dump}, 'copy');
+sql('DELETE FROM outbox.subscription; SELECT outbox.arm()', 'copy');
+is(replay(q{query => 'SELECT * FROM outbox.events',}, 'copy'), 'done|8|8|', 'a restored dump knows the erasure');
+
 purge_all($node, 'postgres');
 is(join(' ', map { $_->{state} } grep { $_->{aggregate_id} eq 'ann' && $_->{position} > 6 } archived_events($directory)),
 	'discarded ' x 8 . 'published', 'a later archive offers only the later event to its readers');
-is(scalar(grep { /new-ann/ } map { archived_lines($_) } glob("$directory/*.jsonl.*")), 0, 'and has none of the data');
+my $archived = join('', map { archived_lines($_) } glob("$directory/*.jsonl.*"));
+is(join(' ', grep { $archived =~ /new-$_/ } qw(ann bob)), 'bob', 'and has only the data of the other aggregate');
 
 set_envelope('bare');
 sql(q{SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 2)});

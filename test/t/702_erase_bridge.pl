@@ -35,11 +35,14 @@ sub restore_data
 put($source, 'ann', 'first'), put($source, 'bob', 'kept');
 bridge_to($node, 'postgres', $source);
 wait_logged($node, 'postgres', 'first kept') && wait_published($node, 'postgres') or die 'not published';
+source_sql($source, 'owner', 'ANALYZE outbox.source_event');
 copy_data($_) foreach $source, $node;
 
 is($node->safe_psql('postgres', q{SELECT place, remaining FROM outbox.erase('order', 'ann') WHERE place ~ '^s' ORDER BY 1}),
 	"source|0\nstream OUTBOX|0", 'the source confirms the erasure');
 ok(wait_source($source, 'kept'), 'it has only the other aggregate');
+is(source_sql($source, 'owner', q{SELECT string_agg(attname, ' ') FROM pg_stats WHERE tablename = 'source_event' AND attname IN ('n', 'headers', 'payload')}),
+	'n', 'and no samples of the data');
 
 restore_data($node);
 ok(wait_for_query($node, 'postgres', $WITH_DATA, expected => 'kept'), 'a restored sidecar learns of the erasure');

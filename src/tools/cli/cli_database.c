@@ -228,7 +228,7 @@ read_batch(DatabaseSource *source)
 	if (source->count >= expected)
 		return true;
 	snprintf(source->base.error, sizeof(source->base.error),
-			 "retention has removed %lld events between positions %lld and %lld before they were sent; replay them from the archive",
+			 "retention has removed %lld events between positions %lld and %lld before they were sent; replay them from the archive, unless they were erased",
 			 expected - source->count, first, last);
 	return false;
 }
