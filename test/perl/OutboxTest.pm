@@ -457,14 +457,6 @@ sub info
 	return { map { split(/=/, $_, 2) } split(' ', $out) };
 }
 
-sub _unescape
-{
-	my ($text) = @_;
-
-	$text =~ s/%([0-9A-F]{2})/chr(hex($1))/ge;
-	return $text;
-}
-
 # All messages now in the stream, in order, as a list of
 #   { seq, subject, msg_id, sha256, payload,
 #     headers => { key => first value }, all_headers => [ [key, value], ... ] }
@@ -477,13 +469,18 @@ sub dump
 	foreach my $line (split(/\n/, $self->tool('dump', $stream, @filter)))
 	{
 		my ($seq, $subject, $msg_id, $sha256, $payload, @headers) = split(/\t/, $line, -1);
-		my @pairs = map { [ map { _unescape($_) } split(/=/, $_, 2) ] } @headers;
+		my @pairs = map { [ split(/=/, $_, 2) ] } @headers;
 
+		# Few lines have an escape, and a dump may have a hundred thousand lines.
+		if (index($line, '%') >= 0)
+		{
+			$$_ =~ s/%([0-9A-F]{2})/chr(hex($1))/ge foreach \$subject, \$msg_id, map { \(@$_) } @pairs;
+		}
 		push @messages,
 		  {
 			seq => $seq,
-			subject => _unescape($subject),
-			msg_id => _unescape($msg_id),
+			subject => $subject,
+			msg_id => $msg_id,
 			sha256 => $sha256,
 			payload => decode_base64($payload),
 			headers => { map { @$_ } reverse @pairs },
@@ -587,11 +584,9 @@ sub wait_for_query
 	my $start = time();
 	my $end = $start + slack($opt{timeout} // 60);
 	my ($code, $out, $err, $timed_out);
-	my $polls = 0;
 
 	do
 	{
-		local $OutboxCluster::POLLING_AGAIN = $polls++;
 		($code, $out, $err) = psql_if_up($node, $db, $query, timeout => 60, timed_out => \$timed_out);
 		return 1 if defined $code && $code == 0 && $out eq $expected;
 		_pause($start, 0.05);
@@ -677,11 +672,9 @@ sub never_within
 {
 	my ($seconds, $condition) = @_;
 	my $start = time();
-	my $polls = 0;
 
 	while (time() < $start + $seconds)
 	{
-		local $OutboxCluster::POLLING_AGAIN = $polls++;
 		return 0 if $condition->();
 		_pause($start, 0.02);
 	}

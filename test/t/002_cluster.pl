@@ -1,4 +1,4 @@
-# OutboxCluster: clusters that are copies are told apart, and a poll without psql answers as psql does.
+# OutboxCluster: clusters that are copies are told apart, and SQL that runs without psql answers as psql does.
 
 use strict;
 use warnings;
@@ -14,8 +14,8 @@ isnt($node->safe_psql('postgres', 'SELECT system_identifier FROM pg_control_syst
 	$nodes[1]->safe_psql('postgres', 'SELECT system_identifier FROM pg_control_system()'),
 	'two clusters of a file have different system identifiers');
 
-# The answer to a repeated poll, and whether psql was started for it.
-sub poll_again
+# The answer, and whether psql was started for it.
+sub ask
 {
 	my @arguments = @_;
 	my $psql = \&PostgreSQL::Test::Cluster::psql;
@@ -23,32 +23,53 @@ sub poll_again
 
 	no warnings 'redefine';    ## no critic (ProhibitNoWarnings)
 	local *PostgreSQL::Test::Cluster::psql = sub { $started = 1; return $psql->(@_) };
-	local $OutboxCluster::POLLING_AGAIN = 1;
 	my @answer = $node->psql(@arguments);
 
 	return [ @answer, $started ];
 }
 
+$node->safe_psql('postgres', 'CREATE ROLE app LOGIN; CREATE SEQUENCE calls');
 foreach my $case (
 	[ 0, 'postgres', q{SELECT i, NULL, '', E'a|b' || chr(10) FROM generate_series(1, 3) i} ],
-	[ 0, 'postgres', 'SELECT 1 WHERE false' ],
+	[ 0, 'postgres', q{SELECT 1 WHERE false; SELECT; SELECT ''; ; SELECT ''} ],
 	[ 0, 'postgres', q{SELECT repeat('x', 200000)} ],
+	[ 0, 'postgres', q{SELECT length('} . 'x' x 1_000_000 . q{')} ],
 	[ 0, 'postgres', 'SELECT 1 AS a, NULL AS b', extra_params => ['-x'] ],
+	[ 0, 'postgres', 'SELECT generate_series(1, 2) AS a; SELECT 1 WHERE false; SELECT 3', extra_params => ['-x'] ],
 	[ 0, 'template1', q{SELECT current_user, current_database(), current_setting('application_name'), current_setting('client_encoding')} ],
-	[ 1, 'postgres', 'SELECT generate_series(1, 2) AS a', extra_params => ['-x'] ],
-	[ 1, 'postgres', 'SELECT 1; SELECT 2' ],
-	[ 1, 'postgres', 'SELECT 1 / 0' ],
-	[ 1, 'postgres', 'SELECT pg_advisory_unlock(1)' ],
+	[ 0, 'postgres', 'SELECT current_user', extra_params => [ '-U', 'app' ] ],
+	[ 0, 'postgres', q{SELECT ';''', E'\';', '\', $$;$$, $a$ $$; $a$ AS ";", 1 AS a$$, (ARRAY[1])[1:1]::text; SELECT current_query()} ],
+	[ 0, 'postgres', "\n-- one; two\n  SELECT current_query(); -- it's three\nSELECT current_query()\n" ],
+	[ 0, 'postgres', 'CREATE TEMP TABLE t (a int); VACUUM t; INSERT INTO t VALUES (1) RETURNING a; DELETE FROM t' ],
+	[ 0, 'postgres', "SELECT 1;\nSELECT 1 / i\nFROM generate_series(-1, 0) i;\nSELECT 3" ],
+	[ 0, 'postgres', 'SELECT 1 / 0; SELECT 2', on_error_stop => 0 ],
+	[ 0, 'postgres', q{DO $$ BEGIN RAISE NOTICE 'n' USING HINT = 'h'; RAISE 'e' USING DETAIL = 'd', HINT = 'h'; END $$} ],
+	[ 1, 'postgres', "\\set a 1\nSELECT :a" ],
+	[ 1, 'postgres', q{SELECT :'DBNAME'} ],
+	[ 1, 'postgres', 'COPY (SELECT 1) TO STDOUT' ],
+	[ 1, 'postgres', 'SELECT /* ; */ 1' ],
+	[ 1, 'postgres', q{SELECT 'open} ],
+	[ 1, 'postgres', 'SELECT 1 / 0', extra_params => [ '-v', 'VERBOSITY=sqlstate' ] ],
 	[ 1, 'missing', 'SELECT 1' ])
 {
 	my ($with_psql, @arguments) = @$case;
 
-	is_deeply(poll_again(@arguments), [ $node->psql(@arguments), $with_psql ], "$arguments[0]: $arguments[1]");
+	is_deeply(ask(@arguments), [ $node->PostgreSQL::Test::Cluster::psql(@arguments), $with_psql ], substr($arguments[1] =~ s/\s+/ /gr, 0, 60));
 }
 
 {
 	local $ENV{PGOPTIONS} = '-c work_mem=77kB';
-	is(poll_again('postgres', q{SELECT current_setting('work_mem')})->[1], '77kB', q{libpq's variables count});
+	is(ask('postgres', q{SELECT current_setting('work_mem')})->[1], '77kB', q{libpq's variables count});
 }
+
+ok(!eval { $node->safe_psql('postgres', q{SELECT nextval('calls') / 0}); 1 }, 'safe_psql() dies of an error');
+like($@, qr/division by zero/, 'with its message');
+is($node->safe_psql('postgres', q{SELECT nextval('calls')}), 2, 'and the statement ran once');
+
+like(join('|', @{ ask('postgres', 'SELECT pg_terminate_backend(pg_backend_pid()); SELECT 1', on_error_stop => 0) }),
+	qr/\A2\|\|.*FATAL: .*connection to server was lost\|0\z/s, 'a session that is ended has the exit code 2');
+
+$node->psql('postgres', 'SELECT pg_sleep(600)', timeout => 1, timed_out => \my $timed_out);
+ok($timed_out, 'a timeout ends the wait');
 
 done_testing();

@@ -1,0 +1,198 @@
+# OutboxPsql.pm
+#
+# Runs plain SQL as "psql -XAtq -f -" does, without starting a process: that takes more processor time than
+# most sessions do. OutboxCluster uses it, and starts psql for whatever this module leaves alone.
+# The one difference is that an error doesn't quote the line of its statement. t/002_cluster.pl compares the two.
+
+package OutboxPsql;
+
+use strict;
+use warnings;
+
+use List::Util qw(max);
+use Socket qw(AF_UNIX MSG_NOSIGNAL SOCK_STREAM pack_sockaddr_un);
+use Time::HiRes qw(time);
+
+# ---------------------------------------------------------------- statements
+
+# No token matches what psql treats specially: its commands, its variables, COPY, notifications and bodies without quotes.
+my $QUOTED = qr/[Ee]'(?:[^'\\]++|\\.|'')*+'|'[^']*+'|"[^"]*+"|(?<tag>\$(?:[A-Za-z_]\w*)?\$).*?\k<tag>/s;
+my $WORD = qr/(?![Ee]'|(?i:copy|atomic)\b)[A-Za-z_][\w\$]*+/;
+my $SIGN = qr{[\s\d,.=<>+*|\[\]]++|--[^\n]*+|::|:(?![A-Z'"\{])|\$\d|/(?!\*)|[-~!@#%^&?]};
+
+# The statements of a script, each with the number of the line in which it ends. Nothing if the script needs psql.
+sub _statements
+{
+	my ($script) = @_;
+	my ($depth, $line, $counted, @statements) = (0, 1, 0);
+
+	return if $script =~ /[^\t\n -~]|\blisten\b|standard_conforming_strings/i;
+	$script =~ s/\n\z//;
+	while ($script =~ /\G(?:\s++|--[^\n]*+)*+(?=.)/gcs)
+	{
+		my $start = pos($script);
+
+		until ($script =~ /\G\z/ || $depth == 0 && $script =~ /\G;/gc)
+		{
+			next if $script =~ /\G(?:$QUOTED|$WORD|$SIGN)/gco;
+			return if $script !~ /\G([()])/gc;
+			$depth = max(0, $depth + ($1 eq '(' ? 1 : -1));
+		}
+		$line += substr($script, $counted, pos($script) - $counted) =~ tr/\n//;
+		$counted = pos($script);
+		push @statements, [ substr($script, $start, $counted - $start), $line ];
+	}
+	return @statements;
+}
+
+# ------------------------------------------------------------------ protocol
+
+sub _send
+{
+	my ($self, $kind, $body) = @_;
+	my $rest = $kind . pack('N', 4 + length($body)) . $body;
+
+	while ($rest ne '')
+	{
+		my $sent = send($self->{socket}, $rest, MSG_NOSIGNAL);
+
+		return if !defined $sent && !$!{EINTR};
+		substr($rest, 0, $sent // 0, '');
+	}
+	return;
+}
+
+# False when the server has hung up or the time is over.
+sub _read_more
+{
+	my ($self) = @_;
+	my $ready = -1;
+
+	while ($ready < 0)
+	{
+		vec(my $sockets = '', fileno($self->{socket}), 1) = 1;
+		$ready = select($sockets, undef, undef, defined $self->{deadline} ? max(0, $self->{deadline} - time()) : undef);
+	}
+	$self->{timed_out} = !$ready;
+	return $ready && sysread($self->{socket}, $self->{input}, 65536, length($self->{input}));
+}
+
+# The kind and the body of the next message, or nothing.
+sub _receive
+{
+	my ($self) = @_;
+
+	while (length($self->{input}) < 5 || length($self->{input}) <= unpack('x N', $self->{input}))
+	{
+		return if !$self->_read_more;
+	}
+	return unpack('a x4 a*', substr($self->{input}, 0, 1 + unpack('x N', $self->{input}), ''));
+}
+
+# False unless the server lets the session in without a question or a warning.
+sub _log_in
+{
+	my ($self, $path, %login) = @_;
+
+	return 0 if !socket($self->{socket}, AF_UNIX, SOCK_STREAM, 0) || !connect($self->{socket}, pack_sockaddr_un($path));
+	$self->_send('', pack('N (Z*)*', 3 << 16, %login, ''));
+	while (my ($kind, $body) = $self->_receive)
+	{
+		return 1 if $kind eq 'Z';
+		return 0 if $kind !~ /[RSK]/ || $kind eq 'R' && unpack('N', $body) != 0 || $body eq "standard_conforming_strings\0off\0";
+	}
+	return 0;
+}
+
+# It waits a moment for the backend to end, so that the test's next step doesn't meet it.
+sub _log_out
+{
+	my ($self) = @_;
+
+	local @$self{qw(deadline timed_out)} = (time() + 1, 0);
+	$self->_send('X', '');
+	1 while $self->_read_more;
+	return;
+}
+
+# -------------------------------------------------------------------- output
+
+# The values in the body of a DataRow message. NULL, whose length is -1, is ''.
+sub _values
+{
+	my ($body) = @_;
+	my @values;
+
+	return unpack('n/(N/a)', $body) if index($body, "\xff\xff\xff\xff") < 0;
+	foreach (1 .. unpack('n', substr($body, 0, 2, '')))
+	{
+		my $length = unpack('l>', substr($body, 0, 4, ''));
+
+		push @values, $length < 0 ? '' : substr($body, 0, $length, '');
+	}
+	return @values;
+}
+
+sub _row
+{
+	my ($self, $names, @values) = @_;
+
+	return join('', map { "$names->[$_]|$values[$_]\n" } 0 .. $#values) if $self->{expanded};
+	return @values ? join('|', @values) . "\n" : '';
+}
+
+# An error or a notice, in libpq's words.
+sub _report
+{
+	my ($kind, $body) = @_;
+	my %field = $body =~ /([^\0])([^\0]*)\0/g;
+	my %label = (D => 'DETAIL', H => 'HINT', q => 'QUERY', W => 'CONTEXT');
+
+	return join('', "$field{S}:  $field{M}\n", map { "$label{$_}:  $field{$_}\n" } grep { defined $field{$_} } qw(D H q), $kind eq 'E' ? 'W' : ());
+}
+
+# Returns the exit code with which psql would stop after this statement.
+sub _execute
+{
+	my ($self, $statement, $line) = @_;
+	my ($place, $code, @names, @rows) = ("psql:<stdin>:$line: ", 0);
+
+	$self->_send('Q', "$statement\0");
+	while (my ($kind, $body) = $self->_receive)
+	{
+		return $code if $kind eq 'Z';
+		push @rows, $self->_row(\@names, _values($body)) if $kind eq 'D';
+		@names = unpack('n/(Z* x18)', $body) if $kind eq 'T';
+		$self->{out} .= join($self->{expanded} ? "\n" : '', splice(@rows)) if $kind eq 'C';
+		$self->{err} .= $place . _report($kind, $body) if $kind eq 'E' || $kind eq 'N';
+		$code = 3 if $kind eq 'E' && $self->{on_error_stop};
+	}
+	$self->{err} .= "${place}server closed the connection unexpectedly\n\tThis probably means the server terminated abnormally\n"
+	  . "\tbefore or while processing the request.\n${place}error: connection to server was lost\n" if !$self->{timed_out};
+	return 2;
+}
+
+# Runs a script in a session of its own at a Unix socket. Returns { code, out, err, timed_out }, or undef if psql
+# has to do it; then no statement has been sent.
+#   login            the parameters of the startup message
+#   timeout          seconds for all of it
+#   expanded         psql's -x
+#   on_error_stop    psql's ON_ERROR_STOP
+sub run
+{
+	my ($path, $script, %opt) = @_;
+	my @statements = _statements($script) or return;
+	my $self = bless { %opt, code => 0, input => '', out => '', err => '' }, __PACKAGE__;
+
+	$self->{deadline} = time() + $opt{timeout} if defined $opt{timeout};
+	return if !$self->_log_in($path, %{ $opt{login} });
+	foreach my $statement (@statements)
+	{
+		last if $self->{code} = $self->_execute(@$statement);
+	}
+	$self->_log_out if !$self->{timed_out};
+	close($self->{socket});
+	return { %$self{qw(code out err timed_out)} };
+}
+
+1;
