@@ -155,37 +155,18 @@ static const char *const argument_names[ARG_EVENT_COUNT] = {
 static void
 read_column(Column *column, NullableDatum argument)
 {
-	static const struct
-	{
-		Oid			type;
-		int			length;
-		bool		by_value;
-		char		align;
-	}			types[] = {
-		{TEXTOID, -1, false, TYPALIGN_INT},
-		{JSONBOID, -1, false, TYPALIGN_INT},
-		{UUIDOID, UUID_LEN, false, TYPALIGN_CHAR},
-		{TIMESTAMPTZOID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE},
-		{INT4OID, 4, true, TYPALIGN_INT},
-		{INT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE},
-	};
 	ArrayType  *array;
+	int16		length;
+	bool		by_value;
+	char		align;
 
 	column->given = !argument.isnull;
 	column->count = 0;
 	if (argument.isnull)
 		return;
 	array = DatumGetArrayTypeP(argument.value);
-	for (int i = 0; i < lengthof(types); i++)
-	{
-		if (types[i].type == ARR_ELEMTYPE(array))
-		{
-			deconstruct_array(array, types[i].type, types[i].length, types[i].by_value, types[i].align,
-							  &column->values, &column->nulls, &column->count);
-			return;
-		}
-	}
-	elog(ERROR, "unexpected array of type %u", ARR_ELEMTYPE(array));
+	get_typlenbyvalalign(ARR_ELEMTYPE(array), &length, &by_value, &align);
+	deconstruct_array(array, ARR_ELEMTYPE(array), length, by_value, align, &column->values, &column->nulls, &column->count);
 }
 
 /* How many events the arrays describe: the length of all that don't have one element. */
