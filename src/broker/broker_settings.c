@@ -16,14 +16,40 @@
 
 #include "broker/broker_internal.h"
 
-static const char *
-copy_string(const char *string, bool *ok)
-{
-	char	   *copy = strdup(string == NULL ? "" : string);
+/* The strings of a BrokerConfig. Each is copied, compared and freed. */
+static const size_t strings[] = {
+	offsetof(BrokerConfig, url),
+	offsetof(BrokerConfig, login_file),
+	offsetof(BrokerConfig, credentials_file),
+	offsetof(BrokerConfig, nkey_seed_file),
+	offsetof(BrokerConfig, tls_ca_file),
+	offsetof(BrokerConfig, tls_cert_file),
+	offsetof(BrokerConfig, tls_key_file),
+	offsetof(BrokerConfig, jetstream_domain),
+	offsetof(BrokerConfig, jetstream_api_prefix),
+	offsetof(BrokerConfig, client_name),
+	offsetof(BrokerConfig, inbox_prefix),
+	offsetof(BrokerConfig, stream),
+	offsetof(BrokerConfig, stream_subjects),
+	offsetof(BrokerConfig, schedule_subjects),
+	offsetof(BrokerConfig, stream_config),
+};
 
-	if (copy == NULL)
-		*ok = false;
-	return copy;
+#define STRING_COUNT (sizeof(strings) / sizeof(strings[0]))
+
+/* Returns "" for NULL. */
+static const char *
+string_at(const BrokerConfig *config, size_t offset)
+{
+	const char *string = *(const char *const *) ((const char *) config + offset);
+
+	return string == NULL ? "" : string;
+}
+
+static char **
+copy_at(BrokerSettings *settings, size_t offset)
+{
+	return (char **) ((char *) &settings->config + offset);
 }
 
 /* Takes the host out of "host:port" or "[address]:port". One that doesn't fit is too long for DNS as well. */
@@ -121,24 +147,9 @@ name_api(BrokerSettings *settings)
 static void
 settings_free(BrokerSettings *settings)
 {
-	BrokerConfig *config = &settings->config;
-
-	free((char *) config->url);
-	free((char *) config->login_file);
-	free((char *) config->credentials_file);
-	free((char *) config->nkey_seed_file);
-	free((char *) config->tls_ca_file);
-	free((char *) config->tls_cert_file);
-	free((char *) config->tls_key_file);
-	free((char *) config->jetstream_domain);
-	free((char *) config->jetstream_api_prefix);
+	for (size_t i = 0; i < STRING_COUNT; i++)
+		free(*copy_at(settings, strings[i]));
 	free(settings->api);
-	free((char *) config->client_name);
-	free((char *) config->inbox_prefix);
-	free((char *) config->stream);
-	free((char *) config->stream_subjects);
-	free((char *) config->schedule_subjects);
-	free((char *) config->stream_config);
 	for (int i = 0; i < settings->server_count; i++)
 	{
 		free(settings->servers[i].url);
@@ -158,21 +169,8 @@ broker_settings_create(const BrokerConfig *config)
 		return NULL;
 	atomic_init(&settings->holders, 1);
 	settings->config = *config;
-	settings->config.url = copy_string(config->url, &ok);
-	settings->config.login_file = copy_string(config->login_file, &ok);
-	settings->config.credentials_file = copy_string(config->credentials_file, &ok);
-	settings->config.nkey_seed_file = copy_string(config->nkey_seed_file, &ok);
-	settings->config.tls_ca_file = copy_string(config->tls_ca_file, &ok);
-	settings->config.tls_cert_file = copy_string(config->tls_cert_file, &ok);
-	settings->config.tls_key_file = copy_string(config->tls_key_file, &ok);
-	settings->config.jetstream_domain = copy_string(config->jetstream_domain, &ok);
-	settings->config.jetstream_api_prefix = copy_string(config->jetstream_api_prefix, &ok);
-	settings->config.client_name = copy_string(config->client_name, &ok);
-	settings->config.inbox_prefix = copy_string(config->inbox_prefix, &ok);
-	settings->config.stream = copy_string(config->stream, &ok);
-	settings->config.stream_subjects = copy_string(config->stream_subjects, &ok);
-	settings->config.schedule_subjects = copy_string(config->schedule_subjects, &ok);
-	settings->config.stream_config = copy_string(config->stream_config, &ok);
+	for (size_t i = 0; i < STRING_COUNT; i++)
+		ok &= (*copy_at(settings, strings[i]) = strdup(string_at(config, strings[i]))) != NULL;
 	if (!ok || !name_api(settings) || !read_servers(settings))
 	{
 		settings_free(settings);
@@ -196,33 +194,17 @@ broker_settings_release(BrokerSettings *settings)
 		settings_free(settings);
 }
 
-static bool
-same_string(const char *copy, const char *given)
-{
-	return strcmp(copy, given == NULL ? "" : given) == 0;
-}
-
 bool
 broker_settings_equal(const BrokerSettings *settings, const BrokerConfig *config)
 {
 	const BrokerConfig *mine = &settings->config;
 
-	return same_string(mine->url, config->url) &&
-		same_string(mine->login_file, config->login_file) &&
-		same_string(mine->credentials_file, config->credentials_file) &&
-		same_string(mine->nkey_seed_file, config->nkey_seed_file) &&
-		same_string(mine->tls_ca_file, config->tls_ca_file) &&
-		same_string(mine->tls_cert_file, config->tls_cert_file) &&
-		same_string(mine->tls_key_file, config->tls_key_file) &&
-		mine->tls_handshake_first == config->tls_handshake_first &&
-		same_string(mine->jetstream_domain, config->jetstream_domain) &&
-		same_string(mine->jetstream_api_prefix, config->jetstream_api_prefix) &&
-		same_string(mine->client_name, config->client_name) &&
-		same_string(mine->inbox_prefix, config->inbox_prefix) &&
-		same_string(mine->stream, config->stream) &&
-		same_string(mine->stream_subjects, config->stream_subjects) &&
-		same_string(mine->schedule_subjects, config->schedule_subjects) &&
-		same_string(mine->stream_config, config->stream_config) &&
+	for (size_t i = 0; i < STRING_COUNT; i++)
+	{
+		if (strcmp(string_at(mine, strings[i]), string_at(config, strings[i])) != 0)
+			return false;
+	}
+	return mine->tls_handshake_first == config->tls_handshake_first &&
 		mine->stream_watch == config->stream_watch &&
 		mine->stream_create == config->stream_create &&
 		mine->duplicate_window_ms == config->duplicate_window_ms &&
