@@ -6,10 +6,6 @@
  * come in any order, unknown ones are passed over, what is missing or out of
  * range is an error. Must know neither PostgreSQL nor NATS.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include "history/archive_file.h"
 
 #include <errno.h>
@@ -18,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "wire/buffer.h"
 #include "wire/json.h"
 
 /* No manifest of ours comes near it. */
@@ -30,75 +27,59 @@
 
 /* ----------------------------------------------------------------- writing */
 
-/* A JSON string; valid UTF-8 stays as it is. */
 static void
-put_string(FILE *out, const char *text)
+put_key(OutboxBuffer *out, const char *key)
 {
-	fputc('"', out);
-	for (; *text != '\0'; text++)
-	{
-		if (*text == '"' || *text == '\\')
-			fprintf(out, "\\%c", *text);
-		else if ((unsigned char) *text < 0x20)
-			fprintf(out, "\\u%04x", (unsigned char) *text);
-		else
-			fputc(*text, out);
-	}
-	fputc('"', out);
+	outbox_buffer_put_text(out, ",\n \"");
+	outbox_buffer_put_text(out, key);
+	outbox_buffer_put_text(out, "\": ");
 }
 
 static void
-put_text(FILE *out, const char *key, const char *value)
+put_text(OutboxBuffer *out, const char *key, const char *value)
 {
-	fprintf(out, ",\n \"%s\": ", key);
-	put_string(out, value);
+	put_key(out, key);
+	outbox_buffer_put_json(out, value, strlen(value));
 }
 
 static void
-put_number(FILE *out, const char *key, int64_t value)
+put_number(OutboxBuffer *out, const char *key, int64_t value)
 {
-	fprintf(out, ",\n \"%s\": %" PRId64, key, value);
+	put_key(out, key);
+	outbox_buffer_put_integer(out, value);
 }
 
 char *
 outbox_archive_manifest_text(const ArchiveManifest *manifest)
 {
-	char	   *text = NULL;
-	size_t		size;
-	FILE	   *out = open_memstream(&text, &size);
-	bool		failed;
+	OutboxBuffer out = {0};
 
-	if (out == NULL)
-		return NULL;
-	fprintf(out, "{\"format\": \"%s\"", ARCHIVE_FORMAT);
-	put_number(out, "format_version", manifest->format_version);
-	put_text(out, "file", manifest->file);
-	put_text(out, "database", manifest->database);
-	put_text(out, "system_identifier", manifest->system_identifier);
-	put_text(out, "id_keys", manifest->id_keys);
-	put_number(out, "range", manifest->range);
+	outbox_buffer_put_text(&out, "{\"format\": \"" ARCHIVE_FORMAT "\"");
+	put_number(&out, "format_version", manifest->format_version);
+	put_text(&out, "file", manifest->file);
+	put_text(&out, "database", manifest->database);
+	put_text(&out, "system_identifier", manifest->system_identifier);
+	put_text(&out, "id_keys", manifest->id_keys);
+	put_number(&out, "range", manifest->range);
 	if (manifest->has_previous)
 	{
-		put_number(out, "previous_range", manifest->previous_range);
-		put_number(out, "previous_last_position", manifest->previous_last_position);
-		put_text(out, "previous_last_time", manifest->previous_last_time);
+		put_number(&out, "previous_range", manifest->previous_range);
+		put_number(&out, "previous_last_position", manifest->previous_last_position);
+		put_text(&out, "previous_last_time", manifest->previous_last_time);
 	}
-	put_number(out, "first_position", manifest->first_position);
-	put_number(out, "last_position", manifest->last_position);
-	put_text(out, "first_time", manifest->first_time);
-	put_text(out, "last_time", manifest->last_time);
-	put_number(out, "events", manifest->events);
-	put_number(out, "text_bytes", manifest->text_bytes);
-	put_number(out, "file_bytes", manifest->file_bytes);
-	put_text(out, "sha256", manifest->sha256);
-	fputs("}\n", out);
-	failed = ferror(out) != 0;
-	if (fclose(out) != 0 || failed)
-	{
-		free(text);
-		return NULL;
-	}
-	return text;
+	put_number(&out, "first_position", manifest->first_position);
+	put_number(&out, "last_position", manifest->last_position);
+	put_text(&out, "first_time", manifest->first_time);
+	put_text(&out, "last_time", manifest->last_time);
+	put_number(&out, "events", manifest->events);
+	put_number(&out, "text_bytes", manifest->text_bytes);
+	put_number(&out, "file_bytes", manifest->file_bytes);
+	put_text(&out, "sha256", manifest->sha256);
+	outbox_buffer_put(&out, "}\n", sizeof("}\n"));
+	if (!out.no_memory)
+		return out.data;
+	free(out.data);
+	return NULL;
 }
 
 /* ----------------------------------------------------------------- reading */

@@ -244,7 +244,7 @@ close_source(OutboxReplaySource *base)
 	}
 	free(source->files);
 	free(source->spans);
-	free(source->line.headers);
+	free(source->line.headers.data);
 	free(source);
 }
 

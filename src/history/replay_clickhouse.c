@@ -40,12 +40,9 @@ typedef struct ClickhouseSource
 	char		last_id[37];	/* the next page begins after this event of that position */
 	OutboxHanded handed;
 	bool		is_checked;		/* against the ranges that the server has archived */
-	char	   *page;
-	size_t		page_len;
-	size_t		page_size;
+	OutboxBuffer page;
 	size_t		at;
 	bool		cut;			/* the page was ended by us */
-	bool		no_memory;
 	OutboxLine	line;
 } ClickhouseSource;
 
@@ -57,22 +54,11 @@ take_bytes(char *bytes, size_t size, size_t count, void *arg)
 	ClickhouseSource *source = arg;
 	size_t		len = size * count;
 
-	if (source->page_len + len + 1 > source->page_size)
-	{
-		size_t		larger_size = (source->page_len + len) * 2 + 65536;
-		char	   *larger = realloc(source->page, larger_size);
-
-		if (larger == NULL)
-		{
-			source->no_memory = true;
-			return 0;
-		}
-		source->page = larger;
-		source->page_size = larger_size;
-	}
-	memcpy(source->page + source->page_len, bytes, len);
-	source->page_len += len;
-	source->cut = source->page_len > PAGE_BYTES && memrchr(source->page, '\n', source->page_len) != NULL;
+	/* The byte behind the page is for a NUL. */
+	if (outbox_buffer_grow(&source->page, len + 1) == NULL)
+		return 0;
+	outbox_buffer_put(&source->page, bytes, len);
+	source->cut = source->page.length > PAGE_BYTES && memrchr(source->page.data, '\n', source->page.length) != NULL;
 	return source->cut ? 0 : len;
 }
 
@@ -158,7 +144,7 @@ fetch_page(ClickhouseSource *source, const char *query)
 	long		status = 0;
 	CURLcode	code;
 
-	source->page_len = source->at = 0;
+	source->page.length = source->at = 0;
 	source->cut = false;
 	curl_easy_setopt(curl, CURLOPT_POSTFIELDS, query);
 	curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, take_bytes);
@@ -168,15 +154,15 @@ fetch_page(ClickhouseSource *source, const char *query)
 	curl_easy_setopt(curl, CURLOPT_XFERINFODATA, source);
 	code = curl_easy_perform(curl);
 	curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &status);
-	if (source->no_memory)
+	if (source->page.no_memory)
 		return complain(source, "out of memory", "", 0);
 	if (status != 0 && status != 200)
-		return complain(source, "", source->page, source->page_len);
+		return complain(source, "", source->page.data, source->page.length);
 	if (code != CURLE_OK && !source->cut)
 		return complain(source, reason[0] != '\0' ? reason : curl_easy_strerror(code), "", 0);
 	/* A page that was cut ends with its last whole line. */
-	while (source->cut && source->page[source->page_len - 1] != '\n')
-		source->page_len--;
+	while (source->cut && source->page.data[source->page.length - 1] != '\n')
+		source->page.length--;
 	return true;
 }
 
@@ -195,12 +181,12 @@ fetch_number(ClickhouseSource *source, const char *aggregate, int64_t first, int
 			 aggregate, source->server.table, database, (long long) first, (long long) last);
 	if (!fetch_page(source, query))
 		return false;
-	if (source->page_len == 0)
+	if (source->page.length == 0)
 		return complain(source, "the answer is empty", "", 0);
-	source->page[source->page_len] = '\0';
-	source->at = source->page_len;
-	*number = strtoll(source->page, &end, 10);
-	return (end != source->page && strcmp(end, "\n") == 0) || complain(source, "", source->page, source->page_len);
+	source->page.data[source->page.length] = '\0';
+	source->at = source->page.length;
+	*number = strtoll(source->page.data, &end, 10);
+	return (end != source->page.data && strcmp(end, "\n") == 0) || complain(source, "", source->page.data, source->page.length);
 }
 
 /* Fails if the table has lost rows that the server has sent. Without a start, the oldest rows may have expired. */
@@ -239,13 +225,13 @@ check_known_ranges(ClickhouseSource *source)
 static char *
 next_line(ClickhouseSource *source, size_t *len)
 {
-	char	   *line = source->page + source->at;
+	char	   *line = source->page.data + source->at;
 	char	   *end;
 
-	if (source->at >= source->page_len)
+	if (source->at >= source->page.length)
 		return NULL;
-	end = memchr(line, '\n', source->page_len - source->at);
-	*len = end == NULL ? source->page_len - source->at : (size_t) (end - line);
+	end = memchr(line, '\n', source->page.length - source->at);
+	*len = end == NULL ? source->page.length - source->at : (size_t) (end - line);
 	source->at += *len + 1;
 	/* There is room for it behind the page. */
 	line[*len] = '\0';
@@ -295,7 +281,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 	{
 		char		query[QUERY_SIZE];
 		size_t		len;
-		char	   *line = source->page == NULL ? NULL : next_line(source, &len);
+		char	   *line = source->page.data == NULL ? NULL : next_line(source, &len);
 
 		if (line != NULL)
 		{
@@ -305,7 +291,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 		make_query(source, query, sizeof(query));
 		if (!fetch_page(source, query))
 			return OUTBOX_SOURCE_FAILED;
-		if (source->page_len == 0)
+		if (source->page.length == 0)
 			return OUTBOX_SOURCE_END;
 	}
 	return result;
@@ -317,8 +303,8 @@ close_source(OutboxReplaySource *base)
 	ClickhouseSource *source = (ClickhouseSource *) base;
 
 	outbox_clickhouse_close(&source->server);
-	free(source->page);
-	free(source->line.headers);
+	free(source->page.data);
+	free(source->line.headers.data);
 	free(source);
 }
 
@@ -358,7 +344,7 @@ outbox_replay_clickhouse_databases(const OutboxClickhouseWish *wish, char text[O
 	snprintf(query, sizeof(query), "SELECT DISTINCT database FROM %s ORDER BY database LIMIT 10 FORMAT TabSeparatedRaw", source->server.table);
 	good = fetch_page(source, query);
 	if (good)
-		snprintf(text, OUTBOX_SOURCE_TEXT_SIZE, "%.*s", (int) source->page_len, source->page_len > 0 ? source->page : "");
+		snprintf(text, OUTBOX_SOURCE_TEXT_SIZE, "%.*s", (int) source->page.length, source->page.length > 0 ? source->page.data : "");
 	else
 		memcpy(text, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
 	close_source(&source->base);
@@ -376,7 +362,7 @@ outbox_replay_clickhouse_has_streams(const OutboxClickhouseWish *wish, bool *has
 		return false;
 	outbox_clickhouse_stream_question(source->server.table, "", query);
 	good = fetch_page(source, query);
-	*has_streams = good && source->page_len > 0 && source->page[0] == '1';
+	*has_streams = good && source->page.length > 0 && source->page.data[0] == '1';
 	memcpy(text, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
 	close_source(&source->base);
 	return good;

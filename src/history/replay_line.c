@@ -8,7 +8,6 @@
  */
 #include "history/replay_line.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include <openssl/evp.h>
@@ -104,7 +103,7 @@ read_text(OutboxJson *json, const char **text)
 static void
 read_headers(Parts *parts, OutboxJson *json)
 {
-	OutboxLine *line = parts->line;
+	OutboxBuffer *headers = &parts->line->headers;
 	char	   *value;
 	size_t		len;
 
@@ -123,21 +122,11 @@ read_headers(Parts *parts, OutboxJson *json)
 		if (len == 0)
 			return;
 	}
-	if (len + 1 > line->headers_size)
-	{
-		char	   *larger = realloc(line->headers, len + 1);
-
-		if (larger == NULL)
-		{
-			json->failed = true;
-			return;
-		}
-		line->headers = larger;
-		line->headers_size = len + 1;
-	}
-	memcpy(line->headers, value, len);
-	line->headers[len] = '\0';
-	parts->row->headers = line->headers;
+	headers->length = 0;
+	outbox_buffer_put(headers, value, len);
+	outbox_buffer_put(headers, "", 1);
+	json->failed |= headers->no_memory;
+	parts->row->headers = headers->data;
 }
 
 static void

@@ -7,13 +7,13 @@
 #ifndef OUTBOX_REPLAY_LINE_H
 #define OUTBOX_REPLAY_LINE_H
 
+#include "wire/buffer.h"
 #include "wire/envelope.h"
 
-/* Memory that a row needs beside its line; begin with all zero, free headers at the end. */
+/* Memory that a row needs beside its line; begin with all zero, free headers.data at the end. */
 typedef struct OutboxLine
 {
-	char	   *headers;
-	size_t		headers_size;
+	OutboxBuffer headers;
 	bool		published;		/* false: a dead letter, or discarded */
 } OutboxLine;
 

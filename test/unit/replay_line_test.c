@@ -86,7 +86,7 @@ test_lines(void)
 	ok(read_line("{\"position\":1.5," ID "," NAMES ",\"payload_kind\":\"j\",\"payload\":\"1\"}", &copy) != NULL, "half a position");
 	ok(read_line("{\"position\":1,\"event_id\":\"0123456789abcdef0123456789abcdef\"," NAMES ",\"payload_kind\":\"j\",\"payload\":\"1\"}", &copy) != NULL, "an id without dashes");
 	free(copy);
-	free(line.headers);
+	free(line.headers.data);
 }
 
 static void
