@@ -10,8 +10,6 @@
 
 #include <string.h>
 
-#include <openssl/evp.h>
-
 #include "history/replay_filter.h"
 #include "wire/encode.h"
 #include "wire/json.h"
@@ -27,28 +25,6 @@ typedef struct Parts
 	char	   *hex;			/* of a query of ours to ClickHouse: the payload, if it is bytes */
 	size_t		hex_len;
 } Parts;
-
-/* Decoded in place. Returns the length, -1: it isn't base64. */
-static int
-decode_base64(char *text, size_t len)
-{
-	unsigned char bytes[768];
-	size_t		padding = 0;
-
-	while (padding < 2 && padding < len && text[len - 1 - padding] == '=')
-		padding++;
-	/* OpenSSL takes "=" anywhere for a zero, and drops white space at the ends, which leaves a piece short. */
-	if (len % 4 != 0 || memchr(text, '=', len - padding) != NULL)
-		return -1;
-	for (size_t at = 0, piece; at < len; at += piece)
-	{
-		piece = len - at < sizeof(bytes) / 3 * 4 ? len - at : sizeof(bytes) / 3 * 4;
-		if (EVP_DecodeBlock(bytes, (unsigned char *) text + at, (int) piece) != (int) (piece / 4 * 3))
-			return -1;
-		memcpy(text + at / 4 * 3, bytes, piece / 4 * 3);
-	}
-	return (int) (len / 4 * 3 - padding);
-}
 
 /* Decoded in place. Returns the length, -1: it isn't hexadecimal. */
 static int
@@ -216,7 +192,7 @@ outbox_replay_line_read(OutboxLine *line, char *text, size_t len, OutboxRow *row
 		if (row->payload_len < 0)
 			return "its payload is not hexadecimal";
 	}
-	else if (row->payload_kind == PAYLOAD_BYTES && (row->payload_len = decode_base64((char *) row->payload, (size_t) row->payload_len)) < 0)
+	else if (row->payload_kind == PAYLOAD_BYTES && (row->payload_len = outbox_decode_base64((char *) row->payload, (size_t) row->payload_len)) < 0)
 		return "its payload is not base64";
 	return NULL;
 }

@@ -1,6 +1,6 @@
 /*
  * buffer.c
- *	  A text that grows with malloc, and what is written into one. Pure logic.
+ *	  A text that grows with malloc, what is written into one, and base64. Pure logic.
  */
 #include "wire/buffer.h"
 
@@ -114,4 +114,26 @@ outbox_buffer_put_base64(OutboxBuffer *buffer, const char *bytes, size_t length)
 	EVP_EncodeBlock((unsigned char *) out + 1, (const unsigned char *) bytes, (int) length);
 	out[size - 1] = '"';
 	buffer->length += size;
+}
+
+/* Decoded in place. Returns the length, -1: it isn't base64. */
+int
+outbox_decode_base64(char *text, size_t len)
+{
+	unsigned char bytes[768];
+	size_t		padding = 0;
+
+	while (padding < 2 && padding < len && text[len - 1 - padding] == '=')
+		padding++;
+	/* OpenSSL takes "=" anywhere for a zero, and drops white space at the ends, which leaves a piece short. */
+	if (len % 4 != 0 || memchr(text, '=', len - padding) != NULL)
+		return -1;
+	for (size_t at = 0, piece; at < len; at += piece)
+	{
+		piece = len - at < sizeof(bytes) / 3 * 4 ? len - at : sizeof(bytes) / 3 * 4;
+		if (EVP_DecodeBlock(bytes, (unsigned char *) text + at, (int) piece) != (int) (piece / 4 * 3))
+			return -1;
+		memcpy(text + at / 4 * 3, bytes, piece / 4 * 3);
+	}
+	return (int) (len / 4 * 3 - padding);
 }

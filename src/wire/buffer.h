@@ -25,5 +25,6 @@ extern void outbox_buffer_put_integer(OutboxBuffer *buffer, int64_t value);
 extern void outbox_buffer_put_escaped(OutboxBuffer *buffer, const char *text, size_t length, const char (*escape)[8]);
 extern void outbox_buffer_put_json(OutboxBuffer *buffer, const char *text, size_t length);
 extern void outbox_buffer_put_base64(OutboxBuffer *buffer, const char *bytes, size_t length);
+extern int outbox_decode_base64(char *text, size_t len);
 
 #endif /* OUTBOX_BUFFER_H */

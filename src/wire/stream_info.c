@@ -5,12 +5,17 @@
  * libnats has readers of its own, but each of its versions knows only the fields
  * of the servers of its time.
  */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE				/* memmem */
+#endif
+
 #include "wire/stream_info.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "wire/buffer.h"
 #include "wire/json.h"
 #include "wire/subject.h"
 
@@ -277,34 +282,13 @@ outbox_stream_time_ns(const char *text)
 	return (((days * 24 + digits(text + 11, 2)) * 60 + digits(text + 14, 2)) * 60 + digits(text + 17, 2)) * 1000000000 + fraction;
 }
 
-/* Decodes in place, up to the first character that is no digit of base64. A NUL becomes a space. */
-static void
-decode_base64(char *text)
-{
-	static const char alphabet[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-	const char *digit;
-	char *out = text;
-	uint32_t bits = 0;
-	int count = 0;
-
-	for (; *text != '\0' && (digit = strchr(alphabet, *text)) != NULL; text++)
-	{
-		bits = (bits & 0xff) << 6 | (uint32_t) (digit - alphabet);
-		count += 6;
-		if (count < 8)
-			continue;
-		count -= 8;
-		*out++ = (char) ((bits >> count & 0xff) != 0 ? bits >> count & 0xff : ' ');
-	}
-	*out = '\0';
-}
-
 bool
 outbox_stored_message_lacks(const char *text, size_t len, const char *id)
 {
 	OutboxJson answer;
 	OutboxJson value;
 	char *headers;
+	int size = -1;
 	bool lacks;
 
 	if (!begin(&answer, text, len) || number(member(answer, "message"), "seq") == 0)
@@ -313,12 +297,9 @@ outbox_stored_message_lacks(const char *text, size_t len, const char *id)
 	if (value.failed)
 		return true;
 	headers = malloc(len);
-	lacks = headers != NULL && outbox_json_copy_string(&value, headers, len);
-	if (lacks)
-	{
-		decode_base64(headers);
-		lacks = strstr(headers, id) == NULL;
-	}
+	if (headers != NULL && outbox_json_copy_string(&value, headers, len))
+		size = outbox_decode_base64(headers, strlen(headers));
+	lacks = size >= 0 && memmem(headers, (size_t) size, id, strlen(id)) == NULL;
 	free(headers);
 	return lacks;
 }

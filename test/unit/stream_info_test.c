@@ -78,6 +78,7 @@ test_stored_messages(void)
 	ok(!lacks(message, "abc") && lacks(message, "abd"), "a message is known by the id in its headers");
 	ok(lacks("{\"message\":{\"seq\":7}}", "abc"), "one without headers is another message");
 	ok(!lacks("{\"error\":{\"err_code\":10037}}", "abc") && !lacks("{\"message\":{\"seq\":7", "abc"), "an error or a broken answer proves nothing");
+	ok(!lacks("{\"message\":{\"seq\":7,\"hdrs\":\"?\"}}", "abc"), "nor do headers that are not base64");
 }
 
 static OutboxStreamExtent
