@@ -13,7 +13,6 @@
 #include "storage/latch.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
-#include "utils/fmgrprotos.h"
 #include "utils/jsonb.h"
 
 #include "relay/audit.h"
@@ -205,25 +204,12 @@ wait_for_events(OutboxRelay *relay, int64 until)
 	outbox_membership_renew(relay);
 }
 
-static int64
-interval_us(Interval *interval, const char *name)
-{
-	Datum		start = TimestampTzGetDatum(GetCurrentTimestamp());
-	TimestampTz	end = DatumGetTimestampTz(DirectFunctionCall2(timestamptz_pl_interval, start, IntervalPGetDatum(interval)));
-
-	if (end < DatumGetTimestampTz(start))
-		ereport(ERROR,
-				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
-				 errmsg("%s must not be negative", name)));
-	return end - DatumGetTimestampTz(start);
-}
-
 /* outbox.claim(max_events integer, wait interval) */
 Datum
 outbox_claim(PG_FUNCTION_ARGS)
 {
 	int			max = PG_GETARG_INT32(0);
-	int64		until = outbox_clock_now() + interval_us(PG_GETARG_INTERVAL_P(1), "wait");
+	int64		until = outbox_clock_deadline(PG_GETARG_INTERVAL_P(1), "wait");
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxRelay *relay;
 

@@ -6,13 +6,11 @@
 
 #include "access/xact.h"
 #include "access/xlog.h"
-#include "common/int.h"
 #include "executor/spi.h"
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "pgstat.h"
 #include "storage/latch.h"
-#include "utils/fmgrprotos.h"
 #include "utils/snapmgr.h"
 
 #include "log/database.h"
@@ -70,22 +68,6 @@ nothing_is_retried(bool *own)
 	return nothing;
 }
 
-/* By outbox_clock_now(). */
-static int64
-deadline(Interval *timeout)
-{
-	Datum		now = TimestampTzGetDatum(GetCurrentTimestamp());
-	TimestampTz	result = DatumGetTimestampTz(DirectFunctionCall2(timestamptz_pl_interval, now, IntervalPGetDatum(timeout)));
-
-	if (result < DatumGetTimestampTz(now))
-		ereport(ERROR,
-				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
-				 errmsg("timeout must not be negative")));
-	if (pg_sub_s64_overflow(result, DatumGetTimestampTz(now) - outbox_clock_now(), &result))
-		return PG_INT64_MAX;
-	return result;
-}
-
 /*
  * outbox.flush(timeout interval): waits until everything that was committed
  * before the call is published or a dead letter. False: not within the timeout.
@@ -93,7 +75,7 @@ deadline(Interval *timeout)
 Datum
 outbox_flush(PG_FUNCTION_ARGS)
 {
-	int64		until = deadline(PG_GETARG_INTERVAL_P(0));
+	int64		until = outbox_clock_deadline(PG_GETARG_INTERVAL_P(0), "timeout");
 	OutboxDatabase *database;
 	uint64		call;
 	int64		end;

@@ -69,16 +69,6 @@ typedef struct Job
 /* What was in the way of the range, for outbox.archive_troubles; empty: nothing. */
 static StringInfoData trouble;
 
-/* A transaction of the job; the extension's end ends it. */
-static void
-begin(const Job *job)
-{
-	if (!outbox_retire_begin(job->retention))
-		ereport(ERROR,
-				(errcode(ERRCODE_UNDEFINED_OBJECT),
-				 errmsg("extension \"%s\" has gone", OUTBOX_EXTENSION)));
-}
-
 /* ----------------------------------------------------------- outbox.archives */
 
 /* What the job comes to. state: w, d. */
@@ -163,7 +153,7 @@ forget_others(const Job *job)
 	Datum		values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), Int64GetDatum(job->id)};
 	List	   *files = NIL;
 
-	begin(job);
+	outbox_retire_must_begin(job->retention);
 	outbox_retire_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
 					  " WHERE o.range = $1 AND o.kind = $2 AND o.id <> $3 AND o.file IS NOT NULL AND o.removed_at IS NULL AND " WRITTEN_HERE
 					  " AND o.sha256 IS DISTINCT FROM a.sha256 AND (o.destination, o.file) IS DISTINCT FROM (a.destination, a.file)",
@@ -250,7 +240,7 @@ is_file_there(const Job *job)
 	Datum		values[] = {Int64GetDatum(job->archived->range)};
 	bool		there = true;
 
-	begin(job);
+	outbox_retire_must_begin(job->retention);
 	outbox_retire_run("SELECT destination || '/' || file, sha256 FROM outbox.archives"
 					  " WHERE range = $1 AND kind = 'f' AND state = 'd' AND file IS NOT NULL AND removed_at IS NULL",
 					  lengthof(types), types, values);
@@ -295,7 +285,7 @@ publish(Job *job, ArchiveWriter *writer)
 
 	fill_manifest(job);
 	OUTBOX_TEST_POINT("archive-written");
-	begin(job);
+	outbox_retire_must_begin(job->retention);
 	name_previous(job);
 	replace = is_known(job);
 	note(job, 'w');
@@ -304,7 +294,7 @@ publish(Job *job, ArchiveWriter *writer)
 	if (!outbox_archive_publish(writer, &job->manifest, replace, &error))
 		outbox_archive_raise(NULL, &error);
 	OUTBOX_TEST_POINT("archive-named");
-	begin(job);
+	outbox_retire_must_begin(job->retention);
 	outbox_retire_run(psprintf("UPDATE outbox.archives SET state = 'd', archived_at = pg_catalog.clock_timestamp() WHERE id = %lld", (long long) job->id),
 					  0, NULL, NULL);
 	outbox_retire_commit();
@@ -373,7 +363,7 @@ run_job(Job *job)
 	}
 	if (done && job->id == 0)
 	{
-		begin(job);
+		outbox_retire_must_begin(job->retention);
 		note(job, 'd');
 		outbox_retire_commit();
 	}

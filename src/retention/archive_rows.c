@@ -28,7 +28,6 @@
 #include "log/log_scan.h"
 #include "log/ring.h"
 #include "runtime/clock.h"
-#include "runtime/extension.h"
 #include "runtime/live_traffic.h"
 #include "runtime/worker.h"
 
@@ -349,10 +348,7 @@ outbox_archive_rows_next(OutboxArchiveRows *rows)
 	make_room(&batch);
 	while (rows->buffer.length == 0 && !rows->at_end && !rows->changed)
 	{
-		if (!outbox_retire_begin(rows->retention))
-			ereport(ERROR,
-					(errcode(ERRCODE_UNDEFINED_OBJECT),
-					 errmsg("extension \"%s\" has gone", OUTBOX_EXTENSION)));
+		outbox_retire_must_begin(rows->retention);
 		open_scans(&batch);
 		read_batch(&batch);
 		close_scans(&batch);

@@ -22,7 +22,6 @@
 #include "history/archive_http.h"
 #include "history/clickhouse.h"
 #include "runtime/clock.h"
-#include "runtime/extension.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
@@ -258,10 +257,7 @@ next_question(const Check *check, int64 *position, StringInfo query)
 	MemoryContext caller = CurrentMemoryContext;
 	int64		count;
 
-	if (!outbox_retire_begin(check->rows->retention))
-		ereport(ERROR,
-				(errcode(ERRCODE_UNDEFINED_OBJECT),
-				 errmsg("extension \"%s\" has gone", OUTBOX_EXTENSION)));
+	outbox_retire_must_begin(check->rows->retention);
 	outbox_retire_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
 							   " || to_char(created_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')), ',')"
 							   " FROM (SELECT position, event_id, created_at FROM outbox.log_%d"

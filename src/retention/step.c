@@ -18,6 +18,15 @@ outbox_retire_begin(const OutboxRetention *retention)
 }
 
 void
+outbox_retire_must_begin(const OutboxRetention *retention)
+{
+	if (!outbox_retire_begin(retention))
+		ereport(ERROR,
+				(errcode(ERRCODE_UNDEFINED_OBJECT),
+				 errmsg("extension \"%s\" has gone", OUTBOX_EXTENSION)));
+}
+
+void
 outbox_retire_commit(void)
 {
 	SPI_finish();

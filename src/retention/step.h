@@ -25,6 +25,9 @@ extern bool outbox_retire_begin(const OutboxRetention *retention);
 extern void outbox_retire_commit(void);
 extern void outbox_retire_give_up(void);
 
+/* Begins one, and raises an error if the extension is gone. */
+extern void outbox_retire_must_begin(const OutboxRetention *retention);
+
 /* Inside of one: runs a statement with parameters of these types; the number of rows is in SPI_processed. */
 extern void outbox_retire_run(const char *query, int count, Oid *types, Datum *values);
 

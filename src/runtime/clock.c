@@ -13,6 +13,7 @@
 #include <time.h>
 
 #include "common/int.h"
+#include "utils/fmgrprotos.h"
 
 #ifndef CLOCK_BOOTTIME
 #define CLOCK_BOOTTIME CLOCK_MONOTONIC
@@ -71,5 +72,21 @@ outbox_clock_timestamp(int64 time)
 		(void) outbox_clock_was_set();
 	if (time == PG_INT64_MAX || pg_add_s64_overflow(time, distance, &result) || !IS_VALID_TIMESTAMP(result))
 		return DT_NOEND;
+	return result;
+}
+
+/* The time on this clock when an interval has passed from now. The name is that of the caller's argument. */
+int64
+outbox_clock_deadline(Interval *interval, const char *name)
+{
+	Datum		now = TimestampTzGetDatum(GetCurrentTimestamp());
+	TimestampTz	result = DatumGetTimestampTz(DirectFunctionCall2(timestamptz_pl_interval, now, IntervalPGetDatum(interval)));
+
+	if (result < DatumGetTimestampTz(now))
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("%s must not be negative", name)));
+	if (pg_sub_s64_overflow(result, DatumGetTimestampTz(now) - outbox_clock_now(), &result))
+		return PG_INT64_MAX;
 	return result;
 }

@@ -12,6 +12,7 @@
 extern int64 outbox_clock_now(void);
 extern int64 outbox_clock_at(TimestampTz when);
 extern TimestampTz outbox_clock_timestamp(int64 time);
+extern int64 outbox_clock_deadline(Interval *interval, const char *name);
 extern bool outbox_clock_was_set(void);
 
 #endif /* OUTBOX_CLOCK_H */

@@ -122,6 +122,12 @@ DirectFunctionCall1Coll(PGFunction func, Oid collation, Datum arg1)
 }
 
 Datum
+timestamptz_pl_interval(PG_FUNCTION_ARGS)
+{
+	sim_fail("timestamptz_pl_interval() is called");
+}
+
+Datum
 uuid_out(PG_FUNCTION_ARGS)
 {
 	sim_fail("uuid_out() is called");
