@@ -4,8 +4,8 @@
  *
  * It must not know PostgreSQL: libcurl's
  * threads (it looks names up in one) must never meet its signal handlers, so all
- * signals are blocked around every call that may start one. It never waits; who
- * calls it does, for the sockets that it names.
+ * signals are blocked around every call that may start one. Only
+ * outbox_archive_http_wait() waits, and it starts no thread.
  *
  * What the server answers is shown in printable ASCII, and without the password.
  */
@@ -246,30 +246,8 @@ outbox_archive_http_answer(const ArchiveHttp *http)
 	return http->answer + (http->is_query ? strlen(ARCHIVE_ANSWER) : 0);
 }
 
-int
-outbox_archive_http_sockets(ArchiveHttp *http, ArchiveHttpSocket sockets[ARCHIVE_HTTP_SOCKETS], long *timeout)
+void
+outbox_archive_http_wait(ArchiveHttp *http, int milliseconds)
 {
-	fd_set		reading;
-	fd_set		writing;
-	fd_set		failing;
-	int			highest = -1;
-	int			count = 0;
-
-	FD_ZERO(&reading);
-	FD_ZERO(&writing);
-	FD_ZERO(&failing);
-	*timeout = -1;
-	(void) curl_multi_timeout(http->multi, timeout);
-	(void) curl_multi_fdset(http->multi, &reading, &writing, &failing, &highest);
-	for (int fd = 0; fd <= highest && count < ARCHIVE_HTTP_SOCKETS; fd++)
-	{
-		ArchiveHttpSocket socket = {fd, FD_ISSET(fd, &reading) != 0, FD_ISSET(fd, &writing) != 0};
-
-		if (socket.reading || socket.writing)
-			sockets[count++] = socket;
-	}
-	/* libcurl is busy with something that has no socket. */
-	if (count == 0 && (*timeout < 0 || *timeout > 100))
-		*timeout = 100;
-	return count;
+	(void) curl_multi_poll(http->multi, NULL, 0, milliseconds, NULL);
 }

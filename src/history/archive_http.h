@@ -7,8 +7,6 @@
 
 #include "history/archive_file.h"
 
-#define ARCHIVE_HTTP_SOCKETS 16
-
 /* The result of a query begins with this, which tells it from an error that came with status 200. */
 #define ARCHIVE_ANSWER "answer: "
 #define ARCHIVE_ANSWER_SIZE 600
@@ -18,17 +16,10 @@ typedef struct ArchiveHttp ArchiveHttp;
 typedef enum ArchiveHttpState
 {
 	ARCHIVE_HTTP_WANTS_MORE,	/* all that was given is on its way */
-	ARCHIVE_HTTP_WAITS,			/* for the network, see outbox_archive_http_sockets() */
+	ARCHIVE_HTTP_WAITS,			/* for the network, see outbox_archive_http_wait() */
 	ARCHIVE_HTTP_DONE,			/* the server has confirmed it all */
 	ARCHIVE_HTTP_FAILED
 } ArchiveHttpState;
-
-typedef struct ArchiveHttpSocket
-{
-	int			socket;
-	bool		reading;
-	bool		writing;
-} ArchiveHttpSocket;
 
 /*
  * Begins an INSERT of these columns into the table of a URL
@@ -43,8 +34,8 @@ extern void outbox_archive_http_give(ArchiveHttp *http, const char *rows, size_t
 /* Does what can be done without waiting. */
 extern ArchiveHttpState outbox_archive_http_step(ArchiveHttp *http, ArchiveError *error);
 
-/* What to wait for, at most *timeout milliseconds. Returns the number of sockets. */
-extern int outbox_archive_http_sockets(ArchiveHttp *http, ArchiveHttpSocket sockets[ARCHIVE_HTTP_SOCKETS], long *timeout);
+/* Waits until the next step has something to do, but no longer than this. */
+extern void outbox_archive_http_wait(ArchiveHttp *http, int milliseconds);
 
 /*
  * Returns the result of a query that is done, without ARCHIVE_ANSWER, or the answer to an INSERT that has failed.

@@ -15,8 +15,6 @@
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "pgstat.h"
-#include "storage/ipc.h"
-#include "storage/latch.h"
 #include "utils/memutils.h"
 
 #include "history/archive_http.h"
@@ -39,31 +37,19 @@
 /* This is ClickHouse's ACCESS_DENIED. */
 #define DENIED "Code: 497"
 
-#define MAX_WAIT_MS 1000L
+/* While it waits for the network, the cleaner looks so often whether it must end. */
+#define MAX_WAIT_MS 100
 
 /* ----------------------------------------------------------------- requests */
 
-/* Until a socket is ready, the latch is set, or libcurl wants to look at its clock. */
 static void
 wait_for_network(ArchiveHttp *http)
 {
-	ArchiveHttpSocket sockets[ARCHIVE_HTTP_SOCKETS];
-	WaitEventSet *set;
-	WaitEvent	event;
-	long		timeout;
-	int			count = outbox_archive_http_sockets(http, sockets, &timeout);
-
-	set = CreateWaitEventSet(OUTBOX_WAIT_SET_OWNER, ARCHIVE_HTTP_SOCKETS + 2);
-	AddWaitEventToSet(set, WL_LATCH_SET, PGINVALID_SOCKET, MyLatch, NULL);
-	AddWaitEventToSet(set, WL_EXIT_ON_PM_DEATH, PGINVALID_SOCKET, NULL, NULL);
-	for (int i = 0; i < count; i++)
-		AddWaitEventToSet(set, (sockets[i].reading ? WL_SOCKET_READABLE : 0) | (sockets[i].writing ? WL_SOCKET_WRITEABLE : 0),
-						  sockets[i].socket, NULL, NULL);
-	if (WaitEventSetWait(set, timeout < 0 ? MAX_WAIT_MS : Min(timeout, MAX_WAIT_MS), &event, 1, PG_WAIT_EXTENSION) > 0 &&
-		event.events == WL_LATCH_SET)
-		ResetLatch(MyLatch);
-	FreeWaitEventSet(set);
-	outbox_worker_check(0);
+	pgstat_report_wait_start(PG_WAIT_EXTENSION);
+	outbox_archive_http_wait(http, MAX_WAIT_MS);
+	pgstat_report_wait_end();
+	/* This ends the process if it was told to, or if the postmaster has died. */
+	outbox_worker_pause(0, PG_WAIT_EXTENSION);
 }
 
 /* Lets the transfer go on until it wants more, or has ended. */
