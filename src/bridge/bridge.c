@@ -70,12 +70,6 @@ run(Statement *statement, const char *const *arguments)
 	return SPI_processed > 0;
 }
 
-static char *
-result(int column)
-{
-	return SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, column);
-}
-
 /* The launcher starts no further worker until a scout has looked again. */
 static void
 give_up(void)
@@ -110,13 +104,13 @@ make_request(const char *more)
 	static const char *identity = NULL;
 
 	if (identity == NULL && run(&identify, (const char *[]) {NULL}))
-		identity = MemoryContextStrdup(TopMemoryContext, result(1));
+		identity = MemoryContextStrdup(TopMemoryContext, outbox_spi_text(0, 1));
 	if (!run(&ask, (const char *[]) {identity, more, psprintf("%d", OUTBOX_PAGE_ROWS), psprintf("%d", OUTBOX_PAGE_BYTES), NULL}))
 		give_up();
 	MemoryContextReset(request_context);
-	conninfo = MemoryContextStrdup(request_context, result(1));
-	request = MemoryContextStrdup(request_context, result(2));
-	is_full = result(3)[0] == 't';
+	conninfo = MemoryContextStrdup(request_context, outbox_spi_text(0, 1));
+	request = MemoryContextStrdup(request_context, outbox_spi_text(0, 2));
+	is_full = outbox_spi_text(0, 3)[0] == 't';
 }
 
 /* Commits the page and its cursor. Returns whether the next request should follow at once. */
@@ -129,13 +123,13 @@ store_page(const char *answer)
 	begin();
 	(void) run(&parse, (const char *[]) {answer, NULL});
 
-	int64 above = pg_strtoint64(result(1));
-	int64 reserved = pg_strtoint64(result(2));
-	bool rereads = result(3)[0] == 't';
-	bool has_more = result(4)[0] == 't';
+	int64 above = pg_strtoint64(outbox_spi_text(0, 1));
+	int64 reserved = pg_strtoint64(outbox_spi_text(0, 2));
+	bool rereads = outbox_spi_text(0, 3)[0] == 't';
+	bool has_more = outbox_spi_text(0, 4)[0] == 't';
 
 	/* The source trims on the evidence of this transaction's snapshot, so no crash may undo what that has seen. */
-	if (result(5)[0] == 't')
+	if (outbox_spi_text(0, 5)[0] == 't')
 		ForceSyncCommit();
 	if (above > (int64) pg_atomic_read_u64(&database->max_assigned))
 		(void) outbox_position_check_origin(database, sequence, above);
@@ -144,13 +138,13 @@ store_page(const char *answer)
 
 	(void) run(&advance, (const char *[]) {conninfo, request, answer, psprintf(INT64_FORMAT, page.added), psprintf(INT64_FORMAT, page.refused), NULL});
 	/* If the positions have jumped, the next request reserves the new ones. */
-	if (result(1) == NULL || page.last_position > reserved)
+	if (outbox_spi_text(0, 1) == NULL || page.last_position > reserved)
 	{
 		AbortCurrentTransaction();
 		request = NULL;
 		return false;
 	}
-	make_request(result(1));
+	make_request(outbox_spi_text(0, 1));
 	commit();
 	return has_more && !is_full;
 }

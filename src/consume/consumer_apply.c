@@ -103,10 +103,9 @@ handler_is_usable(const Consumer *consumer)
 	static SPIPlanPtr plan = NULL;
 	Oid			types[2] = {OIDOID, TEXTOID};
 	Datum		values[2] = {ObjectIdGetDatum(GetUserId()), CStringGetTextDatum(consumer->handler)};
-	bool		isnull;
 
 	outbox_consumer_run_own(&plan, "SELECT outbox.handler_is_usable($1, $2)", 2, types, values);
-	return DatumGetBool(outbox_consumer_column(0, 1, &isnull));
+	return DatumGetBool(outbox_spi_value(0, 1));
 }
 
 /* The current error, taken over; context: where its text shall live. */

@@ -21,13 +21,12 @@ outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued
 	ArrayBuildState *keys = initArrayResult(INT8OID, CurrentMemoryContext, false);
 	Oid types[2] = {INT4OID, INT8ARRAYOID};
 	Datum values[2] = {Int32GetDatum(consumer->id)};
-	bool isnull;
 
 	for (const QueuedMessage *at = queued; at != NULL && keys->nelems < count; at = at->next)
 		(void) accumArrayResult(keys, Int64GetDatum((int64) at->key), false, INT8OID, CurrentMemoryContext);
 	values[1] = makeArrayResult(keys, CurrentMemoryContext);
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_count_free($1, $2)", 2, types, values);
-	for (int i = DatumGetInt32(outbox_consumer_column(0, 1, &isnull)); i > 0 && queued != NULL; i--)
+	for (int i = DatumGetInt32(outbox_spi_value(0, 1)); i > 0 && queued != NULL; i--)
 		queued = queued->next;
 	return queued == NULL ? PG_UINT64_MAX : queued->sequence;
 }
@@ -39,7 +38,6 @@ outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const
 	Oid types[6] = {INT4OID, consumer->message_type, INT8OID, INT4OID, TEXTOID, TEXTOID};
 	Datum values[6] = {Int32GetDatum(consumer->id), item->value, Int64GetDatum((int64) item->message->key), Int32GetDatum(attempts),
 					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
-	bool isnull;
 
 	/* The inbox takes it as if it were done, so that a repetition is a duplicate. */
 	outbox_consumer_accept(consumer, item, 1);
@@ -48,7 +46,7 @@ outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const
 	consumer->holds = true;
 	consumer->retry_at = 0;
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_set_aside($1, $2, $3, $4, $5, $6)", 6, types, values);
-	return DatumGetBool(outbox_consumer_column(0, 1, &isnull)) ? PARKED : HELD;
+	return DatumGetBool(outbox_spi_value(0, 1)) ? PARKED : HELD;
 }
 
 bool
@@ -59,19 +57,18 @@ outbox_consumer_next_retry(Consumer *consumer, int64 *id)
 	static int64 reviewed = -1;
 	Oid types[2] = {INT4OID, BOOLOID};
 	Datum values[2] = {Int32GetDatum(consumer->id), BoolGetDatum(reviewed != consumer->parked_seen)};
-	bool isnull;
-	int64 delay;
+	bool found;
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
 	outbox_consumer_run_own(&plan, "SELECT n.holds, n.delay_us, n.id, n.has_room FROM outbox.consumer_next_retry($1, $2) n", 2, types, values);
-	consumer->holds = DatumGetBool(outbox_consumer_column(0, 1, &isnull));
-	consumer->has_room = DatumGetBool(outbox_consumer_column(0, 4, &isnull));
-	delay = DatumGetInt64(outbox_consumer_column(0, 2, &isnull));
-	consumer->retry_at = isnull ? PG_INT64_MAX : outbox_clock_now() + delay;
-	*id = DatumGetInt64(outbox_consumer_column(0, 3, &isnull));
+	consumer->holds = DatumGetBool(outbox_spi_value(0, 1));
+	consumer->has_room = DatumGetBool(outbox_spi_value(0, 4));
+	consumer->retry_at = outbox_spi_is_null(0, 2) ? PG_INT64_MAX : outbox_clock_now() + DatumGetInt64(outbox_spi_value(0, 2));
+	found = !outbox_spi_is_null(0, 3);
+	*id = DatumGetInt64(outbox_spi_value(0, 3));
 	outbox_consumer_commit();
 	reviewed = consumer->parked_seen;
-	return !isnull;
+	return found;
 }
 
 bool
@@ -80,13 +77,12 @@ outbox_consumer_read_retry(int64 id, Datum *message)
 	static SPIPlanPtr plan = NULL;
 	Oid type = INT8OID;
 	Datum value = Int64GetDatum(id);
-	bool isnull;
 
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retry_message($1)", 1, &type, &value);
-	value = outbox_consumer_column(0, 1, &isnull);
-	if (!isnull)
-		*message = datumCopy(value, false, -1);
-	return !isnull;
+	if (outbox_spi_is_null(0, 1))
+		return false;
+	*message = datumCopy(outbox_spi_value(0, 1), false, -1);
+	return true;
 }
 
 int64
@@ -95,8 +91,7 @@ outbox_consumer_record_retry(int64 id, const OutboxConsumerFailure *failure)
 	static SPIPlanPtr plan = NULL;
 	Oid types[4] = {INT8OID, BOOLOID, TEXTOID, TEXTOID};
 	Datum values[4] = {Int64GetDatum(id), BoolGetDatum(failure->counted), CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
-	bool isnull;
 
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retried($1, $2, NULLIF($3, ''), $4)", 4, types, values);
-	return DatumGetInt64(outbox_consumer_column(0, 1, &isnull));
+	return DatumGetInt64(outbox_spi_value(0, 1));
 }

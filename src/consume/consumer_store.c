@@ -24,7 +24,6 @@
 #include "utils/timestamp.h"
 
 #include "consume/consumer_event.h"
-#include "log/catalog.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 
@@ -118,18 +117,11 @@ outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *typ
 	become_role(&saved);
 }
 
-Datum
-outbox_consumer_column(int row, int number, bool *isnull)
-{
-	return SPI_getbinval(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, number, isnull);
-}
-
 /* A copy in TopMemoryContext. */
 static char *
 text_column(int number)
 {
-	bool		isnull;
-	char	   *value = TextDatumGetCString(outbox_consumer_column(0, number, &isnull));
+	char	   *value = TextDatumGetCString(outbox_spi_value(0, number));
 
 	return MemoryContextStrdup(TopMemoryContext, value);
 }
@@ -185,14 +177,13 @@ void
 outbox_consumer_accept(const Consumer *consumer, Handled *items, int count)
 {
 	static SPIPlanPtr plan = NULL;
-	bool		isnull;
 
 	for (int i = 0; i < count; i++)
 		items[i].result = was_accepted_formerly(consumer, items[i].message->message, DatumGetUUIDP(event_id_of(&items[i]))) ? DUPLICATE : APPLIED;
 	run_on_inbox(&plan, "SELECT unnest(outbox.inbox_accept_many($1, $2))", consumer, items, count);
 	for (int i = 0, row = 0; i < count; i++)
 	{
-		if (items[i].result == APPLIED && !DatumGetBool(outbox_consumer_column(row++, 1, &isnull)))
+		if (items[i].result == APPLIED && !DatumGetBool(outbox_spi_value(row++, 1)))
 			items[i].result = DUPLICATE;
 	}
 }
@@ -271,7 +262,6 @@ load_attempts(const Consumer *consumer)
 	static SPIPlanPtr plan = NULL;
 	Oid			type = INT4OID;
 	Datum		value = Int32GetDatum(consumer->id);
-	bool		isnull;
 
 	outbox_consumer_run_own(&plan, "SELECT f.stream_sequence, f.attempts FROM outbox.subscription_failure f WHERE f.subscription = $1", 1, &type, &value);
 	if (attempts != NULL)
@@ -280,8 +270,8 @@ load_attempts(const Consumer *consumer)
 	attempts = MemoryContextAlloc(TopMemoryContext, (attempts_count + 1) * sizeof(Attempts));
 	for (int i = 0; i < attempts_count; i++)
 	{
-		attempts[i].sequence = (uint64) DatumGetInt64(outbox_consumer_column(i, 1, &isnull));
-		attempts[i].attempts = DatumGetInt32(outbox_consumer_column(i, 2, &isnull));
+		attempts[i].sequence = (uint64) DatumGetInt64(outbox_spi_value(i, 1));
+		attempts[i].attempts = DatumGetInt32(outbox_spi_value(i, 2));
 	}
 }
 
@@ -292,7 +282,6 @@ load_account(Consumer *consumer)
 	ConsumerAccount *account = &consumer->account;
 	Oid			type = INT4OID;
 	Datum		value = Int32GetDatum(consumer->id);
-	bool		isnull;
 
 	outbox_consumer_run_own(&plan, "SELECT o.sequence FROM outbox.subscription_position p, pg_catalog.unnest(p.open) o(sequence) WHERE p.subscription = $1 ORDER BY 1",
 							1, &type, &value);
@@ -301,7 +290,7 @@ load_account(Consumer *consumer)
 	*account = (ConsumerAccount) {.awaited_count = (int) SPI_processed};
 	account->awaited = MemoryContextAlloc(TopMemoryContext, (account->awaited_count + 1) * sizeof(uint64));
 	for (int i = 0; i < account->awaited_count; i++)
-		account->awaited[i] = (uint64) DatumGetInt64(outbox_consumer_column(i, 1, &isnull));
+		account->awaited[i] = (uint64) DatumGetInt64(outbox_spi_value(i, 1));
 }
 
 int
@@ -326,8 +315,6 @@ want_durable_commits(void)
 static void
 read_subscription(Consumer *consumer)
 {
-	bool		isnull;
-
 	consumer->stream = text_column(1);
 	consumer->durable = text_column(2);
 	consumer->subject = text_column(3);
@@ -335,12 +322,12 @@ read_subscription(Consumer *consumer)
 	consumer->handler = text_column(4);
 	consumer->name = text_column(5);
 	consumer->inbox_name = text_column(12);
-	consumer->skip_markers = DatumGetBool(outbox_consumer_column(0, 13, &isnull));
-	consumer->ordered = DatumGetBool(outbox_consumer_column(0, 6, &isnull));
-	consumer->max_attempts = DatumGetInt32(outbox_consumer_column(0, 7, &isnull));
-	consumer->ack_wait_ms = DatumGetInt32(outbox_consumer_column(0, 8, &isnull));
-	consumer->batch_size = DatumGetInt32(outbox_consumer_column(0, 9, &isnull));
-	consumer->message_type = DatumGetObjectId(outbox_consumer_column(0, 10, &isnull));
+	consumer->skip_markers = DatumGetBool(outbox_spi_value(0, 13));
+	consumer->ordered = DatumGetBool(outbox_spi_value(0, 6));
+	consumer->max_attempts = DatumGetInt32(outbox_spi_value(0, 7));
+	consumer->ack_wait_ms = DatumGetInt32(outbox_spi_value(0, 8));
+	consumer->batch_size = DatumGetInt32(outbox_spi_value(0, 9));
+	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
 }
 
 bool
@@ -350,7 +337,6 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	static SPIPlanPtr position_plan = NULL;
 	Oid			types[2] = {INT4OID, INT4OID};
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
-	bool		isnull;
 
 	want_durable_commits();
 	if (!outbox_consumer_begin(consumer))
@@ -367,19 +353,19 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	}
 	if (consumer->name == NULL)
 		read_subscription(consumer);
-	consumer->from_time = DatumGetTimestampTz(outbox_consumer_column(0, 11, &isnull));
-	config->start_new = !isnull;
+	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
+	config->start_new = !outbox_spi_is_null(0, 11);
 	outbox_consumer_run_own(&position_plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns FROM outbox.subscription_position p WHERE p.subscription = $1",
 							1, types, values);
 	config->has_position = SPI_processed > 0;
 	if (config->has_position)
 	{
-		config->stream_created_ns = DatumGetInt64(outbox_consumer_column(0, 1, &isnull));
-		config->position = (uint64) DatumGetInt64(outbox_consumer_column(0, 2, &isnull));
-		config->reached = (uint64) DatumGetInt64(outbox_consumer_column(0, 3, &isnull));
-		config->delivery = (uint64) DatumGetInt64(outbox_consumer_column(0, 4, &isnull));
-		config->mark.sequence = (uint64) DatumGetInt64(outbox_consumer_column(0, 5, &isnull));
-		config->mark.stored_ns = DatumGetInt64(outbox_consumer_column(0, 6, &isnull));
+		config->stream_created_ns = DatumGetInt64(outbox_spi_value(0, 1));
+		config->position = (uint64) DatumGetInt64(outbox_spi_value(0, 2));
+		config->reached = (uint64) DatumGetInt64(outbox_spi_value(0, 3));
+		config->delivery = (uint64) DatumGetInt64(outbox_spi_value(0, 4));
+		config->mark.sequence = (uint64) DatumGetInt64(outbox_spi_value(0, 5));
+		config->mark.stored_ns = DatumGetInt64(outbox_spi_value(0, 6));
 	}
 	load_attempts(consumer);
 	load_account(consumer);

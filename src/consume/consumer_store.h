@@ -6,6 +6,7 @@
 #define OUTBOX_CONSUMER_STORE_H
 
 #include "consume/consumer.h"
+#include "log/catalog.h"
 
 #include "executor/spi.h"
 
@@ -48,7 +49,6 @@ extern bool outbox_consumer_lock(const Consumer *consumer);
 
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
-extern Datum outbox_consumer_column(int row, int number, bool *isnull);
 
 /* Puts the events into the inbox, and sets each result to APPLIED or DUPLICATE. unaccept takes the new ones out again. */
 extern void outbox_consumer_accept(const Consumer *consumer, Handled *items, int count);

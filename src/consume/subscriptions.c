@@ -381,17 +381,15 @@ forget_others(OutboxDatabase *database, const Row *rows, int count)
 }
 
 static void
-read_row(Row *row, HeapTuple tuple, TupleDesc desc, const char *forbidden)
+read_row(Row *row, int number, const char *forbidden)
 {
-	bool		isnull;
 	bool		paused;
 
-	row->id = DatumGetInt32(SPI_getbinval(tuple, desc, 1, &isnull));
-	row->revision = DatumGetInt32(SPI_getbinval(tuple, desc, 2, &isnull));
-	row->role = DatumGetObjectId(SPI_getbinval(tuple, desc, 3, &isnull));
-	if (isnull)
-		row->role = InvalidOid;
-	paused = DatumGetBool(SPI_getbinval(tuple, desc, 4, &isnull));
+	row->id = DatumGetInt32(outbox_spi_value(number, 1));
+	row->revision = DatumGetInt32(outbox_spi_value(number, 2));
+	/* NULL is read as InvalidOid. */
+	row->role = DatumGetObjectId(outbox_spi_value(number, 3));
+	paused = DatumGetBool(outbox_spi_value(number, 4));
 	row->wanted = !paused && forbidden == NULL && OidIsValid(row->role);
 	/* A paused subscription has no worker that would clear an earlier reason. */
 	row->trouble = paused ? "" : NULL;
@@ -416,14 +414,13 @@ read_table(OutboxDatabase *database)
 	else if (standing == OUTBOX_STANDING_OTHER_VERSION)
 		forbidden = psprintf("version mismatch: %s", reason);
 	outbox_spi_connect();
-	if (SPI_execute("SELECT s.id, s.revision, r.oid, s.paused FROM outbox.subscription s"
+	outbox_spi_read("SELECT s.id, s.revision, r.oid, s.paused FROM outbox.subscription s"
 					" LEFT JOIN pg_catalog.pg_roles r ON r.rolname = s.run_as AND r.rolcanlogin ORDER BY s.id",
-					true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.subscription");
+					0, NULL, NULL);
 	count = (int) SPI_processed;
 	rows = palloc(sizeof(Row) * (count + 1));
 	for (int i = 0; i < count; i++)
-		read_row(&rows[i], SPI_tuptable->vals[i], SPI_tuptable->tupdesc, forbidden);
+		read_row(&rows[i], i, forbidden);
 	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
 	forget_others(database, rows, count);
 	for (int i = 0; i < count; i++)

@@ -176,14 +176,12 @@ lock_one(pg_uuid_t *id, bool *more)
 	/* What a copy of the database has brought along isn't its own. */
 	if (outbox_standing(reason) != OUTBOX_STANDING_GOOD || outbox_config_forbids(OUTBOX_WORK_PUBLISH, NULL))
 		return false;
-	if (SPI_execute("SELECT j.batch_id FROM outbox.replay_job j WHERE j.state IN ('queued', 'running')"
+	outbox_spi_read("SELECT j.batch_id FROM outbox.replay_job j WHERE j.state IN ('queued', 'running')"
 					" ORDER BY j.requested_at, j.batch_id",
-					true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read the replays");
+					0, NULL, NULL);
 	for (uint64 i = 0; i < SPI_processed && !*more; i++)
 	{
-		bool		isnull;
-		pg_uuid_t  *candidate = DatumGetUUIDP(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
+		pg_uuid_t  *candidate = DatumGetUUIDP(outbox_spi_value(i, 1));
 		LOCKTAG		tag;
 
 		set_tag(&tag, candidate);
@@ -209,12 +207,11 @@ outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job)
 	Datum		values[1] = {UUIDPGetDatum(id)};
 	MemoryContext spi;
 
-	if (SPI_execute_with_args("UPDATE outbox.replay_job j SET state = 'running', runs = runs + 1, started_at = pg_catalog.clock_timestamp(),"
-							  " updated_at = pg_catalog.clock_timestamp(), run_done = done, last_error = NULL, finished_at = NULL"
-							  " WHERE batch_id = $1 AND state IN ('queued', 'running')"
-							  " RETURNING " COLUMNS ", CASE WHEN source = 'query' THEN outbox.replay_query(j) END AS query",
-							  1, types, values, NULL, false, 0) != SPI_OK_UPDATE_RETURNING)
-		elog(ERROR, "could not take up a replay");
+	outbox_spi_run("UPDATE outbox.replay_job j SET state = 'running', runs = runs + 1, started_at = pg_catalog.clock_timestamp(),"
+				   " updated_at = pg_catalog.clock_timestamp(), run_done = done, last_error = NULL, finished_at = NULL"
+				   " WHERE batch_id = $1 AND state IN ('queued', 'running')"
+				   " RETURNING " COLUMNS ", CASE WHEN source = 'query' THEN outbox.replay_query(j) END AS query",
+				   1, types, values);
 	if (SPI_processed == 0)
 		return false;
 	spi = MemoryContextSwitchTo(TopMemoryContext);
@@ -271,8 +268,7 @@ write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, co
 			 " state = CASE WHEN state = 'running' THEN $9 ELSE state END"
 			 " WHERE batch_id = (SELECT j.batch_id FROM outbox.replay_job j WHERE j.batch_id = $1 FOR UPDATE%s)",
 			 wait ? "" : " SKIP LOCKED");
-	if (SPI_execute_with_args(query, 9, types, values, nulls, false, 0) != SPI_OK_UPDATE)
-		elog(ERROR, "could not record the progress of a replay");
+	outbox_spi_execute(query, 9, types, values, nulls, false, 0);
 }
 
 /* Inside SPI. */
@@ -281,15 +277,13 @@ read_word(const OutboxReplayJob *job)
 {
 	Oid			types[1] = {UUIDOID};
 	Datum		values[1] = {UUIDPGetDatum(&job->batch_id)};
-	bool		isnull;
 
-	if (SPI_execute_with_args("SELECT EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL)"
-							  " FROM outbox.replay_job j WHERE j.batch_id = $1 AND j.state = 'running'",
-							  1, types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read the state of a replay");
+	outbox_spi_run("SELECT EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL)"
+				   " FROM outbox.replay_job j WHERE j.batch_id = $1 AND j.state = 'running'",
+				   1, types, values);
 	if (SPI_processed == 0)
 		return OUTBOX_REPLAY_CEASE;
-	return DatumGetBool(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull)) ? OUTBOX_REPLAY_WAIT : OUTBOX_REPLAY_GO_ON;
+	return DatumGetBool(outbox_spi_value(0, 1)) ? OUTBOX_REPLAY_WAIT : OUTBOX_REPLAY_GO_ON;
 }
 
 /* Records the progress, and asks whether to go on. */
@@ -320,15 +314,14 @@ outbox_replay_count(const OutboxReplayJob *job)
 {
 	Oid			types[1] = {UUIDOID};
 	Datum		values[1] = {UUIDPGetDatum(&job->batch_id)};
-	bool		isnull;
 	int64		count;
 
 	outbox_replay_begin();
-	if (SPI_execute_with_args("SELECT s.events FROM outbox.replay_job j, outbox.replay_survey(j) s WHERE j.batch_id = $1 AND s.event_type IS NULL",
-							  1, types, values, NULL, false, 0) != SPI_OK_SELECT ||
-		SPI_processed != 1)
+	outbox_spi_run("SELECT s.events FROM outbox.replay_job j, outbox.replay_survey(j) s WHERE j.batch_id = $1 AND s.event_type IS NULL",
+				   1, types, values);
+	if (SPI_processed != 1)
 		elog(ERROR, "could not count the events of a replay");
-	count = DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull));
+	count = DatumGetInt64(outbox_spi_value(0, 1));
 	outbox_replay_end();
 	return count;
 }

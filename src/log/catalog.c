@@ -2,6 +2,7 @@
  * catalog.c
  *	  Finds the extension's objects in the current database, and locks them
  *	  against DROP and ALTER EXTENSION, as each transaction of a worker does first.
+ *	  Runs statements on them.
  */
 #include "log/catalog.h"
 
@@ -181,6 +182,61 @@ outbox_spi_connect(void)
 		elog(ERROR, "could not connect to SPI");
 }
 
+/* The arguments are those of SPI_execute_with_args(). SPI raises a statement's errors itself, and returns a code only for misuse. */
+void
+outbox_spi_execute(const char *query, int count, Oid *types, Datum *values, const char *nulls, bool read_only, long limit)
+{
+	if (SPI_execute_with_args(query, count, types, values, nulls, read_only, limit) < 0)
+		elog(ERROR, "could not run \"%s\"", query);
+}
+
+/* Runs a statement that may write. It takes a snapshot of its own, and sees what the transaction has written. */
+void
+outbox_spi_run(const char *query, int count, Oid *types, Datum *values)
+{
+	outbox_spi_execute(query, count, types, values, NULL, false, 0);
+}
+
+/* Runs a query under the active snapshot. */
+void
+outbox_spi_read(const char *query, int count, Oid *types, Datum *values)
+{
+	outbox_spi_execute(query, count, types, values, NULL, true, 0);
+}
+
+/* These three read a row of the last statement, which must exist. Rows count from 0, and columns from 1. */
+bool
+outbox_spi_is_null(uint64 row, int column)
+{
+	bool		isnull;
+
+	(void) SPI_getbinval(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column, &isnull);
+	return isnull;
+}
+
+/* Returns (Datum) 0 for NULL. */
+Datum
+outbox_spi_value(uint64 row, int column)
+{
+	bool		isnull;
+
+	return SPI_getbinval(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column, &isnull);
+}
+
+/* Returns a palloc'd text, or NULL. */
+char *
+outbox_spi_text(uint64 row, int column)
+{
+	return SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column);
+}
+
+/* Returns a column of the last statement's only row, or if_null if there is no row or the column is NULL. */
+Datum
+outbox_spi_result(int column, Datum if_null)
+{
+	return SPI_processed == 0 || outbox_spi_is_null(0, column) ? if_null : outbox_spi_value(0, column);
+}
+
 /*
  * Begins a worker's transaction, as yet without a snapshot. Returns NULL, and leaves no
  * transaction open, if the extension that had this sequence has been dropped.
@@ -223,19 +279,8 @@ outbox_transaction_commit(bool report_at_once)
 int64
 outbox_database_query(const char *query)
 {
-	int64		result = 0;
-	bool		isnull;
-
-	if (SPI_execute(query, true, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not run \"%s\"", query);
-	if (SPI_processed > 0)
-	{
-		Datum		value = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull);
-
-		if (!isnull)
-			result = DatumGetInt64(value);
-	}
-	return result;
+	outbox_spi_execute(query, 0, NULL, NULL, NULL, true, 1);
+	return DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
 }
 
 /* Where relays begin to read; it is no evidence of anything, see audit.c. Inside SPI_connect. */

@@ -40,6 +40,14 @@ extern int64 outbox_database_watermark(void);
 extern FullTransactionId outbox_full_xid(TransactionId xid);
 
 extern void outbox_spi_connect(void);
+extern void outbox_spi_execute(const char *query, int count, Oid *types, Datum *values, const char *nulls, bool read_only, long limit);
+extern void outbox_spi_run(const char *query, int count, Oid *types, Datum *values);
+extern void outbox_spi_read(const char *query, int count, Oid *types, Datum *values);
+extern bool outbox_spi_is_null(uint64 row, int column);
+extern Datum outbox_spi_value(uint64 row, int column);
+extern char *outbox_spi_text(uint64 row, int column);
+extern Datum outbox_spi_result(int column, Datum if_null);
+
 extern const OutboxCatalog *outbox_transaction_begin(Oid sequence);
 extern bool outbox_transaction_begin_spi(Oid sequence);
 extern void outbox_transaction_commit(bool report_at_once);

@@ -54,16 +54,11 @@ prepared_xids(int *count)
 						" WHERE database = pg_catalog.current_database()";
 	TransactionId *xids;
 
-	if (SPI_execute(query, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read pg_prepared_xacts");
+	outbox_spi_read(query, 0, NULL, NULL);
 	*count = (int) SPI_processed;
 	xids = palloc(sizeof(TransactionId) * (*count + 1));
 	for (int i = 0; i < *count; i++)
-	{
-		bool		isnull;
-
-		xids[i] = DatumGetTransactionId(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
-	}
+		xids[i] = DatumGetTransactionId(outbox_spi_value(i, 1));
 	return xids;
 }
 

@@ -33,18 +33,15 @@ outbox_ring_load(OutboxDatabase *database)
 	uint32		used = strays;
 	int			current = 0;
 
-	if (SPI_execute("SELECT child::integer, coalesce(last_position, 9223372036854775807) FROM outbox.ring ORDER BY generation",
-					true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.ring");
+	outbox_spi_read("SELECT child::integer, coalesce(last_position, 9223372036854775807) FROM outbox.ring ORDER BY generation",
+					0, NULL, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		bool		isnull;
-
-		current = DatumGetInt32(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
+		current = DatumGetInt32(outbox_spi_value(i, 1));
 		used |= 1U << current;
 		if ((strays & 1U << current) == 0)
 			pg_atomic_write_u64(&database->children->children[current].last,
-								DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2, &isnull)));
+								DatumGetInt64(outbox_spi_value(i, 2)));
 	}
 	/* Before the first rotation the table is empty, and child 0 takes everything. */
 	used |= 1U << current;

@@ -13,6 +13,7 @@
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 
+#include "log/catalog.h"
 #include "runtime/settings.h"
 #include "wire/encode.h"
 #include "wire/stream_config.h"
@@ -21,19 +22,19 @@ PG_FUNCTION_INFO_V1(outbox_partition_of);
 PG_FUNCTION_INFO_V1(outbox_route_complaint);
 
 static const char *
-text_column(HeapTuple tuple, int column, MemoryContext context)
+text_column(int row, int column, MemoryContext context)
 {
-	return MemoryContextStrdup(context, outbox_event_utf8(SPI_getvalue(tuple, SPI_tuptable->tupdesc, column)));
+	return MemoryContextStrdup(context, outbox_event_utf8(outbox_spi_text(row, column)));
 }
 
 /* The setting never passes through jsonb, which refuses some valid JSON, and more of it in other encodings than UTF-8. */
 static const char *
-config_column(HeapTuple tuple, int column, MemoryContext context)
+config_column(int row, int column, MemoryContext context)
 {
 	OutboxBuffer config = {0};
 	char	   *result;
 
-	outbox_stream_config_for_route(outbox_stream_config, text_column(tuple, column, CurrentMemoryContext), &config);
+	outbox_stream_config_for_route(outbox_stream_config, text_column(row, column, CurrentMemoryContext), &config);
 	result = config.no_memory ? NULL : MemoryContextAllocExtended(context, config.length + 1, MCXT_ALLOC_NO_OOM);
 	if (result != NULL)
 		strlcpy(result, config.data, config.length + 1);
@@ -55,21 +56,17 @@ outbox_routes_load(MemoryContext context)
 	/* The SQL objects may still be those of version 1.0.0. */
 	if (!OidIsValid(get_relname_relid("route_partitions", get_namespace_oid("outbox", false))))
 		return list;
-	if (SPI_execute(query, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.route_partitions");
+	outbox_spi_read(query, 0, NULL, NULL);
 	list.count = (int) SPI_processed;
 	list.routes = MemoryContextAlloc(context, sizeof(OutboxRoute) * list.count);
 	for (int i = 0; i < list.count; i++)
 	{
-		HeapTuple	tuple = SPI_tuptable->vals[i];
-		bool		isnull;
-
 		list.routes[i] = (OutboxRoute) {
-			.aggregate_type = text_column(tuple, 1, context),
-			.partitions = DatumGetInt32(SPI_getbinval(tuple, SPI_tuptable->tupdesc, 2, &isnull)),
-			.stream = text_column(tuple, 3, context),
-			.subject_template = text_column(tuple, 4, context),
-			.stream_config = config_column(tuple, 5, context),
+			.aggregate_type = text_column(i, 1, context),
+			.partitions = DatumGetInt32(outbox_spi_value(i, 2)),
+			.stream = text_column(i, 3, context),
+			.subject_template = text_column(i, 4, context),
+			.stream_config = config_column(i, 5, context),
 		};
 	}
 	SPI_freetuptable(SPI_tuptable);

@@ -183,8 +183,7 @@ outbox_standing_renew(void)
 	if (!is_armed(&identity) || !identity.upgraded)
 		return;
 	outbox_spi_connect();
-	if (SPI_execute("SELECT outbox.identify()", false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not renew outbox.identity");
+	outbox_spi_run("SELECT outbox.identify()", 0, NULL, NULL);
 	SPI_finish();
 }
 

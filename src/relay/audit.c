@@ -104,7 +104,7 @@ record_found(OutboxRelay *relay, const OutboxSearch *search)
 
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
-	outbox_store_run("SELECT outbox.send_passed($1, $2)", lengthof(types), types, values);
+	outbox_spi_run("SELECT outbox.send_passed($1, $2)", lengthof(types), types, values);
 	SPI_finish();
 	ereport(WARNING,
 			(errmsg("the outbox watermark has passed %d events without an acknowledgement", search->count),

@@ -55,14 +55,12 @@ static bool
 nothing_is_retried(bool *own)
 {
 	bool		nothing;
-	bool		isnull;
 
 	PushActiveSnapshot(GetLatestSnapshot());
 	outbox_spi_connect();
-	if (SPI_execute("SELECT xmin FROM outbox.delivery WHERE state = 'r' LIMIT 1", true, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+	outbox_spi_execute("SELECT xmin FROM outbox.delivery WHERE state = 'r' LIMIT 1", 0, NULL, NULL, NULL, true, 1);
 	nothing = SPI_processed == 0;
-	*own = !nothing && TransactionIdIsCurrentTransactionId(DatumGetTransactionId(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull)));
+	*own = !nothing && TransactionIdIsCurrentTransactionId(DatumGetTransactionId(outbox_spi_value(0, 1)));
 	SPI_finish();
 	PopActiveSnapshot();
 	return nothing;

@@ -27,9 +27,7 @@
 static int64
 column(int number)
 {
-	bool isnull;
-
-	return DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, number, &isnull));
+	return DatumGetInt64(outbox_spi_value(0, number));
 }
 
 /* Inside SPI. */
@@ -42,9 +40,9 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	BrokerMark stored;
 	uint64 sequence;
 
-	outbox_store_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint FROM outbox.load_mark($1, $2)", lengthof(types), types, values);
+	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint FROM outbox.load_mark($1, $2)", lengthof(types), types, values);
 	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7)}, .refilled = column(8) != 0, .absent = column(10) != 0};
-	strlcpy(stored.named.id, SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 4), sizeof(stored.named.id));
+	strlcpy(stored.named.id, outbox_spi_text(0, 4), sizeof(stored.named.id));
 	sequence = column(9);
 	destination->paused = column(11) != 0;
 	if (!destination->saved.loaded || destination->saved.life != column(1))
@@ -78,13 +76,13 @@ load_former_streams(OutboxRelay *relay)
 
 	if (!is_starting && relay->former_count == 0)
 		return;
-	outbox_store_run("SELECT * FROM outbox.former_streams()", 0, NULL, NULL);
+	outbox_spi_run("SELECT * FROM outbox.former_streams()", 0, NULL, NULL);
 	count = (int) Min(SPI_processed, lengthof(relay->destinations) - relay->destination_count);
 	if (is_starting)
 		relay->former_count = count;
 	relay->rerouted |= count != relay->former_count;
 	for (int i = 0; i < count && is_starting; i++)
-		strlcpy(relay->destinations[relay->destination_count + i].stream, SPI_getvalue(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1), OUTBOX_TEXT_SIZE);
+		strlcpy(relay->destinations[relay->destination_count + i].stream, outbox_spi_text(i, 1), OUTBOX_TEXT_SIZE);
 }
 
 void
@@ -110,10 +108,9 @@ write_mark(const OutboxDestination *destination)
 					  Int64GetDatum(mark->witness.stored_ns), Int64GetDatum(mark->witness.created_ns),
 					  BoolGetDatum(destination->saved.refilled && !mark->refilled), CStringGetTextDatum(mark->loss),
 					  BoolGetDatum(destination->saved.absent), BoolGetDatum(mark->absent)};
-	bool isnull;
 
-	outbox_store_run("SELECT outbox.save_mark($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)", lengthof(types), types, values);
-	return DatumGetBool(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull));
+	outbox_spi_run("SELECT outbox.save_mark($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)", lengthof(types), types, values);
+	return DatumGetBool(outbox_spi_value(0, 1));
 }
 
 static void

@@ -4,7 +4,6 @@
  */
 #include "relay/store.h"
 
-#include "executor/spi.h"
 #include "storage/ipc.h"
 #include "utils/snapmgr.h"
 
@@ -83,12 +82,4 @@ uint64
 outbox_store_key(const OutboxRelay *relay, uint64 agg_hash, int64 position)
 {
 	return relay->preserve_order ? agg_hash : (uint64) position;
-}
-
-/* A statement without result. Inside SPI_connect. */
-void
-outbox_store_run(const char *query, int count, Oid *types, Datum *values)
-{
-	if (SPI_execute_with_args(query, count, types, values, NULL, false, 0) < 0)
-		elog(ERROR, "could not run \"%s\"", query);
 }

@@ -12,7 +12,6 @@ extern uint64 outbox_store_key(const OutboxRelay *relay, uint64 agg_hash, int64 
 extern void outbox_store_begin(OutboxRelay *relay);
 extern void outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from);
 extern void outbox_store_end(OutboxRelay *relay);
-extern void outbox_store_run(const char *query, int count, Oid *types, Datum *values);
 
 /* store_load.c */
 extern void outbox_store_load(OutboxRelay *relay);

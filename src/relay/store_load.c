@@ -29,14 +29,12 @@ static uint32 seen_generation;
 
 /* Returns the number of its positions above the watermark. */
 static int64
-load_ledger_row(OutboxRelay *relay, HeapTuple tuple, TupleDesc desc, int64 watermark)
+load_ledger_row(OutboxRelay *relay, uint64 i, int64 watermark)
 {
-	bool		isnull;
-	int64		bucket = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull));
-	int			lo = DatumGetInt16(SPI_getbinval(tuple, desc, 2, &isnull));
-	int			hi = DatumGetInt16(SPI_getbinval(tuple, desc, 3, &isnull));
-	Datum		bits = SPI_getbinval(tuple, desc, 4, &isnull);
-	OutboxLedgerRow row = outbox_ledger_row(bucket, lo, hi, isnull ? NULL : DatumGetByteaPP(bits));
+	int64		bucket = DatumGetInt64(outbox_spi_value(i, 1));
+	int			lo = DatumGetInt16(outbox_spi_value(i, 2));
+	int			hi = DatumGetInt16(outbox_spi_value(i, 3));
+	OutboxLedgerRow row = outbox_ledger_row(bucket, lo, hi, outbox_spi_is_null(i, 4) ? NULL : DatumGetByteaPP(outbox_spi_value(i, 4)));
 	int64		last = row.first + (row.count - 1);
 	int64		count = 0;
 
@@ -73,7 +71,7 @@ load_ledger(OutboxRelay *relay, int64 watermark)
 		if (SPI_processed == 0)
 			break;
 		for (uint64 i = 0; i < SPI_processed; i++)
-			count += load_ledger_row(relay, SPI_tuptable->vals[i], SPI_tuptable->tupdesc, watermark);
+			count += load_ledger_row(relay, i, watermark);
 		SPI_freetuptable(SPI_tuptable);
 		outbox_membership_renew(relay);
 	}
@@ -88,14 +86,11 @@ load_terminal(OutboxRelay *relay, int64 watermark)
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum(watermark)};
 
-	if (SPI_execute_with_args("SELECT position FROM outbox.delivery WHERE position > $1 AND state IN ('f', 'p', 'x')",
-							  1, types, values, NULL, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+	outbox_spi_read("SELECT position FROM outbox.delivery WHERE position > $1 AND state IN ('f', 'p', 'x')",
+					1, types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		bool		isnull;
-
-		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull))))
+		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(outbox_spi_value(i, 1))))
 			outbox_relay_out_of_memory();
 	}
 	SPI_freetuptable(SPI_tuptable);
@@ -108,12 +103,10 @@ load_parked(OutboxRelay *relay)
 	HASHCTL		info = {.keysize = sizeof(uint64), .entrysize = sizeof(uint64), .hcxt = TopMemoryContext};
 
 	relay->parked = hash_create("outbox parked aggregates", 64, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
-	if (SPI_execute("SELECT DISTINCT agg_hash FROM outbox.delivery WHERE state = 'p'", true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+	outbox_spi_read("SELECT DISTINCT agg_hash FROM outbox.delivery WHERE state = 'p'", 0, NULL, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		bool		isnull;
-		uint64		agg_hash = (uint64) DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
+		uint64		agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 1));
 
 		(void) hash_search(relay->parked, &agg_hash, HASH_ENTER, NULL);
 	}
@@ -122,11 +115,11 @@ load_parked(OutboxRelay *relay)
 
 /* No retry is farther away than the longest delay, unless the system's clock was set meanwhile. */
 static int64
-retry_time(Datum next_attempt_at, bool isnull)
+retry_time(TimestampTz next_attempt_at)
 {
 	int64		longest = outbox_clock_now() + outbox_retry_max_delay * INT64CONST(1000);
 
-	return isnull ? 0 : Min(outbox_clock_at(DatumGetTimestampTz(next_attempt_at)), longest);
+	return Min(outbox_clock_at(next_attempt_at), longest);
 }
 
 /*
@@ -144,20 +137,15 @@ load_waiting(OutboxRelay *relay, int64 watermark)
 	Datum	   *published;
 	int			published_count = 0;
 
-	if (SPI_execute(query, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+	outbox_spi_read(query, 0, NULL, NULL);
 	published = palloc(sizeof(Datum) * (SPI_processed + 1));
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		HeapTuple	tuple = SPI_tuptable->vals[i];
-		TupleDesc	desc = SPI_tuptable->tupdesc;
-		bool		isnull;
-		int64		position = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull));
-		uint64		agg_hash = (uint64) DatumGetInt64(SPI_getbinval(tuple, desc, 2, &isnull));
-		TimestampTz created = DatumGetTimestampTz(SPI_getbinval(tuple, desc, 3, &isnull));
-		Datum		next_attempt_at = SPI_getbinval(tuple, desc, 4, &isnull);
-		int64		retry_at = retry_time(next_attempt_at, isnull);
-		int32		attempts = DatumGetInt32(SPI_getbinval(tuple, desc, 5, &isnull));
+		int64		position = DatumGetInt64(outbox_spi_value(i, 1));
+		uint64		agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 2));
+		TimestampTz created = DatumGetTimestampTz(outbox_spi_value(i, 3));
+		int64		retry_at = outbox_spi_is_null(i, 4) ? 0 : retry_time(DatumGetTimestampTz(outbox_spi_value(i, 4)));
+		int32		attempts = DatumGetInt32(outbox_spi_value(i, 5));
 
 		/* Not its own fault: a new connection is a reason to try it again. */
 		if (attempts == 0)
@@ -165,7 +153,7 @@ load_waiting(OutboxRelay *relay, int64 watermark)
 
 		if (!outbox_relay_owns(relay, agg_hash))
 			continue;
-		if (DatumGetChar(SPI_getbinval(tuple, desc, 6, &isnull)) == DELIVERY_BLOCKING)
+		if (DatumGetChar(outbox_spi_value(i, 6)) == DELIVERY_BLOCKING)
 			retry_at = PG_INT64_MAX;
 		if (position > watermark)
 		{

@@ -202,15 +202,12 @@ first_parked(const ScheduleRefill *wish)
 {
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum((int64) wish->aggregate)};
-	int64		result = PG_INT64_MAX;
-	bool		isnull;
+	int64		result;
 
 	outbox_spi_connect();
-	if (SPI_execute_with_args("SELECT position FROM outbox.delivery WHERE agg_hash = $1 AND state = 'p' ORDER BY agg_hash, position LIMIT 1",
-							  lengthof(types), types, values, NULL, true, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
-	if (SPI_processed > 0)
-		result = DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &isnull));
+	outbox_spi_execute("SELECT position FROM outbox.delivery WHERE agg_hash = $1 AND state = 'p' ORDER BY agg_hash, position LIMIT 1",
+					   lengthof(types), types, values, NULL, true, 1);
+	result = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(PG_INT64_MAX)));
 	SPI_finish();
 	return result;
 }
@@ -277,13 +274,13 @@ write_parked(Refill *refill)
 	values[2] = PointerGetDatum(construct_array(doubted, refill->to_park_count, BOOLOID, 1, true, TYPALIGN_CHAR));
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
-	outbox_store_run("INSERT INTO outbox.delivery AS d (position, agg_hash, state, attempts, last_code, last_error, failed_at, may_be_delivered)"
-					 " SELECT p, $2, 'p', 0, 0, 'outbox relay: an earlier event of the aggregate has failed'"
-					 " || CASE WHEN doubted THEN '; " OUTBOX_DOUBT_TEXT "' ELSE '' END, pg_catalog.clock_timestamp(), doubted"
-					 " FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($3)) AS e (p, doubted)"
-					 " ON CONFLICT (position) DO UPDATE SET state = 'p', next_attempt_at = NULL, may_be_delivered = excluded.may_be_delivered,"
-					 " last_code = 0, last_error = excluded.last_error, failed_at = excluded.failed_at WHERE d.state = 'r'",
-					 lengthof(types), types, values);
+	outbox_spi_run("INSERT INTO outbox.delivery AS d (position, agg_hash, state, attempts, last_code, last_error, failed_at, may_be_delivered)"
+				   " SELECT p, $2, 'p', 0, 0, 'outbox relay: an earlier event of the aggregate has failed'"
+				   " || CASE WHEN doubted THEN '; " OUTBOX_DOUBT_TEXT "' ELSE '' END, pg_catalog.clock_timestamp(), doubted"
+				   " FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($3)) AS e (p, doubted)"
+				   " ON CONFLICT (position) DO UPDATE SET state = 'p', next_attempt_at = NULL, may_be_delivered = excluded.may_be_delivered,"
+				   " last_code = 0, last_error = excluded.last_error, failed_at = excluded.failed_at WHERE d.state = 'r'",
+				   lengthof(types), types, values);
 	SPI_finish();
 	for (int i = 0; i < refill->to_park_count; i++)
 	{

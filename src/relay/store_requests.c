@@ -56,9 +56,9 @@ typedef OutboxRequest Request;
 /* ---------------------------------------------------------------- pauses */
 
 static char *
-text_column(HeapTuple tuple, TupleDesc desc, int column, bool in_utf8)
+text_column(uint64 row, int column, bool in_utf8)
 {
-	char	   *text = SPI_getvalue(tuple, desc, column);
+	char	   *text = outbox_spi_text(row, column);
 
 	return text == NULL ? NULL : MemoryContextStrdup(TopMemoryContext, in_utf8 ? outbox_text_to_utf8(text) : text);
 }
@@ -108,16 +108,15 @@ outbox_store_load_pauses(OutboxRelay *relay)
 	OutboxPauseList list = {0};
 	bool		changed;
 
-	if (SPI_execute("SELECT aggregate_type, subject FROM outbox.pauses ORDER BY 1, 2", true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.pauses");
+	outbox_spi_read("SELECT aggregate_type, subject FROM outbox.pauses ORDER BY 1, 2", 0, NULL, NULL);
 	list.pauses = MemoryContextAlloc(TopMemoryContext, sizeof(OutboxPause) * (SPI_processed + 1));
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
 		OutboxPause *pause = &list.pauses[list.count++];
 
 		/* They are compared with an event's stored type, and with the subject of its message. */
-		pause->aggregate_type = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, false);
-		pause->subject = text_column(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2, true);
+		pause->aggregate_type = text_column(i, 1, false);
+		pause->subject = text_column(i, 2, true);
 		list.all |= pause->aggregate_type == NULL && pause->subject == NULL;
 	}
 	SPI_freetuptable(SPI_tuptable);
@@ -141,21 +140,16 @@ read_requests(OutboxRelay *relay, int *count)
 	Datum		values[] = {Int64GetDatum((int64) relay->slots)};
 	Request	   *requests;
 
-	if (SPI_execute_with_args(query, 1, types, values, NULL, true, REQUEST_BATCH) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.request");
+	outbox_spi_execute(query, 1, types, values, NULL, true, REQUEST_BATCH);
 	*count = (int) SPI_processed;
 	requests = MemoryContextAllocZero(TopMemoryContext, sizeof(Request) * (*count + 1));
 	for (int i = 0; i < *count; i++)
 	{
-		HeapTuple	tuple = SPI_tuptable->vals[i];
-		TupleDesc	desc = SPI_tuptable->tupdesc;
-		bool		isnull;
-
-		requests[i].id = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull));
-		requests[i].kind = DatumGetChar(SPI_getbinval(tuple, desc, 2, &isnull));
-		requests[i].agg_hash = (uint64) DatumGetInt64(SPI_getbinval(tuple, desc, 3, &isnull));
-		requests[i].position = DatumGetInt64(SPI_getbinval(tuple, desc, 4, &isnull));
-		requests[i].created_at = DatumGetTimestampTz(SPI_getbinval(tuple, desc, 5, &isnull));
+		requests[i].id = DatumGetInt64(outbox_spi_value(i, 1));
+		requests[i].kind = DatumGetChar(outbox_spi_value(i, 2));
+		requests[i].agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 3));
+		requests[i].position = DatumGetInt64(outbox_spi_value(i, 4));
+		requests[i].created_at = DatumGetTimestampTz(outbox_spi_value(i, 5));
 		requests[i].destination = (int) (outbox_store_destination_at(relay, requests[i].position) - relay->destinations);
 	}
 	return requests;
@@ -174,12 +168,10 @@ lock_deliveries(const char *which, int64 key)
 	char	   *query = psprintf("SELECT FROM outbox.delivery WHERE %s FOR NO KEY UPDATE SKIP LOCKED", which);
 	uint64		locked;
 
-	if (SPI_execute_with_args(query, 1, types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not lock rows of outbox.delivery");
+	outbox_spi_run(query, 1, types, values);
 	locked = SPI_processed;
 	query = psprintf("SELECT FROM outbox.delivery WHERE %s", which);
-	if (SPI_execute_with_args(query, 1, types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+	outbox_spi_run(query, 1, types, values);
 	return SPI_processed == locked;
 }
 
@@ -202,11 +194,9 @@ unpark(OutboxRelay *relay, const Request *request)
 	/* Where no order is kept each of its events is to be taken up for itself. */
 	relay->reload_wanted |= !relay->preserve_order;
 	if (request->kind == REQUEST_UNPARK)
-		outbox_store_run("UPDATE outbox.delivery SET state = 'r', attempts = 0, failed_at = NULL WHERE agg_hash = $1 AND state = 'p'",
-						 1, types, values);
-	if (SPI_execute_with_args("SELECT FROM outbox.delivery WHERE agg_hash = $1 AND state = 'p' LIMIT 1", 1, types, values,
-							  NULL, false, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.delivery");
+		outbox_spi_run("UPDATE outbox.delivery SET state = 'r', attempts = 0, failed_at = NULL WHERE agg_hash = $1 AND state = 'p'",
+					   1, types, values);
+	outbox_spi_execute("SELECT FROM outbox.delivery WHERE agg_hash = $1 AND state = 'p' LIMIT 1", 1, types, values, NULL, false, 1);
 	if (SPI_processed == 0)
 		(void) hash_search(relay->parked, &agg_hash, HASH_REMOVE, NULL);
 	return true;
@@ -234,18 +224,18 @@ discard(const OutboxRelay *relay, const Request *request)
 	if (is_claimed(relay, request->position) || !lock_deliveries("position = $1", request->position))
 		return false;
 	/* A dead letter has not been sent since its verdict, so what it says of a delivery still holds. */
-	outbox_store_run("INSERT INTO outbox.delivery AS d (position, agg_hash, state, attempts, last_code, last_error, failed_at,"
-					 " discarded_at, discarded_by, discard_reason, may_be_delivered)"
-					 " SELECT q.position, q.agg_hash, 'x', 0, 0, CASE WHEN $2 THEN 'outbox relay: " OUTBOX_DOUBT_TEXT "' ELSE '' END,"
-					 " pg_catalog.clock_timestamp(), pg_catalog.clock_timestamp(),"
-					 " q.requested_by, q.reason, $2 FROM outbox.request q WHERE q.id = $1 AND outbox.settled_at(q.position) IS NULL"
-					 " ON CONFLICT (position) DO UPDATE SET state = 'x', next_attempt_at = NULL,"
-					 " may_be_delivered = CASE WHEN d.state = 'r' THEN $2 ELSE d.may_be_delivered END,"
-					 " last_error = d.last_error || CASE WHEN d.state = 'r' AND $2 AND d.last_error NOT LIKE '%" OUTBOX_DOUBT_TEXT "'"
-					 " THEN '; " OUTBOX_DOUBT_TEXT "' ELSE '' END,"
-					 " failed_at = coalesce(d.failed_at, excluded.failed_at), discarded_at = excluded.discarded_at,"
-					 " discarded_by = excluded.discarded_by, discard_reason = excluded.discard_reason WHERE d.state IN ('r', 'b', 'f', 'p')",
-					 lengthof(types), types, values);
+	outbox_spi_run("INSERT INTO outbox.delivery AS d (position, agg_hash, state, attempts, last_code, last_error, failed_at,"
+				   " discarded_at, discarded_by, discard_reason, may_be_delivered)"
+				   " SELECT q.position, q.agg_hash, 'x', 0, 0, CASE WHEN $2 THEN 'outbox relay: " OUTBOX_DOUBT_TEXT "' ELSE '' END,"
+				   " pg_catalog.clock_timestamp(), pg_catalog.clock_timestamp(),"
+				   " q.requested_by, q.reason, $2 FROM outbox.request q WHERE q.id = $1 AND outbox.settled_at(q.position) IS NULL"
+				   " ON CONFLICT (position) DO UPDATE SET state = 'x', next_attempt_at = NULL,"
+				   " may_be_delivered = CASE WHEN d.state = 'r' THEN $2 ELSE d.may_be_delivered END,"
+				   " last_error = d.last_error || CASE WHEN d.state = 'r' AND $2 AND d.last_error NOT LIKE '%" OUTBOX_DOUBT_TEXT "'"
+				   " THEN '; " OUTBOX_DOUBT_TEXT "' ELSE '' END,"
+				   " failed_at = coalesce(d.failed_at, excluded.failed_at), discarded_at = excluded.discarded_at,"
+				   " discarded_by = excluded.discarded_by, discard_reason = excluded.discard_reason WHERE d.state IN ('r', 'b', 'f', 'p')",
+				   lengthof(types), types, values);
 	return true;
 }
 
@@ -263,7 +253,7 @@ delete_done(const Request *requests, int count)
 			ids[done++] = Int64GetDatum(requests[i].id);
 	}
 	value = PointerGetDatum(construct_array(ids, done, INT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
-	outbox_store_run("DELETE FROM outbox.request WHERE id = ANY ($1)", 1, &type, &value);
+	outbox_spi_run("DELETE FROM outbox.request WHERE id = ANY ($1)", 1, &type, &value);
 }
 
 /* In memory, after the commit. */

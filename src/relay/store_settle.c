@@ -239,7 +239,7 @@ write_failures(const OutboxRelay *relay)
 	}
 	for (int i = 0; i < lengthof(element); i++)
 		values[i] = array_of(columns[i], count, element[i]);
-	outbox_store_run(query, lengthof(types), types, values);
+	outbox_spi_run(query, lengthof(types), types, values);
 }
 
 /* Events that arrived in the end after they had failed: these positions. Under the fence, inside SPI_connect. */
@@ -249,9 +249,9 @@ outbox_store_close_deliveries(Datum *positions, int count)
 	Oid			type = INT8ARRAYOID;
 	Datum		value = array_of(positions, count, INT8OID);
 
-	outbox_store_run("UPDATE outbox.delivery SET state = 'd', attempts = least(attempts::bigint + 1, 2147483647), next_attempt_at = NULL"
-					 " WHERE position = ANY ($1)",
-					 1, &type, &value);
+	outbox_spi_run("UPDATE outbox.delivery SET state = 'd', attempts = least(attempts::bigint + 1, 2147483647), next_attempt_at = NULL"
+				   " WHERE position = ANY ($1)",
+				   1, &type, &value);
 }
 
 static void
@@ -430,10 +430,10 @@ write_watermark(OutboxRelay *relay, int64 watermark)
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
 	/* Another relay may write the same at the same time. */
-	outbox_store_run("INSERT INTO outbox.watermark (position) VALUES ($1) ON CONFLICT DO NOTHING", 1, types, values);
-	outbox_store_run("DELETE FROM outbox.watermark WHERE position <"
-					 " (SELECT position FROM outbox.watermark ORDER BY position DESC OFFSET 99 LIMIT 1)",
-					 0, NULL, NULL);
+	outbox_spi_run("INSERT INTO outbox.watermark (position) VALUES ($1) ON CONFLICT DO NOTHING", 1, types, values);
+	outbox_spi_run("DELETE FROM outbox.watermark WHERE position <"
+				   " (SELECT position FROM outbox.watermark ORDER BY position DESC OFFSET 99 LIMIT 1)",
+				   0, NULL, NULL);
 	SPI_finish();
 	outbox_store_end(relay);
 	if (relay->session)

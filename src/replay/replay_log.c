@@ -128,12 +128,11 @@ require_nothing_removed(LogSource *source)
 	if (source->only_counts || moves == source->checked_moves)
 		return;
 	outbox_spi_connect();
-	if (SPI_execute_with_args("SELECT outbox.removed_between($2, j.to_position, j.from_time, j.to_time, coalesce(j.ranges,"
-							  " ARRAY(SELECT p.generation FROM outbox.purges p WHERE p.at >= j.requested_at)))"
-							  " FROM outbox.replay_job j WHERE j.batch_id = $1",
-							  lengthof(types), types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not look for removed events");
-	removed = SPI_processed == 0 ? NULL : SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1);
+	outbox_spi_run("SELECT outbox.removed_between($2, j.to_position, j.from_time, j.to_time, coalesce(j.ranges,"
+				   " ARRAY(SELECT p.generation FROM outbox.purges p WHERE p.at >= j.requested_at)))"
+				   " FROM outbox.replay_job j WHERE j.batch_id = $1",
+				   lengthof(types), types, values);
+	removed = SPI_processed == 0 ? NULL : outbox_spi_text(0, 1);
 	if (removed != NULL)
 		ereport(ERROR,
 				(errcode(ERRCODE_NO_DATA_FOUND),

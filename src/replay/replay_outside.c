@@ -125,10 +125,7 @@ outbox_replay_filter_of(const OutboxReplayJob *job, OutboxReplayFilter *filter)
 static int64
 number_at(uint64 row, int column)
 {
-	bool		isnull;
-	Datum		value = SPI_getbinval(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column, &isnull);
-
-	return isnull ? 0 : DatumGetInt64(value);
+	return outbox_spi_is_null(row, column) ? 0 : DatumGetInt64(outbox_spi_value(row, column));
 }
 
 /* Reads the ranges that this database has removed after it archived them in the job's source, into the current memory context. */
@@ -152,11 +149,10 @@ known_ranges(const OutboxReplayJob *job)
 	}
 	if (own)
 		outbox_replay_begin();
-	if (SPI_execute_with_args("SELECT range, events, first_position, last_position, first_time, last_time FROM outbox.archives"
-							  " WHERE pg_catalog.rtrim(destination, '/') = pg_catalog.rtrim($1, '/') AND state = 'd' AND removed_at IS NOT NULL"
-							  " ORDER BY range",
-							  1, &type, &value, NULL, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.archives");
+	outbox_spi_read("SELECT range, events, first_position, last_position, first_time, last_time FROM outbox.archives"
+					" WHERE pg_catalog.rtrim(destination, '/') = pg_catalog.rtrim($1, '/') AND state = 'd' AND removed_at IS NOT NULL"
+					" ORDER BY range",
+					1, &type, &value);
 	count = (int) SPI_processed;
 	spans = MemoryContextAlloc(memory, sizeof(OutboxSpan) * (count + 1));
 	for (int i = 0; i < count; i++)

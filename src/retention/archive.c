@@ -90,13 +90,12 @@ note(Job *job, char state)
 		nulls[3] = nulls[10] = nulls[11] = 'n';
 	if (job->rows.events == 0)
 		nulls[4] = nulls[5] = nulls[6] = nulls[7] = 'n';
-	if (SPI_execute_with_args("INSERT INTO outbox.archives (id, range, kind, destination, file, first_position, last_position, first_time, last_time,"
-							  " events, text_bytes, file_bytes, sha256, state, kept, ledger_rows)"
-							  " SELECT coalesce(max(id), 0) + 1, $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15"
-							  " FROM outbox.archives RETURNING id",
-							  lengthof(types), types, values, nulls, false, 0) != SPI_OK_INSERT_RETURNING)
-		elog(ERROR, "could not write to outbox.archives");
-	job->id = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
+	outbox_spi_execute("INSERT INTO outbox.archives (id, range, kind, destination, file, first_position, last_position, first_time, last_time,"
+					   " events, text_bytes, file_bytes, sha256, state, kept, ledger_rows)"
+					   " SELECT coalesce(max(id), 0) + 1, $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15"
+					   " FROM outbox.archives RETURNING id",
+					   lengthof(types), types, values, nulls, false, 0);
+	job->id = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
 }
 
 /* A copy of a database inherits outbox.archives, but the original may have removed the events of those files since. */
@@ -125,19 +124,19 @@ is_known(const Job *job)
 	values[0] = CStringGetTextDatum(job->manifest.file);
 	values[1] = CStringGetTextDatum(found.sha256);
 	values[2] = Int64GetDatum(job->archived->range);
-	outbox_retire_run("SELECT bool_and(range = $3 AND removed_at IS NULL), bool_and(" WRITTEN_HERE ") FROM outbox.archives o WHERE file = $1 AND sha256 = $2",
-					  lengthof(types), types, values);
-	if (!DatumGetBool(outbox_retire_result(1, BoolGetDatum(true))))
+	outbox_spi_run("SELECT bool_and(range = $3 AND removed_at IS NULL), bool_and(" WRITTEN_HERE ") FROM outbox.archives o WHERE file = $1 AND sha256 = $2",
+				   lengthof(types), types, values);
+	if (!DatumGetBool(outbox_spi_result(1, BoolGetDatum(true))))
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists, and holds events that were removed earlier", path),
 				 errhint("Positions have been used twice. Archive into another directory.")));
-	if (!DatumGetBool(outbox_retire_result(1, BoolGetDatum(false))) || !is_own(job, &found))
+	if (!DatumGetBool(outbox_spi_result(1, BoolGetDatum(false))) || !is_own(job, &found))
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists, and this database did not write it", path),
 				 errhint("Perhaps a copy of the database, or another server's, archives into the same directory.")));
-	if (strcmp(found.sha256, job->manifest.sha256) != 0 && !DatumGetBool(outbox_retire_result(2, BoolGetDatum(false))))
+	if (strcmp(found.sha256, job->manifest.sha256) != 0 && !DatumGetBool(outbox_spi_result(2, BoolGetDatum(false))))
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists with other content, and was written before this server started", path),
@@ -154,14 +153,14 @@ forget_others(const Job *job)
 	List	   *files = NIL;
 
 	outbox_retire_must_begin(job->retention);
-	outbox_retire_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
-					  " WHERE o.range = $1 AND o.kind = $2 AND o.id <> $3 AND o.file IS NOT NULL AND o.removed_at IS NULL AND " WRITTEN_HERE
-					  " AND o.sha256 IS DISTINCT FROM a.sha256 AND (o.destination, o.file) IS DISTINCT FROM (a.destination, a.file)",
-					  lengthof(types), types, values);
+	outbox_spi_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
+				   " WHERE o.range = $1 AND o.kind = $2 AND o.id <> $3 AND o.file IS NOT NULL AND o.removed_at IS NULL AND " WRITTEN_HERE
+				   " AND o.sha256 IS DISTINCT FROM a.sha256 AND (o.destination, o.file) IS DISTINCT FROM (a.destination, a.file)",
+				   lengthof(types), types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
 		for (int column = 1; column <= 3; column++)
-			files = lappend(files, SPI_getvalue(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, column));
+			files = lappend(files, outbox_spi_text(i, column));
 	}
 	for (int i = 0; i < list_length(files); i += 3)
 	{
@@ -175,7 +174,7 @@ forget_others(const Job *job)
 			is_own(job, &found) && !outbox_archive_remove(directory, file, &error))
 			outbox_archive_raise(NULL, &error);
 	}
-	outbox_retire_run("DELETE FROM outbox.archives WHERE range = $1 AND kind = $2 AND id <> $3 AND removed_at IS NULL", lengthof(types), types, values);
+	outbox_spi_run("DELETE FROM outbox.archives WHERE range = $1 AND kind = $2 AND id <> $3 AND removed_at IS NULL", lengthof(types), types, values);
 	outbox_retire_commit();
 }
 
@@ -217,19 +216,19 @@ name_previous(Job *job)
 	Oid			types[] = {INT8OID, INT8OID};
 	Datum		values[] = {Int64GetDatum(manifest->range), Int64GetDatum(manifest->last_position)};
 
-	outbox_retire_run("SELECT range, last_position, last_time FROM ("
-					  " SELECT range, last_position, last_time, 1 AS choice FROM outbox.archives WHERE kind = 'f' AND state = 'd' AND events > 0"
-					  " UNION ALL SELECT generation, last_position, coalesce(newest, at), 2 FROM outbox.purges WHERE events > 0"
-					  " UNION ALL SELECT generation, coalesce(last_position, $2), pg_catalog.now(), 3 FROM outbox.ring) r"
-					  " WHERE range < $1 AND last_position > 0 ORDER BY range DESC, choice LIMIT 1",
-					  lengthof(types), types, values);
+	outbox_spi_run("SELECT range, last_position, last_time FROM ("
+				   " SELECT range, last_position, last_time, 1 AS choice FROM outbox.archives WHERE kind = 'f' AND state = 'd' AND events > 0"
+				   " UNION ALL SELECT generation, last_position, coalesce(newest, at), 2 FROM outbox.purges WHERE events > 0"
+				   " UNION ALL SELECT generation, coalesce(last_position, $2), pg_catalog.now(), 3 FROM outbox.ring) r"
+				   " WHERE range < $1 AND last_position > 0 ORDER BY range DESC, choice LIMIT 1",
+				   lengthof(types), types, values);
 	manifest->has_previous = manifest->range > 1;
-	manifest->previous_range = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
-	manifest->previous_last_position = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
-	set_time(manifest->previous_last_time, DatumGetTimestampTz(outbox_retire_result(3, TimestampTzGetDatum(job->rows.first_time))));
+	manifest->previous_range = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
+	manifest->previous_last_position = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
+	set_time(manifest->previous_last_time, DatumGetTimestampTz(outbox_spi_result(3, TimestampTzGetDatum(job->rows.first_time))));
 	/* A dump carries these keys, so a replay can tell this database's earlier files from those of another server. */
-	outbox_retire_run("SELECT string_agg(lpad(to_hex(key), 11, '0'), ' ') FROM (SELECT key FROM outbox.id_key ORDER BY key LIMIT 16) k", 0, NULL, NULL);
-	text_to_cstring_buffer(DatumGetTextPP(outbox_retire_result(1, CStringGetTextDatum(""))), manifest->id_keys, sizeof(manifest->id_keys));
+	outbox_spi_run("SELECT string_agg(lpad(to_hex(key), 11, '0'), ' ') FROM (SELECT key FROM outbox.id_key ORDER BY key LIMIT 16) k", 0, NULL, NULL);
+	text_to_cstring_buffer(DatumGetTextPP(outbox_spi_result(1, CStringGetTextDatum(""))), manifest->id_keys, sizeof(manifest->id_keys));
 }
 
 /* Tells whether the file that was written for the range earlier is still there, with its size and its manifest. */
@@ -241,18 +240,18 @@ is_file_there(const Job *job)
 	bool		there = true;
 
 	outbox_retire_must_begin(job->retention);
-	outbox_retire_run("SELECT destination || '/' || file, sha256 FROM outbox.archives"
-					  " WHERE range = $1 AND kind = 'f' AND state = 'd' AND file IS NOT NULL AND removed_at IS NULL",
-					  lengthof(types), types, values);
+	outbox_spi_run("SELECT destination || '/' || file, sha256 FROM outbox.archives"
+				   " WHERE range = $1 AND kind = 'f' AND state = 'd' AND file IS NOT NULL AND removed_at IS NULL",
+				   lengthof(types), types, values);
 	for (uint64 i = 0; i < SPI_processed && there; i++)
 	{
-		const char *path = SPI_getvalue(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1);
+		const char *path = outbox_spi_text(i, 1);
 		ArchiveManifest found;
 		ArchiveError error;
 		struct stat	status;
 
 		there = outbox_archive_manifest_read(path, &found, &error) && stat(path, &status) == 0 && status.st_size == found.file_bytes &&
-			strcmp(found.sha256, SPI_getvalue(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2)) == 0;
+			strcmp(found.sha256, outbox_spi_text(i, 2)) == 0;
 	}
 	outbox_retire_commit();
 	return there;
@@ -295,8 +294,8 @@ publish(Job *job, ArchiveWriter *writer)
 		outbox_archive_raise(NULL, &error);
 	OUTBOX_TEST_POINT("archive-named");
 	outbox_retire_must_begin(job->retention);
-	outbox_retire_run(psprintf("UPDATE outbox.archives SET state = 'd', archived_at = pg_catalog.clock_timestamp() WHERE id = %lld", (long long) job->id),
-					  0, NULL, NULL);
+	outbox_spi_run(psprintf("UPDATE outbox.archives SET state = 'd', archived_at = pg_catalog.clock_timestamp() WHERE id = %lld", (long long) job->id),
+				   0, NULL, NULL);
 	outbox_retire_commit();
 }
 
@@ -426,21 +425,21 @@ plan(const OutboxRetention *retention, int child, MemoryContext context, OutboxA
 
 	if (!outbox_retire_begin(retention))
 		return false;
-	outbox_retire_run("SELECT range, ledger_rows, kept, has_file, has_url FROM outbox.archive_plan($1, $2, $3, $4)", lengthof(types), types, values);
+	outbox_spi_run("SELECT range, ledger_rows, kept, has_file, has_url FROM outbox.archive_plan($1, $2, $3, $4)", lengthof(types), types, values);
 	caller = MemoryContextSwitchTo(context);
-	archived->range = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
-	archived->ledger_rows = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
-	archived->kept = PointerGetDatum(DatumGetArrayTypePCopy(outbox_retire_result(3, (Datum) 0)));
+	archived->range = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
+	archived->ledger_rows = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
+	archived->kept = PointerGetDatum(DatumGetArrayTypePCopy(outbox_spi_result(3, (Datum) 0)));
 	archived->kept_count = ArrayGetNItems(ARR_NDIM(DatumGetArrayTypeP(archived->kept)), ARR_DIMS(DatumGetArrayTypeP(archived->kept)));
-	*has_file = DatumGetBool(outbox_retire_result(4, BoolGetDatum(false)));
-	*has_url = DatumGetBool(outbox_retire_result(5, BoolGetDatum(false)));
+	*has_file = DatumGetBool(outbox_spi_result(4, BoolGetDatum(false)));
+	*has_url = DatumGetBool(outbox_spi_result(5, BoolGetDatum(false)));
 	*database = pstrdup(outbox_text_to_utf8(get_database_name(MyDatabaseId)));
 	MemoryContextSwitchTo(caller);
-	outbox_retire_run(psprintf("SELECT EXISTS (SELECT FROM outbox.routing)"
-							   " OR EXISTS (SELECT FROM outbox.ledger_%d WHERE stream <> pg_catalog.current_setting('outbox.stream'))",
-							   child),
-					  0, NULL, NULL);
-	archived->routed = DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
+	outbox_spi_run(psprintf("SELECT EXISTS (SELECT FROM outbox.routing)"
+							" OR EXISTS (SELECT FROM outbox.ledger_%d WHERE stream <> pg_catalog.current_setting('outbox.stream'))",
+							child),
+				   0, NULL, NULL);
+	archived->routed = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 	outbox_retire_commit();
 	return true;
 }
@@ -456,12 +455,12 @@ report(const OutboxRetention *retention, int64 range)
 
 	if (!outbox_retire_begin(retention))
 		return;
-	outbox_retire_run("SELECT error FROM outbox.archive_troubles WHERE range = $1 AND error = $2", lengthof(types), types, values);
+	outbox_spi_run("SELECT error FROM outbox.archive_troubles WHERE range = $1 AND error = $2", lengthof(types), types, values);
 	is_new = SPI_processed == 0;
-	outbox_retire_run("INSERT INTO outbox.archive_troubles AS t (range, error) VALUES ($1, $2)"
-					  " ON CONFLICT (range) DO UPDATE SET failures = t.failures + 1, error = $2 RETURNING failures",
-					  lengthof(types), types, values);
-	failures = DatumGetInt32(outbox_retire_result(1, Int32GetDatum(1)));
+	outbox_spi_run("INSERT INTO outbox.archive_troubles AS t (range, error) VALUES ($1, $2)"
+				   " ON CONFLICT (range) DO UPDATE SET failures = t.failures + 1, error = $2 RETURNING failures",
+				   lengthof(types), types, values);
+	failures = DatumGetInt32(outbox_spi_result(1, Int32GetDatum(1)));
 	outbox_retire_commit();
 	if (is_new || (failures & (failures - 1)) == 0)
 		ereport(WARNING,
@@ -475,10 +474,10 @@ forget_trouble(const OutboxRetention *retention, int64 range)
 {
 	if (!outbox_retire_begin(retention))
 		return;
-	outbox_retire_run(psprintf("DELETE FROM outbox.archive_troubles WHERE range <= %lld AND (range = %lld OR"
-							   " range NOT IN (SELECT generation FROM outbox.ring))",
-							   (long long) range, (long long) range),
-					  0, NULL, NULL);
+	outbox_spi_run(psprintf("DELETE FROM outbox.archive_troubles WHERE range <= %lld AND (range = %lld OR"
+							" range NOT IN (SELECT generation FROM outbox.ring))",
+							(long long) range, (long long) range),
+				   0, NULL, NULL);
 	outbox_retire_commit();
 }
 

@@ -12,7 +12,6 @@
 #include "retention/archive.h"
 
 #include "catalog/pg_type.h"
-#include "executor/spi.h"
 #include "miscadmin.h"
 #include "pgstat.h"
 #include "utils/memutils.h"
@@ -244,23 +243,23 @@ next_question(const Check *check, int64 *position, StringInfo query)
 	int64		count;
 
 	outbox_retire_must_begin(check->rows->retention);
-	outbox_retire_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
-							   " || to_char(created_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')), ',')"
-							   " FROM (SELECT position, event_id, created_at FROM outbox.log_%d"
-							   "  WHERE position > $1 AND position <> ALL ($2) ORDER BY position LIMIT $3) batch",
-							   check->rows->child),
-					  lengthof(types), types, values);
-	count = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
+	outbox_spi_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
+							" || to_char(created_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')), ',')"
+							" FROM (SELECT position, event_id, created_at FROM outbox.log_%d"
+							"  WHERE position > $1 AND position <> ALL ($2) ORDER BY position LIMIT $3) batch",
+							check->rows->child),
+				   lengthof(types), types, values);
+	count = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
 	if (count > 0)
 	{
-		*position = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
+		*position = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
 		resetStringInfo(query);
 		appendStringInfo(query,
 						 "SELECT concat('" ARCHIVE_ANSWER "', toString(uniqExactIf(position, ours)), ' ', toString(countIf(NOT ours)), ' ',"
 						 " toString(minIf(position, NOT ours))) FROM (SELECT position, concat(toString(event_id), created_at) IN (%s) AS ours"
 						 " FROM %s WHERE position IN (%s) AND database = ",
-						 SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 4), check->table,
-						 SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 3));
+						 outbox_spi_text(0, 4), check->table,
+						 outbox_spi_text(0, 3));
 		append_literal(query, check->rows->database);
 		appendStringInfoString(query, ") FORMAT TabSeparated");
 	}

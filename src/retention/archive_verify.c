@@ -137,25 +137,20 @@ read_listed(int *count)
 {
 	Listed	   *rows;
 
-	if (SPI_execute("SELECT range, directory, file, first_position, last_position, events, coalesce(sha256, '') FROM outbox.archive_files"
+	outbox_spi_read("SELECT range, directory, file, first_position, last_position, events, coalesce(sha256, '') FROM outbox.archive_files"
 					" ORDER BY range, archived_at",
-					true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not read outbox.archive_files");
+					0, NULL, NULL);
 	*count = (int) SPI_processed;
 	rows = palloc0(sizeof(Listed) * (*count + 1));
 	for (int i = 0; i < *count; i++)
 	{
-		HeapTuple	tuple = SPI_tuptable->vals[i];
-		TupleDesc	desc = SPI_tuptable->tupdesc;
-		bool		isnull;
-
-		rows[i].range = DatumGetInt64(SPI_getbinval(tuple, desc, 1, &isnull));
-		rows[i].directory = SPI_getvalue(tuple, desc, 2);
-		rows[i].file = SPI_getvalue(tuple, desc, 3);
-		rows[i].first_position = DatumGetInt64(SPI_getbinval(tuple, desc, 4, &isnull));
-		rows[i].last_position = DatumGetInt64(SPI_getbinval(tuple, desc, 5, &isnull));
-		rows[i].events = DatumGetInt64(SPI_getbinval(tuple, desc, 6, &isnull));
-		rows[i].sha256 = SPI_getvalue(tuple, desc, 7);
+		rows[i].range = DatumGetInt64(outbox_spi_value(i, 1));
+		rows[i].directory = outbox_spi_text(i, 2);
+		rows[i].file = outbox_spi_text(i, 3);
+		rows[i].first_position = DatumGetInt64(outbox_spi_value(i, 4));
+		rows[i].last_position = DatumGetInt64(outbox_spi_value(i, 5));
+		rows[i].events = DatumGetInt64(outbox_spi_value(i, 6));
+		rows[i].sha256 = outbox_spi_text(i, 7);
 	}
 	return rows;
 }
@@ -166,20 +161,18 @@ read_listed(int *count)
 static void
 put_gaps(ReturnSetInfo *result)
 {
-	if (SPI_execute("SELECT g, p.first_position, p.last_position FROM (SELECT min(range) AS lo, max(range) AS hi FROM outbox.archives WHERE kind = 'f') a,"
+	outbox_spi_read("SELECT g, p.first_position, p.last_position FROM (SELECT min(range) AS lo, max(range) AS hi FROM outbox.archives WHERE kind = 'f') a,"
 					" LATERAL pg_catalog.generate_series(a.lo, a.hi) g LEFT JOIN outbox.purges p ON p.generation = g"
 					" WHERE NOT EXISTS (SELECT FROM outbox.archives o WHERE o.range = g AND o.kind = 'f' AND o.state = 'd')"
 					" AND NOT EXISTS (SELECT FROM outbox.ring r WHERE r.generation = g) ORDER BY g",
-					true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not look for gaps");
+					0, NULL, NULL);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
 		Listed		gap = {0};
-		bool		isnull;
 
-		gap.range = DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
-		gap.first_position = DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 2, &isnull));
-		gap.last_position = DatumGetInt64(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 3, &isnull));
+		gap.range = DatumGetInt64(outbox_spi_value(i, 1));
+		gap.first_position = DatumGetInt64(outbox_spi_value(i, 2));
+		gap.last_position = DatumGetInt64(outbox_spi_value(i, 3));
 		put(result, &gap, "a gap: this range was removed without having been archived");
 	}
 }

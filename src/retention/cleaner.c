@@ -13,7 +13,6 @@
 #include "retention/cleaner.h"
 
 #include "access/xact.h"
-#include "executor/spi.h"
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -193,8 +192,8 @@ record_clock(OutboxRetention *retention)
 {
 	if (!outbox_retire_begin(retention))
 		return false;
-	outbox_retire_run("SELECT outbox.record_clock()", 0, NULL, NULL);
-	retention->now = DatumGetTimestampTz(outbox_retire_result(1, TimestampTzGetDatum(DT_NOBEGIN)));
+	outbox_spi_run("SELECT outbox.record_clock()", 0, NULL, NULL);
+	retention->now = DatumGetTimestampTz(outbox_spi_result(1, TimestampTzGetDatum(DT_NOBEGIN)));
 	outbox_retire_commit();
 	/* It may have stored a jump that no writer has seen, and the clock may return to the setting that they know. */
 	pg_atomic_write_u64(&my_database->cleaning->clock_stored, 0);

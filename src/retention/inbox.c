@@ -11,7 +11,6 @@
 #include "retention/inbox.h"
 
 #include "catalog/pg_type.h"
-#include "executor/spi.h"
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -46,16 +45,6 @@ outbox_note_inbox(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* Runs a query of one row; column 1 or 2 as an integer. */
-static int64
-number(int column)
-{
-	bool		isnull;
-	Datum		value = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, column, &isnull);
-
-	return SPI_gettypeid(SPI_tuptable->tupdesc, column) == INT8OID ? DatumGetInt64(value) : DatumGetInt32(value);
-}
-
 /* One step. False: the extension is gone. */
 static bool
 sweep_pages(const OutboxRetention *retention, int64 first)
@@ -65,8 +54,7 @@ sweep_pages(const OutboxRetention *retention, int64 first)
 
 	if (!outbox_retire_begin(retention))
 		return false;
-	if (SPI_execute_with_args("SELECT outbox.inbox_sweep($1, $2)", 2, types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not sweep the inbox");
+	outbox_spi_run("SELECT outbox.inbox_sweep($1, $2)", 2, types, values);
 	outbox_retire_commit();
 	return true;
 }
@@ -79,10 +67,9 @@ outbox_inbox_sweep(const OutboxRetention *retention)
 
 	if (!outbox_retire_begin(retention))
 		return 0;
-	if (SPI_execute("SELECT pages, again_after FROM outbox.inbox_sweep_plan()", true, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not plan a sweep of the inbox");
-	pages = number(1);
-	again = number(2);
+	outbox_spi_execute("SELECT pages, again_after FROM outbox.inbox_sweep_plan()", 0, NULL, NULL, NULL, true, 1);
+	pages = DatumGetInt64(outbox_spi_value(0, 1));
+	again = DatumGetInt32(outbox_spi_value(0, 2));
 	outbox_retire_commit();
 
 	for (int64 page = 0; page < pages; page += SWEEP_PAGES)

@@ -57,21 +57,17 @@ outbox_retire_ranges(const OutboxRetention *retention, OutboxRangeRow *rows)
 {
 	int			count;
 
-	outbox_retire_run("SELECT child, generation, opened_at, closed_at IS NOT NULL, last_position IS NOT NULL FROM outbox.ring"
-					  " ORDER BY generation",
-					  0, NULL, NULL);
+	outbox_spi_run("SELECT child, generation, opened_at, closed_at IS NOT NULL, last_position IS NOT NULL FROM outbox.ring"
+				   " ORDER BY generation",
+				   0, NULL, NULL);
 	count = (int) Min(SPI_processed, OUTBOX_CHILDREN);
 	for (int i = 0; i < count; i++)
 	{
-		HeapTuple	tuple = SPI_tuptable->vals[i];
-		TupleDesc	desc = SPI_tuptable->tupdesc;
-		bool		isnull;
-
-		rows[i].child = DatumGetInt16(SPI_getbinval(tuple, desc, 1, &isnull));
-		rows[i].generation = DatumGetInt64(SPI_getbinval(tuple, desc, 2, &isnull));
-		rows[i].opened_at = DatumGetTimestampTz(SPI_getbinval(tuple, desc, 3, &isnull));
-		rows[i].closed = DatumGetBool(SPI_getbinval(tuple, desc, 4, &isnull));
-		rows[i].sealed = DatumGetBool(SPI_getbinval(tuple, desc, 5, &isnull));
+		rows[i].child = DatumGetInt16(outbox_spi_value(i, 1));
+		rows[i].generation = DatumGetInt64(outbox_spi_value(i, 2));
+		rows[i].opened_at = DatumGetTimestampTz(outbox_spi_value(i, 3));
+		rows[i].closed = DatumGetBool(outbox_spi_value(i, 4));
+		rows[i].sealed = DatumGetBool(outbox_spi_value(i, 5));
 	}
 	outbox_ring_load(retention->database);
 	return count;
@@ -102,9 +98,9 @@ free_child(const OutboxRangeRow *rows, int count)
 			used = used || rows[r].child == child;
 		if (used)
 			continue;
-		outbox_retire_run(psprintf("SELECT pg_catalog.pg_relation_size('outbox.log_%1$d') + pg_catalog.pg_relation_size('outbox.ledger_%1$d')", child),
-						  0, NULL, NULL);
-		if (DatumGetInt64(outbox_retire_result(1, Int64GetDatum(1))) == 0)
+		outbox_spi_run(psprintf("SELECT pg_catalog.pg_relation_size('outbox.log_%1$d') + pg_catalog.pg_relation_size('outbox.ledger_%1$d')", child),
+					   0, NULL, NULL);
+		if (DatumGetInt64(outbox_spi_result(1, Int64GetDatum(1))) == 0)
 			return child;
 	}
 	return -1;
@@ -116,8 +112,8 @@ current_since(const OutboxRangeRow *current, int child)
 {
 	TimestampTz oldest;
 
-	outbox_retire_run(psprintf("SELECT created_at FROM outbox.log_%d ORDER BY position LIMIT 1", child), 0, NULL, NULL);
-	oldest = DatumGetTimestampTz(outbox_retire_result(1, TimestampTzGetDatum(DT_NOEND)));
+	outbox_spi_run(psprintf("SELECT created_at FROM outbox.log_%d ORDER BY position LIMIT 1", child), 0, NULL, NULL);
+	oldest = DatumGetTimestampTz(outbox_spi_result(1, TimestampTzGetDatum(DT_NOEND)));
 	return current == NULL || oldest == DT_NOEND ? oldest : current->opened_at;
 }
 
@@ -132,14 +128,14 @@ is_time_to_close(const OutboxRetention *retention, int child, TimestampTz since,
 	Datum		values[] = {TimestampTzGetDatum(since), TimestampTzGetDatum(opened_before), TimestampTzGetDatum(retention->before),
 					  TimestampTzGetDatum(retention->dead_before)};
 
-	outbox_retire_run(psprintf("SELECT CASE WHEN $1 <@ outbox.stamps_since($2) THEN false"
-							   " WHEN EXISTS (SELECT FROM outbox.ledger_%1$d) THEN true"
-							   " WHEN (SELECT created_at >= $1 AND position > (SELECT coalesce(max(last_position), 0) FROM outbox.purges)"
-							   "       FROM outbox.log_%1$d ORDER BY position DESC LIMIT 1) THEN true"
-							   " ELSE outbox.range_has_expired(%1$d, $3, $4) END",
-							   child),
-					  lengthof(types), types, values);
-	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
+	outbox_spi_run(psprintf("SELECT CASE WHEN $1 <@ outbox.stamps_since($2) THEN false"
+							" WHEN EXISTS (SELECT FROM outbox.ledger_%1$d) THEN true"
+							" WHEN (SELECT created_at >= $1 AND position > (SELECT coalesce(max(last_position), 0) FROM outbox.purges)"
+							"       FROM outbox.log_%1$d ORDER BY position DESC LIMIT 1) THEN true"
+							" ELSE outbox.range_has_expired(%1$d, $3, $4) END",
+							child),
+				   lengthof(types), types, values);
+	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 /*
@@ -153,11 +149,11 @@ is_worth_closing(const OutboxRetention *retention, int child, bool can_spare)
 	Oid			types[] = {TIMESTAMPTZOID, TIMESTAMPTZOID};
 	Datum		values[] = {TimestampTzGetDatum(retention->before), TimestampTzGetDatum(retention->dead_before)};
 
-	outbox_retire_run(psprintf("SELECT coalesce(pg_catalog.%1$s(NOT settled_at <@ (SELECT outbox.stamps_since($1))), outbox.range_has_expired(%2$d, $1, $2))"
-							   " FROM outbox.ledger_%2$d",
-							   can_spare ? "bool_or" : "bool_and", child),
-					  lengthof(types), types, values);
-	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
+	outbox_spi_run(psprintf("SELECT coalesce(pg_catalog.%1$s(NOT settled_at <@ (SELECT outbox.stamps_since($1))), outbox.range_has_expired(%2$d, $1, $2))"
+							" FROM outbox.ledger_%2$d",
+							can_spare ? "bool_or" : "bool_and", child),
+				   lengthof(types), types, values);
+	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 void
@@ -191,13 +187,13 @@ outbox_retire_rotate(const OutboxRetention *retention, TimestampTz opened_before
 		Oid			type = TIMESTAMPTZOID;
 		Datum		opened_at = TimestampTzGetDatum(since == DT_NOEND ? GetCurrentTimestamp() : since);
 
-		outbox_retire_run("INSERT INTO outbox.ring (child, generation, opened_at) VALUES (0, 1, $1)", 1, &type, &opened_at);
+		outbox_spi_run("INSERT INTO outbox.ring (child, generation, opened_at) VALUES (0, 1, $1)", 1, &type, &opened_at);
 	}
-	outbox_retire_run("UPDATE outbox.ring SET closed_at = pg_catalog.clock_timestamp() WHERE closed_at IS NULL", 0, NULL, NULL);
-	outbox_retire_run(psprintf("INSERT INTO outbox.ring (child, generation, opened_at)"
-							   " SELECT %d, max(generation) + 1, pg_catalog.clock_timestamp() FROM outbox.ring",
-							   next),
-					  0, NULL, NULL);
+	outbox_spi_run("UPDATE outbox.ring SET closed_at = pg_catalog.clock_timestamp() WHERE closed_at IS NULL", 0, NULL, NULL);
+	outbox_spi_run(psprintf("INSERT INTO outbox.ring (child, generation, opened_at)"
+							" SELECT %d, max(generation) + 1, pg_catalog.clock_timestamp() FROM outbox.ring",
+							next),
+				   0, NULL, NULL);
 	OUTBOX_TEST_POINT("rotate");
 	outbox_retire_commit();
 	OUTBOX_TEST_POINT("rotated");
@@ -215,9 +211,9 @@ outbox_retire_seal(const OutboxRetention *retention, int child)
 		outbox_retire_give_up();
 		return false;
 	}
-	outbox_retire_run(psprintf("UPDATE outbox.ring SET last_position = coalesce((SELECT max(position) FROM outbox.log_%1$d), 0) WHERE child = %1$d",
-							   child),
-					  0, NULL, NULL);
+	outbox_spi_run(psprintf("UPDATE outbox.ring SET last_position = coalesce((SELECT max(position) FROM outbox.log_%1$d), 0) WHERE child = %1$d",
+							child),
+				   0, NULL, NULL);
 	OUTBOX_TEST_POINT("seal");
 	outbox_retire_commit();
 	follow_table(retention);
@@ -271,12 +267,12 @@ count_events(const OutboxRetention *retention, int child)
 		int64		count;
 		int64		last;
 
-		outbox_retire_run(psprintf("SELECT pg_catalog.count(*), max(position)"
-								   " FROM (SELECT position FROM outbox.log_%d WHERE position > $1 ORDER BY position LIMIT $2) batch",
-								   child),
-						  lengthof(types), types, values);
-		count = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
-		last = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
+		outbox_spi_run(psprintf("SELECT pg_catalog.count(*), max(position)"
+								" FROM (SELECT position FROM outbox.log_%d WHERE position > $1 ORDER BY position LIMIT $2) batch",
+								child),
+					   lengthof(types), types, values);
+		count = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
+		last = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
 		outbox_retire_commit();
 		events += count;
 		if (count < COUNT_BATCH)
@@ -297,12 +293,12 @@ read_kept(const OutboxRetention *retention, int child, int *count, int *settled)
 					  TimestampTzGetDatum(retention->dead_before), Int32GetDatum(MAX_CARRIED)};
 
 	/* In one statement: what is published behind it must show. */
-	outbox_retire_run("SELECT coalesce(pg_catalog.array_agg(k), '{}'), pg_catalog.count(*)::integer,"
-					  " pg_catalog.count(outbox.settled_at(k))::integer FROM outbox.range_keeps($1, $2, $3, $4) k",
-					  lengthof(types), types, values);
-	*count = DatumGetInt32(outbox_retire_result(2, 0));
-	*settled = DatumGetInt32(outbox_retire_result(3, 0));
-	return outbox_retire_result(1, 0);
+	outbox_spi_run("SELECT coalesce(pg_catalog.array_agg(k), '{}'), pg_catalog.count(*)::integer,"
+				   " pg_catalog.count(outbox.settled_at(k))::integer FROM outbox.range_keeps($1, $2, $3, $4) k",
+				   lengthof(types), types, values);
+	*count = DatumGetInt32(outbox_spi_result(2, 0));
+	*settled = DatumGetInt32(outbox_spi_result(3, 0));
+	return outbox_spi_result(1, 0);
 }
 
 /* That number now. */
@@ -311,8 +307,8 @@ count_settled(Datum kept)
 {
 	Oid			type = INT8ARRAYOID;
 
-	outbox_retire_run("SELECT pg_catalog.count(outbox.settled_at(k))::integer FROM pg_catalog.unnest($1) k", 1, &type, &kept);
-	return DatumGetInt32(outbox_retire_result(1, Int32GetDatum(-1)));
+	outbox_spi_run("SELECT pg_catalog.count(outbox.settled_at(k))::integer FROM pg_catalog.unnest($1) k", 1, &type, &kept);
+	return DatumGetInt32(outbox_spi_result(1, Int32GetDatum(-1)));
 }
 
 /*
@@ -330,10 +326,10 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 
 	if (count_settled(kept) != settled)
 		return false;
-	outbox_retire_run("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
-					  " AND outbox.loss_trouble($2) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
-					  lengthof(types), types, values);
-	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
+	outbox_spi_run("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
+				   " AND outbox.loss_trouble($2) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
+				   lengthof(types), types, values);
+	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 /* Notes that a child of so many events goes, but for those that are kept: outbox.range_figures(), without its count. */
@@ -343,27 +339,27 @@ note_purge(const OutboxRetention *retention, int child, int64 events, int kept)
 	Oid			types[] = {INT8OID, INT8OID, INT4OID};
 	Datum		values[] = {Int64GetDatum(retention->run), Int64GetDatum(events - kept), Int32GetDatum(kept)};
 
-	outbox_retire_run(psprintf("INSERT INTO outbox.purges (run, events, carried_over, child, generation, first_position, last_position, oldest, newest, bytes)"
-							   " SELECT $1, $2, $3, child, generation, (SELECT min(position) FROM outbox.log_%1$d), (SELECT max(position) FROM outbox.log_%1$d),"
-							   " (SELECT created_at FROM outbox.log_%1$d ORDER BY position LIMIT 1), (SELECT max(settled_at) FROM outbox.ledger_%1$d),"
-							   " pg_catalog.pg_total_relation_size('outbox.log_%1$d') + pg_catalog.pg_total_relation_size('outbox.ledger_%1$d')"
-							   " FROM outbox.ring WHERE child = %1$d",
-							   child),
-					  lengthof(types), types, values);
+	outbox_spi_run(psprintf("INSERT INTO outbox.purges (run, events, carried_over, child, generation, first_position, last_position, oldest, newest, bytes)"
+							" SELECT $1, $2, $3, child, generation, (SELECT min(position) FROM outbox.log_%1$d), (SELECT max(position) FROM outbox.log_%1$d),"
+							" (SELECT created_at FROM outbox.log_%1$d ORDER BY position LIMIT 1), (SELECT max(settled_at) FROM outbox.ledger_%1$d),"
+							" pg_catalog.pg_total_relation_size('outbox.log_%1$d') + pg_catalog.pg_total_relation_size('outbox.ledger_%1$d')"
+							" FROM outbox.ring WHERE child = %1$d",
+							child),
+				   lengthof(types), types, values);
 }
 
 /* Empties child and ledger twin, which are locked. */
 static void
 empty(int child, const OutboxArchived *archived)
 {
-	outbox_retire_run(psprintf("TRUNCATE ONLY outbox.log_%1$d, outbox.ledger_%1$d", child), 0, NULL, NULL);
+	outbox_spi_run(psprintf("TRUNCATE ONLY outbox.log_%1$d, outbox.ledger_%1$d", child), 0, NULL, NULL);
 	/* As the install script does it, and says why. */
-	outbox_retire_run(psprintf("SELECT pg_catalog.brin_desummarize_range('outbox.log_%d_created', 0)", child), 0, NULL, NULL);
-	outbox_retire_run(psprintf("DELETE FROM outbox.ring WHERE child = %d", child), 0, NULL, NULL);
+	outbox_spi_run(psprintf("SELECT pg_catalog.brin_desummarize_range('outbox.log_%d_created', 0)", child), 0, NULL, NULL);
+	outbox_spi_run(psprintf("DELETE FROM outbox.ring WHERE child = %d", child), 0, NULL, NULL);
 	if (archived->wanted)
-		outbox_retire_run(psprintf("UPDATE outbox.archives SET removed_at = pg_catalog.clock_timestamp(), kept = NULL WHERE range = %lld",
-								   (long long) archived->range),
-						  0, NULL, NULL);
+		outbox_spi_run(psprintf("UPDATE outbox.archives SET removed_at = pg_catalog.clock_timestamp(), kept = NULL WHERE range = %lld",
+								(long long) archived->range),
+					   0, NULL, NULL);
 }
 
 /* The locks that keep everybody out, not waited for. From then on homes in the child don't hold any more. */
@@ -391,8 +387,8 @@ lock_child(const OutboxRetention *retention, const OutboxCatalog *catalog, int c
 static bool
 is_true(const char *query)
 {
-	outbox_retire_run(query, 0, NULL, NULL);
-	return DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
+	outbox_spi_run(query, 0, NULL, NULL);
+	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 static bool
@@ -429,9 +425,9 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 		kept = read_kept(retention, child, &count, &settled);
 	/* Without the row locks, the copies would keep what outbox.erase() removes meanwhile. */
 	if (count > 0)
-		outbox_retire_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1) FOR SHARE",
-								   pg_atomic_read_u32(&retention->database->children->current_child), child),
-						  1, &type, &kept);
+		outbox_spi_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1) FOR SHARE",
+								pg_atomic_read_u32(&retention->database->children->current_child), child),
+					   1, &type, &kept);
 	note_purge(retention, child, events, count);
 	OUTBOX_TEST_POINT("retire-copied");
 	/* A dump may have begun at any time up to here, so it is looked for last. */
@@ -465,11 +461,11 @@ outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us)
 
 	if (!outbox_retire_begin(retention))
 		return OUTBOX_RETIRE_LATER;
-	outbox_retire_run("SELECT reason IS NULL, (SELECT (pg_catalog.date_part('epoch', newest - pg_catalog.lower(r)) * 1000000)::bigint"
-					  " FROM pg_catalog.unnest(outbox.stamps_since($2)) r WHERE newest <@ r) FROM outbox.range_survey($1, $2, $3, $4)",
-					  lengthof(types), types, values);
-	can_go = DatumGetBool(outbox_retire_result(1, BoolGetDatum(false)));
-	*wait_us = DatumGetInt64(outbox_retire_result(2, Int64GetDatum(0)));
+	outbox_spi_run("SELECT reason IS NULL, (SELECT (pg_catalog.date_part('epoch', newest - pg_catalog.lower(r)) * 1000000)::bigint"
+				   " FROM pg_catalog.unnest(outbox.stamps_since($2)) r WHERE newest <@ r) FROM outbox.range_survey($1, $2, $3, $4)",
+				   lengthof(types), types, values);
+	can_go = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
+	*wait_us = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
 	can_go = can_go && !is_true("SELECT outbox.await_dumps()");
 	outbox_retire_commit();
 	if (!can_go)
@@ -499,12 +495,12 @@ outbox_retire_sweep(const OutboxRetention *retention)
 	{
 		int64		last;
 
-		outbox_retire_run("WITH batch AS MATERIALIZED (SELECT d.position AS p FROM outbox.delivery d WHERE d.position > $1 ORDER BY d.position LIMIT $2),"
-						  " gone AS (DELETE FROM outbox.delivery WHERE position = ANY (ARRAY("
-						  "  SELECT p FROM batch WHERE (SELECT l.position FROM outbox.log l WHERE l.position = p) IS NULL)))"
-						  " SELECT max(p) FROM batch HAVING pg_catalog.count(*) = $2",
-						  lengthof(types), types, values);
-		last = DatumGetInt64(outbox_retire_result(1, Int64GetDatum(0)));
+		outbox_spi_run("WITH batch AS MATERIALIZED (SELECT d.position AS p FROM outbox.delivery d WHERE d.position > $1 ORDER BY d.position LIMIT $2),"
+					   " gone AS (DELETE FROM outbox.delivery WHERE position = ANY (ARRAY("
+					   "  SELECT p FROM batch WHERE (SELECT l.position FROM outbox.log l WHERE l.position = p) IS NULL)))"
+					   " SELECT max(p) FROM batch HAVING pg_catalog.count(*) = $2",
+					   lengthof(types), types, values);
+		last = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
 		outbox_retire_commit();
 		if (last == 0)
 			return;

@@ -1,6 +1,6 @@
 /*
  * step.c
- *	  The cleaner's transactions, and the statements within them.
+ *	  The cleaner's transactions.
  */
 #include "retention/step.h"
 
@@ -8,7 +8,6 @@
 #include "executor/spi.h"
 #include "utils/snapmgr.h"
 
-#include "log/catalog.h"
 #include "runtime/settings.h"
 
 bool
@@ -39,24 +38,6 @@ outbox_retire_give_up(void)
 	SPI_finish();
 	PopActiveSnapshot();
 	AbortCurrentTransaction();
-}
-
-void
-outbox_retire_run(const char *query, int count, Oid *types, Datum *values)
-{
-	if (SPI_execute_with_args(query, count, types, values, NULL, false, 0) < 0)
-		elog(ERROR, "could not run \"%s\"", query);
-}
-
-Datum
-outbox_retire_result(int column, Datum if_null)
-{
-	bool		isnull = true;
-	Datum		value = if_null;
-
-	if (SPI_processed > 0)
-		value = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, column, &isnull);
-	return isnull ? if_null : value;
 }
 
 bool

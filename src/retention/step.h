@@ -1,12 +1,13 @@
 /*
  * step.h
- *	  The cleaner's transactions, and the statements within them.
+ *	  The cleaner's transactions.
  */
 #ifndef OUTBOX_STEP_H
 #define OUTBOX_STEP_H
 
 #include "postgres.h"
 
+#include "log/catalog.h"
 #include "runtime/shmem.h"
 
 typedef struct OutboxRetention
@@ -27,12 +28,6 @@ extern void outbox_retire_give_up(void);
 
 /* Begins one, and raises an error if the extension is gone. */
 extern void outbox_retire_must_begin(const OutboxRetention *retention);
-
-/* Inside of one: runs a statement with parameters of these types; the number of rows is in SPI_processed. */
-extern void outbox_retire_run(const char *query, int count, Oid *types, Datum *values);
-
-/* The column of its only row; if_null if there is none, or it is NULL. */
-extern Datum outbox_retire_result(int column, Datum if_null);
 
 /* Retention must keep up: whether the pauses of one job have taken a quarter of the time in which a range fills. */
 extern bool outbox_retire_is_late(int64 paused_us);
