@@ -11,6 +11,7 @@
 
 #include "capture/rule.h"
 #include "enqueue/event.h"
+#include "log/catalog.h"
 
 typedef enum OutboxOperation
 {
@@ -70,14 +71,6 @@ typedef struct OutboxCaptured
 	OutboxNewEvent *events;
 } OutboxCaptured;
 
-/* What is restored after code has run as the table's owner. */
-typedef struct OutboxCaptureWriter
-{
-	Oid			user;
-	int			security;
-	int			settings;
-} OutboxCaptureWriter;
-
 /* capture_rule.c */
 extern const OutboxRule *outbox_capture_rule(const TriggerData *trigger);
 extern const char *outbox_capture_operation_name(OutboxOperation operation);
@@ -91,8 +84,7 @@ extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operat
 								  const OutboxRowData *old, const OutboxRowData *new);
 
 /* capture_owner.c */
-extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxCaptureWriter *writer);
-extern void outbox_capture_become_writer(const OutboxCaptureWriter *writer);
+extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
 extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 

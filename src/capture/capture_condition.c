@@ -220,7 +220,7 @@ evaluate(const OutboxRule *rule, const char *when, const OutboxRowData *old, con
 	const char *search_path = outbox_capture_search_path(rule);
 	ErrorContextCallback callback = {error_context_stack, tell_context, (void *) search_path};
 	Node *node = as_the_writer_sees(stringToNode(when), NULL);
-	OutboxCaptureWriter writer;
+	OutboxSavedRole writer;
 	bool result;
 
 	ChangeVarNodes(node, PRS2_OLD_VARNO, INNER_VAR, 0);
@@ -237,7 +237,7 @@ evaluate(const OutboxRule *rule, const char *when, const OutboxRowData *old, con
 	ExecDropSingleTupleTableSlot(context->ecxt_outertuple);
 	MemoryContextSwitchTo(caller);
 	FreeExecutorState(estate);
-	outbox_capture_become_writer(&writer);
+	outbox_role_restore(&writer);
 	return result;
 }
 

@@ -158,7 +158,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 							.dataschema = capture->dataschema,
 							.payload_kind = PAYLOAD_JSONB};
 	bool		may_cast = capture->depends;
-	OutboxCaptureWriter writer;
+	OutboxSavedRole writer;
 
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
@@ -171,7 +171,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	if (capture->projection == NULL)
 		make_payload(capture, old, new, &event);
 	if (may_cast)
-		outbox_capture_become_writer(&writer);
+		outbox_role_restore(&writer);
 
 	if (OidIsValid(capture->function))
 		outbox_capture_project(rule, operation, old, new, &event, out);

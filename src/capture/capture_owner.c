@@ -28,26 +28,17 @@
 
 /*
  * The search_path is pg_catalog unless another is given. An error before
- * outbox_capture_become_writer() restores everything with the transaction.
+ * outbox_role_restore() restores everything with the transaction.
  */
 void
-outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxCaptureWriter *writer)
+outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer)
 {
 	const OutboxCapture *capture = rule->detail;
 
-	GetUserIdAndSecContext(&writer->user, &writer->security);
-	SetUserIdAndSecContext(rule->owner, writer->security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
-	writer->settings = NewGUCNestLevel();
+	outbox_role_switch(rule->owner, writer);
 	(void) outbox_settings_fix(capture->money_locale);
 	if (search_path != NULL)
 		(void) set_config_option("search_path", search_path, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-}
-
-void
-outbox_capture_become_writer(const OutboxCaptureWriter *writer)
-{
-	AtEOXact_GUC(false, writer->settings);
-	SetUserIdAndSecContext(writer->user, writer->security);
 }
 
 /* Whether a role has nothing to gain from the owner's rights. Superusers are members of every role. */

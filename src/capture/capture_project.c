@@ -165,7 +165,7 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 {
 	OutboxCapture *capture = rule->detail;
 	MemoryContext caller = CurrentMemoryContext;
-	OutboxCaptureWriter writer;
+	OutboxSavedRole writer;
 
 	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root));
 	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true));
@@ -181,5 +181,5 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 		MemoryContextSwitchTo(spi);
 	}
 	SPI_finish();
-	outbox_capture_become_writer(&writer);
+	outbox_role_restore(&writer);
 }

@@ -75,37 +75,15 @@ outbox_consumer_leave_if_gone(bool here)
 
 /* --------------------------------------------- statements of our own */
 
-typedef struct Owner
-{
-	Oid			user;
-	int			context;
-	int			settings;
-} Owner;
-
-static void
-become_owner(Owner *saved)
-{
-	GetUserIdAndSecContext(&saved->user, &saved->context);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, saved->context | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
-	saved->settings = NewGUCNestLevel();
-	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-	(void) set_config_option("row_security", "off", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-}
-
-static void
-become_role(const Owner *saved)
-{
-	AtEOXact_GUC(false, saved->settings);
-	SetUserIdAndSecContext(saved->user, saved->context);
-}
-
 /* The plan is made at the first use and kept in *plan. The rows are in SPI_tuptable. */
 void
 outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values)
 {
-	Owner		saved;
+	OutboxSavedRole saved;
 
-	become_owner(&saved);
+	outbox_role_switch(BOOTSTRAP_SUPERUSERID, &saved);
+	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	(void) set_config_option("row_security", "off", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 	if (*plan == NULL)
 	{
 		*plan = SPI_prepare(query, count, types);
@@ -114,7 +92,7 @@ outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *typ
 	}
 	if (SPI_execute_plan(*plan, values, NULL, false, 0) < 0)
 		elog(ERROR, "could not run \"%s\"", query);
-	become_role(&saved);
+	outbox_role_restore(&saved);
 }
 
 /* A copy in TopMemoryContext. */

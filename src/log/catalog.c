@@ -2,7 +2,7 @@
  * catalog.c
  *	  Finds the extension's objects in the current database, and locks them
  *	  against DROP and ALTER EXTENSION, as each transaction of a worker does first.
- *	  Runs statements on them.
+ *	  Runs statements on them, also as another role.
  */
 #include "log/catalog.h"
 
@@ -303,17 +303,33 @@ outbox_full_xid(TransactionId xid)
 }
 
 /*
+ * Goes on as another role, in a security-restricted operation. outbox_role_restore() also
+ * undoes the settings that were changed meanwhile. An error restores all with the transaction.
+ */
+void
+outbox_role_switch(Oid role, OutboxSavedRole *saved)
+{
+	GetUserIdAndSecContext(&saved->user, &saved->security_context);
+	SetUserIdAndSecContext(role, saved->security_context | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
+	saved->guc_level = NewGUCNestLevel();
+}
+
+void
+outbox_role_restore(const OutboxSavedRole *saved)
+{
+	AtEOXact_GUC(false, saved->guc_level);
+	SetUserIdAndSecContext(saved->user, saved->security_context);
+}
+
+/*
  * Begins statements of our own in anybody's session, with SPI. As superuser,
  * because the caller may lack all rights, and so with a search_path that the caller
  * can't choose. With a new snapshot, because the caller's may be of any age.
  */
 void
-outbox_database_begin_own(OutboxOwnWork *work)
+outbox_database_begin_own(OutboxSavedRole *work)
 {
-	work->guc_level = NewGUCNestLevel();
-	GetUserIdAndSecContext(&work->user, &work->security_context);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID,
-						   work->security_context | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
+	outbox_role_switch(BOOTSTRAP_SUPERUSERID, work);
 	(void) set_config_option("search_path", "pg_catalog, pg_temp", PGC_USERSET, PGC_S_SESSION,
 							 GUC_ACTION_SAVE, true, 0, false);
 	PushActiveSnapshot(GetLatestSnapshot());
@@ -321,10 +337,9 @@ outbox_database_begin_own(OutboxOwnWork *work)
 }
 
 void
-outbox_database_end_own(const OutboxOwnWork *work)
+outbox_database_end_own(const OutboxSavedRole *work)
 {
 	SPI_finish();
 	PopActiveSnapshot();
-	AtEOXact_GUC(false, work->guc_level);
-	SetUserIdAndSecContext(work->user, work->security_context);
+	outbox_role_restore(work);
 }

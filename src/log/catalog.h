@@ -52,15 +52,17 @@ extern const OutboxCatalog *outbox_transaction_begin(Oid sequence);
 extern bool outbox_transaction_begin_spi(Oid sequence);
 extern void outbox_transaction_commit(bool report_at_once);
 
-/* What outbox_database_end_own() restores. */
-typedef struct OutboxOwnWork
+/* What outbox_role_restore() restores. */
+typedef struct OutboxSavedRole
 {
 	Oid			user;
 	int			security_context;
 	int			guc_level;
-} OutboxOwnWork;
+} OutboxSavedRole;
 
-extern void outbox_database_begin_own(OutboxOwnWork *work);
-extern void outbox_database_end_own(const OutboxOwnWork *work);
+extern void outbox_role_switch(Oid role, OutboxSavedRole *saved);
+extern void outbox_role_restore(const OutboxSavedRole *saved);
+extern void outbox_database_begin_own(OutboxSavedRole *work);
+extern void outbox_database_end_own(const OutboxSavedRole *work);
 
 #endif /* OUTBOX_CATALOG_H */

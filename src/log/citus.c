@@ -85,7 +85,7 @@ void
 outbox_citus_before_write(void)
 {
 	static FullTransactionId done_in;
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 
 	/* No transaction id is assigned here, because a standby could not do that. */
 	if (likely(known_absent) || (FullTransactionIdIsValid(done_in) && FullTransactionIdEquals(done_in, GetTopFullTransactionIdIfAny())))

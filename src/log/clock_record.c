@@ -46,7 +46,7 @@ read_clocks(int64 *uptime)
 static bool
 add_missing_spans(void)
 {
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 	bool added;
 
 	if (!OidIsValid(get_relname_relid("clock_spans", get_namespace_oid(OUTBOX_SCHEMA, false))))

@@ -112,7 +112,7 @@ restore_from_child(OutboxDatabase *database, int child, int64 watermark, const T
 static void
 prepare_slot(OutboxDatabase *database, bool anew)
 {
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 	TransactionId *xids;
 	int			xid_count = 0;
 	int64		assigned;

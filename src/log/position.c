@@ -49,7 +49,7 @@ records_origin(void)
 
 /* Waits for the lock under which the sequence is moved, and begins statements of our own. */
 static void
-begin_moving(LOCKTAG *tag, OutboxOwnWork *work)
+begin_moving(LOCKTAG *tag, OutboxSavedRole *work)
 {
 	SET_LOCKTAG_ADVISORY(*tag, MyDatabaseId, 0, LOCK_OBJECT_SEQUENCE, LOCK_CLASS_PREPARE_DATABASE);
 	(void) LockAcquire(tag, ExclusiveLock, false, false);
@@ -57,7 +57,7 @@ begin_moving(LOCKTAG *tag, OutboxOwnWork *work)
 }
 
 static void
-end_moving(const LOCKTAG *tag, const OutboxOwnWork *work)
+end_moving(const LOCKTAG *tag, const OutboxSavedRole *work)
 {
 	outbox_database_end_own(work);
 	LockRelease(tag, ExclusiveLock, false);
@@ -131,7 +131,7 @@ draw_above(Oid sequence, int64 used)
 int64
 outbox_position_draw_unused(OutboxDatabase *database, Oid sequence)
 {
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 	LOCKTAG tag;
 	int64 used;
 	int64 position;
@@ -169,7 +169,7 @@ note_gap(OutboxDatabase *database, int64 highest)
 void
 outbox_position_find_gap(OutboxDatabase *database)
 {
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 	LOCKTAG tag;
 
 	begin_moving(&tag, &work);
@@ -180,7 +180,7 @@ outbox_position_find_gap(OutboxDatabase *database)
 int64
 outbox_position_check_origin(OutboxDatabase *database, Oid sequence, int64 above)
 {
-	OutboxOwnWork work;
+	OutboxSavedRole work;
 	LOCKTAG tag;
 	int64 used;
 	int64 last;
