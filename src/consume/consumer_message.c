@@ -20,6 +20,7 @@
 #include "utils/timestamp.h"
 #include "utils/typcache.h"
 
+#include "log/text.h"
 #include "wire/encode.h"
 
 enum
@@ -73,17 +74,9 @@ convert(const char *text)
 static const char *
 safe_text(const char *text)
 {
-	char *copy;
-
 	if (outbox_decode_is_utf8(text, strlen(text)))
 		return GetDatabaseEncoding() == PG_UTF8 || GetDatabaseEncoding() == PG_SQL_ASCII || pg_is_ascii(text) ? text : convert(text);
-	copy = pstrdup(text);
-	for (char *c = copy; *c != '\0'; c++)
-	{
-		if (IS_HIGHBIT_SET(*c))
-			*c = '?';
-	}
-	return copy;
+	return outbox_text_to_ascii(text);
 }
 
 /* Sorts by name, and then by the place in the message, which the addresses follow. */

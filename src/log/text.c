@@ -47,3 +47,16 @@ outbox_text_datum(const char *text)
 {
 	return CStringGetTextDatum(valid_copy(text, GetDatabaseEncoding()));
 }
+
+char *
+outbox_text_to_ascii(const char *text)
+{
+	char *copy = pstrdup(text);
+
+	for (char *c = copy; *c != '\0'; c++)
+	{
+		if (IS_HIGHBIT_SET(*c))
+			*c = '?';
+	}
+	return copy;
+}

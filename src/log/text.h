@@ -13,4 +13,7 @@ extern const char *outbox_text_to_utf8(const char *text);
 /* Returns a value of type text. Bytes that are invalid in the database's encoding become question marks. */
 extern Datum outbox_text_datum(const char *text);
 
+/* Returns a copy in which each byte that is not ASCII is a question mark. It needs no transaction. */
+extern char *outbox_text_to_ascii(const char *text);
+
 #endif /* OUTBOX_TEXT_H */

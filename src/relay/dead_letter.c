@@ -13,6 +13,7 @@
 
 #include "broker/signals.h"
 #include "log/log.h"
+#include "log/text.h"
 #include "runtime/settings.h"
 
 /* Tells whoever listens to outbox.dead_letter_subject; nobody's answer is waited for. */
@@ -41,14 +42,7 @@ outbox_dead_letter_flush(OutboxRelay *relay)
 static void
 append_ascii(StringInfo json, const char *text)
 {
-	char	   *copy = pstrdup(text);
-
-	for (char *c = copy; *c != '\0'; c++)
-	{
-		if (IS_HIGHBIT_SET(*c))
-			*c = '?';
-	}
-	escape_json(json, copy);
+	escape_json(json, outbox_text_to_ascii(text));
 }
 
 /* Once for each dead letter, after it is recorded. */

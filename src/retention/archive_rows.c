@@ -27,6 +27,7 @@
 #include "log/log.h"
 #include "log/log_scan.h"
 #include "log/ring.h"
+#include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/live_traffic.h"
 #include "runtime/worker.h"
@@ -87,16 +88,9 @@ utf8(const char *text)
 
 /* An error's text may be anybody's; it must not be in the way. */
 static const char *
-utf8_or_ascii(char *text)
+utf8_or_ascii(const char *text)
 {
-	if (is_utf8_already(text, strlen(text)))
-		return text;
-	for (char *c = text; *c != '\0'; c++)
-	{
-		if (IS_HIGHBIT_SET(*c))
-			*c = '?';
-	}
-	return text;
+	return is_utf8_already(text, strlen(text)) ? text : outbox_text_to_ascii(text);
 }
 
 static int64

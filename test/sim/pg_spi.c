@@ -195,6 +195,12 @@ outbox_text_to_utf8(const char *text)
 	return text;
 }
 
+char *
+outbox_text_to_ascii(const char *text)
+{
+	return pstrdup(text);
+}
+
 Datum
 outbox_text_datum(const char *text)
 {
