@@ -73,3 +73,19 @@ outbox_clickhouse_stream_question(const char *table, const char *prefix, char qu
 			 prefix, dot == NULL ? "currentDatabase()" : "'", dot == NULL ? 0 : (int) (dot - table), table, dot == NULL ? "" : "'",
 			 dot == NULL ? table : dot + 1);
 }
+
+void
+outbox_clickhouse_quote(char *out, size_t size, const char *text)
+{
+	size_t		len = 0;
+
+	out[len++] = '\'';
+	for (; *text != '\0' && len + 4 < size; text++)
+	{
+		if (*text == '\'' || *text == '\\')
+			out[len++] = '\\';
+		out[len++] = *text;
+	}
+	out[len++] = '\'';
+	out[len] = '\0';
+}

@@ -27,4 +27,7 @@ extern void outbox_clickhouse_close(OutboxClickhouse *server);
 /* Writes a query whose answer is a short prefix, followed by 1 if the table has the column "stream" as documented, and by 0 otherwise. */
 extern void outbox_clickhouse_stream_question(const char *table, const char *prefix, char query[OUTBOX_CLICKHOUSE_QUESTION_SIZE]);
 
+/* Writes a string of ClickHouse's SQL, in quotes. A text that doesn't fit is cut. */
+extern void outbox_clickhouse_quote(char *out, size_t size, const char *text);
+
 #endif /* OUTBOX_CLICKHOUSE_H */

@@ -74,23 +74,6 @@ look_up(void *arg, curl_off_t down_total, curl_off_t down, curl_off_t up_total, 
 	return source->wish.go_on != NULL && !source->wish.go_on(NULL);
 }
 
-/* A string of ClickHouse's SQL, in quotes. */
-static void
-put_string(char *out, size_t size, const char *text)
-{
-	size_t		len = 0;
-
-	out[len++] = '\'';
-	for (; *text != '\0' && len + 4 < size; text++)
-	{
-		if (*text == '\'' || *text == '\\')
-			out[len++] = '\\';
-		out[len++] = *text;
-	}
-	out[len++] = '\'';
-	out[len] = '\0';
-}
-
 /* Times are texts that compare as times do. */
 static void
 put_times(char *out, size_t size, const OutboxReplayFilter *filter)
@@ -111,7 +94,7 @@ make_query(const ClickhouseSource *source, char *query, size_t size)
 	char		database[1024];
 	char		times[256];
 
-	put_string(database, sizeof(database), source->wish.database);
+	outbox_clickhouse_quote(database, sizeof(database), source->wish.database);
 	put_times(times, sizeof(times), source->wish.filter);
 	snprintf(query, size,
 			 "SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, payload_kind,"
@@ -176,7 +159,7 @@ fetch_number(ClickhouseSource *source, const char *aggregate, int64_t first, int
 	char		query[QUERY_SIZE];
 	char	   *end;
 
-	put_string(database, sizeof(database), source->wish.database);
+	outbox_clickhouse_quote(database, sizeof(database), source->wish.database);
 	snprintf(query, sizeof(query), "SELECT %s FROM %s WHERE database = %s AND position >= %lld AND position <= %lld FORMAT TabSeparated",
 			 aggregate, source->server.table, database, (long long) first, (long long) last);
 	if (!fetch_page(source, query))

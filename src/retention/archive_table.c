@@ -220,19 +220,6 @@ has_stream_column(const Check *check)
 	return answer[0] == '1';
 }
 
-static void
-append_literal(StringInfo query, const char *text)
-{
-	appendStringInfoChar(query, '\'');
-	for (; *text != '\0'; text++)
-	{
-		if (*text == '\'' || *text == '\\')
-			appendStringInfoChar(query, '\\');
-		appendStringInfoChar(query, *text);
-	}
-	appendStringInfoChar(query, '\'');
-}
-
 /* Builds the question about the next events after a position, which advances. Returns their number. */
 static int64
 next_question(const Check *check, int64 *position, StringInfo query)
@@ -240,6 +227,7 @@ next_question(const Check *check, int64 *position, StringInfo query)
 	Oid			types[] = {INT8OID, INT8ARRAYOID, INT4OID};
 	Datum		values[] = {Int64GetDatum(*position), check->archived->kept, Int32GetDatum(BATCH)};
 	MemoryContext caller = CurrentMemoryContext;
+	char		database[1024];
 	int64		count;
 
 	outbox_retire_must_begin(check->rows->retention);
@@ -253,15 +241,13 @@ next_question(const Check *check, int64 *position, StringInfo query)
 	if (count > 0)
 	{
 		*position = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
+		outbox_clickhouse_quote(database, sizeof(database), check->rows->database);
 		resetStringInfo(query);
 		appendStringInfo(query,
 						 "SELECT concat('" ARCHIVE_ANSWER "', toString(uniqExactIf(position, ours)), ' ', toString(countIf(NOT ours)), ' ',"
 						 " toString(minIf(position, NOT ours))) FROM (SELECT position, concat(toString(event_id), created_at) IN (%s) AS ours"
-						 " FROM %s WHERE position IN (%s) AND database = ",
-						 outbox_spi_text(0, 4), check->table,
-						 outbox_spi_text(0, 3));
-		append_literal(query, check->rows->database);
-		appendStringInfoString(query, ") FORMAT TabSeparated");
+						 " FROM %s WHERE position IN (%s) AND database = %s) FORMAT TabSeparated",
+						 outbox_spi_text(0, 4), check->table, outbox_spi_text(0, 3), database);
 	}
 	outbox_retire_commit();
 	MemoryContextSwitchTo(caller);
