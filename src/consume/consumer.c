@@ -37,6 +37,7 @@
 #include "consume/consumer_event.h"
 #include "consume/subscriptions.h"
 #include "log/database.h"
+#include "log/log.h"
 #include "log/standing.h"
 #include "runtime/clock.h"
 #include "runtime/compat.h"
@@ -290,9 +291,7 @@ take_arrived(const BrokerConsumeStatus *status)
 		}
 		message = consumer_queue_add(&consumer.queue, received->sequence, consumer.ordered ? outbox_consumer_order_key(received) : 0, received);
 		if (message == NULL)
-			ereport(ERROR,
-					(errcode(ERRCODE_OUT_OF_MEMORY),
-					 errmsg("out of memory")));
+			outbox_out_of_memory();
 		message->attempts = outbox_consumer_attempts(&consumer, received->sequence);
 	}
 	/* The delivery number must cover all that was taken, and what is drained must be older than the taking. */

@@ -179,9 +179,7 @@ outbox_held_broken(int home, int64 position, uint64 agg_hash, const char *why)
 	char	   *text = (char *) (event + 1);
 
 	if (event == NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("out of memory")));
+		outbox_out_of_memory();
 	memset(event, 0, sizeof(*event));
 	memcpy(text, why, why_size);
 	event->broken = text;

@@ -53,3 +53,12 @@ outbox_aggregate_hash(PG_FUNCTION_ARGS)
 	PG_RETURN_INT64((int64) outbox_log_aggregate_hash(VARDATA_ANY(type), VARSIZE_ANY_EXHDR(type),
 													  VARDATA_ANY(id), VARSIZE_ANY_EXHDR(id)));
 }
+
+/* For what was allocated outside of memory contexts, such as an event. */
+void
+outbox_out_of_memory(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_OUT_OF_MEMORY),
+			 errmsg("out of memory")));
+}

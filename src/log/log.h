@@ -13,6 +13,7 @@
 #include "utils/timestamp.h"
 #include "utils/uuid.h"
 
+#include "runtime/compat.h"
 #include "wire/envelope.h"			/* payload_kind */
 
 enum
@@ -136,5 +137,6 @@ outbox_event_utf8(const char *text)
 extern uint64 outbox_log_aggregate_hash(const char *type, int type_len, const char *id, int id_len);
 extern uint64 outbox_log_event_id_key(const pg_uuid_t *event_id);
 extern uint64 outbox_append_hash(const char *aggregate_type, const char *aggregate_id);
+OUTBOX_NORETURN extern void outbox_out_of_memory(void);
 
 #endif							/* OUTBOX_LOG_H */

@@ -40,9 +40,7 @@ config_column(int row, int column, MemoryContext context)
 		strlcpy(result, config.data, config.length + 1);
 	free(config.data);
 	if (result == NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("out of memory")));
+		outbox_out_of_memory();
 	return result;
 }
 

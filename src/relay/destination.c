@@ -90,7 +90,7 @@ outbox_destinations_load(OutboxRelay *relay)
 		destination->unread = 0;
 		destination->schedule = outbox_schedule_create(&limits);
 		if (destination->schedule == NULL)
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 	}
 	relay->judge_at = PG_INT64_MAX;
 }

@@ -16,6 +16,7 @@
 
 #include "broker/complaint.h"
 #include "broker/signals.h"
+#include "log/log.h"
 #include "relay/claims.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
@@ -97,7 +98,7 @@ configure(OutboxDestination *destination, bool is_former)
 	ok = broker_configure(destination->broker, &config);
 	outbox_signals_restore(&saved);
 	if (!ok)
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 	outbox_flow_set_max(&destination->flow, outbox_max_in_flight);
 }
 

@@ -6,15 +6,6 @@
 
 #include "storage/ipc.h"
 
-/* For what was allocated outside of memory contexts. The process ends, and the launcher starts another. */
-void
-outbox_relay_out_of_memory(void)
-{
-	ereport(ERROR,
-			(errcode(ERRCODE_OUT_OF_MEMORY),
-			 errmsg("out of memory")));
-}
-
 /*
  * This process has no say any more, and must not act on anything it knows. A
  * client's session gets an error and may claim anew; a relay's process ends.

@@ -270,7 +270,6 @@ outbox_relay_has_requests(OutboxRelay *relay)
 	return pg_atomic_read_u32(&relay->database->relays->requests) != relay->requests_seen;
 }
 
-OUTBOX_NORETURN extern void outbox_relay_out_of_memory(void);
 OUTBOX_NORETURN extern void outbox_relay_leave(OutboxRelay *relay, const char *reason);
 
 #endif /* OUTBOX_STATE_H */

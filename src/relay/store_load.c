@@ -41,7 +41,7 @@ load_ledger_row(OutboxRelay *relay, uint64 i, int64 watermark)
 	if (row.bits == NULL)
 	{
 		if (!outbox_tracker_settle_range(relay->tracker, row.first, last))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 		return Max(last - Max(row.first - 1, watermark), 0);
 	}
 	for (int n = 0; n < row.count; n++)
@@ -49,7 +49,7 @@ load_ledger_row(OutboxRelay *relay, uint64 i, int64 watermark)
 		if (!outbox_ledger_has(&row, n))
 			continue;
 		if (!outbox_tracker_settle(relay->tracker, row.first + n))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 		count += row.first + n > watermark;
 	}
 	return count;
@@ -91,7 +91,7 @@ load_terminal(OutboxRelay *relay, int64 watermark)
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
 		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(outbox_spi_value(i, 1))))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 	}
 	SPI_freetuptable(SPI_tuptable);
 }
@@ -160,7 +160,7 @@ load_waiting(OutboxRelay *relay, int64 watermark)
 			TrackerSee	seen = outbox_tracker_see(relay->tracker, position);
 
 			if (seen == TRACKER_NO_MEMORY)
-				outbox_relay_out_of_memory();
+				outbox_out_of_memory();
 			if (seen != TRACKER_NEW)
 			{
 				published[published_count++] = Int64GetDatum(position);
@@ -169,7 +169,7 @@ load_waiting(OutboxRelay *relay, int64 watermark)
 		}
 		if (!outbox_schedule_wait(outbox_store_destination_at(relay, position)->schedule, outbox_store_key(relay, agg_hash, position),
 								  position, created, retry_at, attempts))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 	}
 	SPI_freetuptable(SPI_tuptable);
 	if (published_count == 0)
@@ -209,7 +209,7 @@ outbox_store_load(OutboxRelay *relay)
 	watermark = outbox_database_watermark();
 	relay->tracker = outbox_tracker_create(watermark);
 	if (relay->tracker == NULL)
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 	if (relay->row_context == NULL)
 		relay->row_context = AllocSetContextCreate(TopMemoryContext, "outbox row", ALLOCSET_DEFAULT_SIZES);
 	outbox_destinations_load(relay);

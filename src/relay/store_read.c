@@ -192,14 +192,14 @@ hand_on(OutboxReader *reader, const OutboxLogScan *scan, HeapTuple tuple, const 
 		taken = outbox_schedule_add(schedule, &event->schedule, outbox_clock_now()) != SCHEDULE_NO_MEMORY;
 	}
 	if (!taken)
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 }
 
 static void
 see(OutboxReader *reader, int64 position)
 {
 	if (outbox_tracker_see(reader->relay->tracker, position) == TRACKER_NO_MEMORY)
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 }
 
 /*
@@ -289,7 +289,7 @@ take_row(OutboxReader *reader, const OutboxLogScan *scan)
 	{
 		/* Another relay's: so that the watermark of ours gets by. */
 		if (!outbox_tracker_settle(reader->relay->tracker, position))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 		return true;
 	}
 	route = outbox_store_route(reader->relay, scan, scan->tuple);

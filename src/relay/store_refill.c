@@ -178,7 +178,7 @@ add(Refill *refill, int attempts, bool held)
 	if (held)
 		event->schedule.not_before = PG_INT64_MAX;
 	if (outbox_schedule_refill_add(refill->destination->schedule, &event->schedule) == SCHEDULE_NO_MEMORY)
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 	refill->added++;
 	refill->passed++;
 }
@@ -285,7 +285,7 @@ write_parked(Refill *refill)
 	for (int i = 0; i < refill->to_park_count; i++)
 	{
 		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(refill->to_park[i])))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 	}
 }
 

@@ -267,13 +267,13 @@ enact(OutboxRelay *relay, const Request *request)
 	{
 		outbox_doubt_forget(relay, request->position);
 		if (!outbox_tracker_settle(relay->tracker, request->position))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 	}
 	else if (outbox_tracker_is_settled(relay->tracker, request->position))
 	{
 		/* It was terminal: new to the schedule, unless it has been redriven before. */
 		if (!outbox_schedule_defer(schedule, key, request->position, request->created_at))
-			outbox_relay_out_of_memory();
+			outbox_out_of_memory();
 		relay->redrive_until = outbox_clock_now() + REDRIVE_US;
 	}
 	/* One that was redriven before may have failed again and hold its aggregate. */

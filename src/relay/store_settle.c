@@ -292,7 +292,7 @@ static void
 settle_position(OutboxRelay *relay, int64 position)
 {
 	if (!outbox_tracker_settle(relay->tracker, position))
-		outbox_relay_out_of_memory();
+		outbox_out_of_memory();
 }
 
 /* The verdict is on disk: the successors go on, wait, or follow. */

@@ -217,9 +217,7 @@ survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
 						(errcode(ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
 						 errmsg("%s", source->error)));
 			if (got == OUTBOX_SOURCE_ROW && !outbox_replay_survey_add(&counts, &row))
-				ereport(ERROR,
-						(errcode(ERRCODE_OUT_OF_MEMORY),
-						 errmsg("out of memory")));
+				outbox_out_of_memory();
 		}
 		return_count(result, &counts.all);
 		for (int i = 0; i < counts.type_count; i++)

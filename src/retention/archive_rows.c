@@ -350,9 +350,7 @@ outbox_archive_rows_next(OutboxArchiveRows *rows)
 	}
 	rows->text_bytes += (int64) rows->buffer.length;
 	if (rows->buffer.no_memory)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("out of memory")));
+		outbox_out_of_memory();
 	return rows->buffer.length > 0 && !rows->changed;
 }
 
