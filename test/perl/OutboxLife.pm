@@ -16,12 +16,13 @@ use OutboxProxy;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
+use POSIX qw(SIGHUP SIGUSR2);
 use Test::More;
 use Time::HiRes qw(sleep time);
 
 our @EXPORT = qw(start_load stop_load burst untouched_attempts check_stream relay_keeps_nothing_open relay_obeys
   check_outage log_mark log_lines alter_system runs children postmaster);
-our @EXPORT_OK = qw(freeze_asleep wait_crash_recovery);
+our @EXPORT_OK = qw(freeze_asleep freeze_starting reload_and_thaw wait_crash_recovery);
 
 my $loads = 0;
 
@@ -230,6 +231,61 @@ sub freeze_asleep
 		return 0;
 	}) or croak "process $pid does not sleep";
 	return;
+}
+
+# Whether a signal is in one of the sets of /proc/PID/status.
+sub _has_signal
+{
+	my ($pid, $set, $signal) = @_;
+	my ($mask) = (eval { slurp_file("/proc/$pid/status") } // '') =~ /^$set:\s*\w*(\w{8})$/m;
+
+	return hex($mask // 0) & (1 << ($signal - 1));
+}
+
+# Stops a new worker before PostgreSQL has set its signals, which shows in its ignoring SIGUSR2. A later one is told to end.
+sub _freeze_if_starting
+{
+	my ($pid) = @_;
+
+	kill('STOP', $pid) or return 0;
+	wait_until(5, sub { (eval { slurp_file("/proc/$pid/stat") } // ') Z ') =~ /\) [TZ] / }) or croak "process $pid does not stop";
+	return 1 if _has_signal($pid, 'SigCgt', SIGUSR2) && runs($pid);
+	kill($_, $pid) foreach qw(TERM CONT);
+	return 0;
+}
+
+# Replaces the workers of these types, and stops the new ones just after their fork. Returns their process ids.
+# They sleep there for post_auth_delay. So would a new session, and therefore it takes one that is open.
+sub freeze_starting
+{
+	my ($node, $session, @types) = @_;
+	my $mark = log_mark($node);
+	my %frozen;
+
+	$session->query_safe($_) foreach 'ALTER SYSTEM SET post_auth_delay = 2', 'SELECT pg_reload_conf()';
+	wait_until(30, sub { log_lines($node, $mark, qr/"post_auth_delay" changed/) }) or croak 'no reload';
+	$session->query_safe("SELECT count(pg_terminate_backend(pid, 60000)) FROM pg_stat_activity WHERE backend_type = '$_'") foreach @types;
+	wait_until(60, sub {
+		foreach my $pid (children(postmaster($node)))
+		{
+			my $title = eval { slurp_file("/proc/$pid/cmdline") } // '';
+
+			$frozen{$_} = $pid foreach grep { !$frozen{$_} && $title =~ /\Q$_\E/ && _freeze_if_starting($pid) } @types;
+		}
+		return keys %frozen == @types;
+	}) or croak 'the workers do not start';
+	return @frozen{@types};
+}
+
+# Changes a setting, "name = value", and lets those workers go on when the signal of the reload has reached them.
+sub reload_and_thaw
+{
+	my ($session, $setting, @pids) = @_;
+
+	$session->query_safe($_) foreach 'ALTER SYSTEM RESET post_auth_delay', "ALTER SYSTEM SET $setting", 'SELECT pg_reload_conf()';
+	my $reached = wait_until(30, sub { !grep { !_has_signal($_, 'ShdPnd', SIGHUP) } @pids });
+	kill('CONT', @pids);
+	return $reached || croak 'no reload';
 }
 
 # Waits until the server is back after SIGKILL to one of its processes. It answers as

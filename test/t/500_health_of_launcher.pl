@@ -5,9 +5,8 @@ use strict;
 use warnings;
 
 use OutboxHealth;
-use OutboxLife;
+use OutboxLife qw(freeze_starting reload_and_thaw);
 use OutboxTest;
-use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $db = 'postgres';
@@ -36,25 +35,13 @@ is($node->safe_psql($db, $launcher), $first, '... by the same launcher');
 $node->safe_psql($db, q{SELECT format('REVOKE CONNECT ON DATABASE postgres FROM %s', string_agg('r' || i, ', ')) FROM generate_series(1, 900) i \gexec});
 healthy('many grants');
 
-# The next launcher sleeps for post_auth_delay before PostgreSQL makes it ignore SIGHUP. It is stopped there.
+# The next launcher is stopped before PostgreSQL makes it ignore SIGHUP.
 my $session = $node->background_psql($db);
-$first = $session->query_safe($launcher);
-$session->query_safe($_) foreach 'ALTER SYSTEM SET post_auth_delay = ' . slack(2), 'SELECT pg_reload_conf()';
-wait_until(30, sub { slurp_file($node->logfile) =~ /"post_auth_delay" changed/ }) or die 'no reload';
-$session->query_safe("SELECT pg_terminate_backend($first, 60000)");
-my $starting;
-wait_until(30, sub {
-	($starting) = grep { $_ != $first && (eval { slurp_file("/proc/$_/cmdline") } // '') =~ /outbox launcher/ } children(postmaster($node));
-	return $starting;
-}) or die 'no launcher starts';
-kill('STOP', $starting);
+my ($starting) = freeze_starting($node, $session, 'outbox launcher');
 is($session->query_safe(q{SELECT string_agg(concat_ws(' ', verdict, reason), ', ') FROM outbox.health()}),
 	'critical launcher_missing', 'health() says that no launcher runs, although the relay does');
-$session->query_safe($_) foreach 'ALTER SYSTEM RESET post_auth_delay', 'ALTER SYSTEM SET outbox.workers = 2', 'SELECT pg_reload_conf()';
+reload_and_thaw($session, 'outbox.workers = 2', $starting);
 $session->quit;
-my $reloaded = wait_until(30, sub { slurp_file($node->logfile) =~ /"outbox.workers" changed/ });
-kill('CONT', $starting);
-$reloaded or die 'no reload';
 ok(wait_for_query($node, $db, q{SELECT count(*) = 2 FROM outbox.status() WHERE state = 'active'}, timeout => 5),
 	'the new launcher follows the reload');
 
