@@ -221,14 +221,17 @@ sub last_arrival
 
 # ------------------------------------------------------------------- a round
 
-# The writers' events in the stream.
+# The writers' events in the stream. A replay may still add to it, so the messages are counted before they are read.
 sub messages
 {
 	my ($nats) = @_;
 	my @messages;
 
-	wait_until(60, sub { eval { @messages = $nats->[0]->dump('OUTBOX'); @messages && @messages >= $nats->[0]->info('OUTBOX')->{messages} } })
-	  or croak 'the stream can not be read';
+	wait_until(60, sub {
+		my $count = eval { $nats->[0]->info('OUTBOX')->{messages} };
+
+		return $count && (@messages = eval { $nats->[0]->dump('OUTBOX') }) >= $count;
+	}) or croak 'the stream can not be read';
 	return [ grep { $_->{subject} =~ /^outbox\.ha\./ } @messages ];
 }
 

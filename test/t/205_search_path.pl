@@ -104,10 +104,11 @@ my @scenarios = (
 	q{INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('x', 'x', 'x', '{}')});
 
 # Runs each statement as a superuser and rolls it back. Returns their SQLSTATEs, and the traps that sprang.
+# The session releases what it has claimed, or flush() would wait for its lease to run out.
 sub sweep
 {
 	my ($path, @statements) = @_;
-	my $script = join('', "SET search_path = $path;\n\\o /dev/null\n", map { "BEGIN;\n$_;\n\\echo :SQLSTATE\nROLLBACK;\n" } @statements);
+	my $script = join('', "SET search_path = $path;\n\\o /dev/null\n", map { "BEGIN;\n$_;\n\\echo :SQLSTATE\nROLLBACK;\nSELECT outbox.release();\n" } @statements);
 	my (undef, $out, $err) = $node->psql('postgres', $script, on_error_stop => 0);
 
 	return ([ split(/\n/, $out) ], [ $err =~ /(sprung: .*)/g ]);

@@ -43,11 +43,12 @@ my $closing = respond($nats, 'closing.x', '{"error":{"code":503,"err_code":10077
 alter_system($node, q{outbox.ack_timeout = '30s'});
 enqueue($node, $db, 'refused', 'e1', subject => "'closing.x'");
 ok(wait_for_query($node, $db, q{SELECT count(*) > 0 FROM outbox.stat_errors WHERE code = 10077}), 'a closing stream refuses an event');
+# The second responder starts first. An attempt that got no answer would excuse the duplicate, too.
+my $stored = respond($nats, 'closing.x', '{"stream":"OUTBOX","seq":1,"duplicate":true}');
 stop_responding($closing);
-$closing = respond($nats, 'closing.x', '{"stream":"OUTBOX","seq":1,"duplicate":true}');
 is_in_the_end($node, $db, 'refused', 'e1=published', 'and has it at the next attempt');
 is($node->safe_psql($db, $counted), '', 'which is not reported either');
-stop_responding($closing);
+stop_responding($stored);
 
 # Up to 2.10.18, a stream with interest retention remembers sequence 0 for what it has accepted and nobody wanted.
 $id = '22222222-2222-4222-8222-222222222222';
