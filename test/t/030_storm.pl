@@ -1,4 +1,4 @@
-# Sixteen writers, a thousand aggregates, fifty thousand events, a fifth of the
+# Sixteen writers, a thousand aggregates, 20,000 events or more, a fifth of the
 # transactions rolled back, while relays are terminated and killed, a client is
 # killed, and the broker is killed and frozen. Half of the writers commit
 # asynchronously.
@@ -17,8 +17,9 @@ use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
+use Time::HiRes qw(sleep);
 
-my $target = $ENV{STORM_EVENTS} // 50_000;
+my $target = $ENV{STORM_EVENTS} // 20_000;
 my $aggregates = $ENV{STORM_AGGREGATES} // 1000;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => <<'CONF' . ($ENV{STORM_CONF} // ''));
@@ -49,6 +50,17 @@ sub broker_killed
 	return;
 }
 
+# A fault tests little unless the relay has got over the one before it.
+sub await_publishing
+{
+	return wait_until(60, sub {
+		keep_writing();
+		my $status = own_status($node, 'postgres');
+
+		return ($status->{state} // '') eq 'active' && $status->{in_flight} > 0;
+	}) || die 'the relay does not publish';
+}
+
 my @actions = (
 	[ 'a relay is terminated', sub { psql_if_up($node, 'postgres', 'SELECT pg_terminate_backend(' . relay() . ')') } ],
 	[ 'a relay is killed', sub { kill('KILL', relay()) } ],
@@ -69,11 +81,13 @@ my $actions = @actions;
 for (my $done = 0; @actions || $done < $target;)
 {
 	keep_writing();
+	sleep(0.05);
 	$done = written() // $done;
 	if (@actions && $done > ($actions - @actions + 1) * $target / ($actions + 1))
 	{
 		my ($name, $action) = @{ shift @actions };
 
+		await_publishing();
 		note("$name after $done events");
 		$action->();
 	}

@@ -11,7 +11,10 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $db = 'postgres';
-my $cycles = 1000;
+
+# Each kind has several times as many cycles as there are places for it: 32 for subscriptions, 8 for
+# outside relays, 4 for replays. The outside relays claim the events of all commits, five at a time.
+my %cycles = ('commits' => 1000, 'rollbacks' => 1000, 'prepared transactions' => 1000, 'outside relays' => 200, 'subscriptions' => 100, 'replays' => 100);
 
 # A database takes a thousand times as long as the other things, so there are few places for them instead.
 my $places = 3;
@@ -79,7 +82,7 @@ foreach my $workers (1, 0)
 	wait_for_query($node, $db, "SELECT count(pid) = $workers FROM outbox.status() WHERE database = current_database()") or die "not $name";
 	foreach my $kind (sort keys %cycle)
 	{
-		is(errors(join("\n", map { $cycle{$kind}->($_) } 1 .. $cycles)), '', "$name: $cycles cycles of $kind");
+		is(errors(join("\n", map { $cycle{$kind}->($_) } 1 .. $cycles{$kind})), '', "$name: $cycles{$kind} cycles of $kind");
 	}
 
 	# Each database ends with the keys and the entry of a prepared transaction that no relay has collected.
