@@ -30,10 +30,11 @@ sub archive_directory
 sub archived_lines
 {
 	my ($path) = @_;
-	my ($out, $err) = ('', '');
 
-	IPC::Run::run([ $path =~ /\.zst$/ ? ('zstd', '-dc') : ('gzip', '-dc'), $path ], '>', \$out, '2>', \$err) or die "$path: $err";
-	return split(/(?<=\n)/, $out);
+	open(my $pipe, '-|', $path =~ /\.zst$/ ? 'zstd' : 'gzip', '-dc', $path) or die "$path: $!";
+	my @lines = <$pipe>;
+	close($pipe) or die "$path could not be decompressed: status $?";
+	return @lines;
 }
 
 # JSON::PP takes seconds for a large event, so each line is decoded once.

@@ -208,8 +208,37 @@ $node->command_ok([ 'pg_restore', '-d', $node->connstr('restored'), $dump ], 're
 is($node->safe_psql('restored', 'SELECT count(*) FROM outbox.archive_files'), $node->safe_psql($db, 'SELECT count(*) FROM outbox.archive_files'), 'knows the files');
 $node->safe_psql($db, 'DROP DATABASE restored WITH (FORCE)');
 
+# --------------------------------------------------------- another encoding
+
+$node->safe_psql($db, q{CREATE DATABASE "latin 1" ENCODING 'LATIN1' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0});
+$node->safe_psql($db, q{CREATE DATABASE ascii ENCODING 'SQL_ASCII' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0});
+foreach my $other ('latin 1', 'ascii')
+{
+	$node->safe_psql($other, q{CREATE EXTENSION outbox});
+	ok(wait_relay($node, $other), "$other: a relay");
+	$node->safe_psql($other, q{
+		SET client_encoding = 'UTF8';
+		SELECT outbox.enqueue('tést', 'é', 'json', '{"k": "é"}', headers => '{"h": "é"}');
+		SELECT outbox.enqueue_text('tést', 'é', 'plain', 'abc');
+		SELECT outbox.enqueue_text('tést', 'é', 'text', 'é');
+		SELECT outbox.enqueue_bytes('tést', 'é', 'bytes', '\xe9')});
+	$node->safe_psql($other, q{SELECT outbox.enqueue_text('tést', 'é', 'no utf8', convert_from('\xe9', 'SQL_ASCII'))}) if $other eq 'ascii';
+	ok(wait_all_published($node, $other), "$other: published");
+	like(purge_all($node, $other), qr/^removed/, "$other: removed");
+	my ($path) = glob("$moved/outbox-" . ($other =~ s/ /%20/r) . '-*.gz');
+	ok(defined $path, "$other: a file");
+	my @other = map { decode_json($_) } archived_lines($path);
+	check_bytes($other, @other);
+	is(join(' ', map { "$_->{event_type}=$_->{payload_kind}" } @other),
+		$other eq 'ascii' ? 'json=j plain=t text=t bytes=x no utf8=x' : 'json=j plain=t text=x bytes=x', "$other: text of another encoding goes as bytes");
+	is($other[2]{content_type}, $other eq 'ascii' ? undef : 'application/json', "$other: ... with a text's content type");
+	is("$other[0]{aggregate_type} $other[0]{headers}{h}", "t\x{e9}st \x{e9}", "$other: all else is UTF-8");
+	is(problems($node, $other), '', "$other: verify_archive() is content");
+}
+
 # ------------------------------------------------------- beside live traffic
 
+# This comes last, because check_bytes() reads the whole stream.
 $node->safe_psql($db, q{SELECT outbox.resume('later')});
 burst($node, $db, 'old', 20000);
 ok(wait_all_published($node, $db), 'published');
@@ -244,34 +273,6 @@ COPY lines FROM STDIN (FORMAT csv, QUOTE E'\\x01', DELIMITER E'\\x02', ENCODING 
 $lines\\.
 SELECT count(*) FROM lines WHERE line->>'aggregate_type' = 'old';
 SQL
-
-# --------------------------------------------------------- another encoding
-
-$node->safe_psql($db, q{CREATE DATABASE "latin 1" ENCODING 'LATIN1' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0});
-$node->safe_psql($db, q{CREATE DATABASE ascii ENCODING 'SQL_ASCII' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0});
-foreach my $other ('latin 1', 'ascii')
-{
-	$node->safe_psql($other, q{CREATE EXTENSION outbox});
-	ok(wait_relay($node, $other), "$other: a relay");
-	$node->safe_psql($other, q{
-		SET client_encoding = 'UTF8';
-		SELECT outbox.enqueue('tést', 'é', 'json', '{"k": "é"}', headers => '{"h": "é"}');
-		SELECT outbox.enqueue_text('tést', 'é', 'plain', 'abc');
-		SELECT outbox.enqueue_text('tést', 'é', 'text', 'é');
-		SELECT outbox.enqueue_bytes('tést', 'é', 'bytes', '\xe9')});
-	$node->safe_psql($other, q{SELECT outbox.enqueue_text('tést', 'é', 'no utf8', convert_from('\xe9', 'SQL_ASCII'))}) if $other eq 'ascii';
-	ok(wait_all_published($node, $other), "$other: published");
-	like(purge_all($node, $other), qr/^removed/, "$other: removed");
-	my ($path) = glob("$moved/outbox-" . ($other =~ s/ /%20/r) . '-*.gz');
-	ok(defined $path, "$other: a file");
-	my @other = map { decode_json($_) } archived_lines($path);
-	check_bytes($other, @other);
-	is(join(' ', map { "$_->{event_type}=$_->{payload_kind}" } @other),
-		$other eq 'ascii' ? 'json=j plain=t text=t bytes=x no utf8=x' : 'json=j plain=t text=x bytes=x', "$other: text of another encoding goes as bytes");
-	is($other[2]{content_type}, $other eq 'ascii' ? undef : 'application/json', "$other: ... with a text's content type");
-	is("$other[0]{aggregate_type} $other[0]{headers}{h}", "t\x{e9}st \x{e9}", "$other: all else is UTF-8");
-	is(problems($node, $other), '', "$other: verify_archive() is content");
-}
 
 check_no_crash($node);
 done_testing();
