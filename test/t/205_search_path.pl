@@ -108,7 +108,8 @@ my @scenarios = (
 sub sweep
 {
 	my ($path, @statements) = @_;
-	my $script = join('', "SET search_path = $path;\n\\o /dev/null\n", map { "BEGIN;\n$_;\n\\echo :SQLSTATE\nROLLBACK;\nSELECT outbox.release();\n" } @statements);
+	my $script = join('', "SET search_path = $path;\n\\o /dev/null\n",
+		map { "BEGIN;\n$_;\n\\echo :SQLSTATE\nROLLBACK;\n" . (/claim/ ? "SELECT outbox.release();\n" : '') } @statements);
 	my (undef, $out, $err) = $node->psql('postgres', $script, on_error_stop => 0);
 
 	return ([ split(/\n/, $out) ], [ $err =~ /(sprung: .*)/g ]);
@@ -139,8 +140,9 @@ $node->restart;
 {
 	local $ENV{PGOPTIONS} = '-c search_path=public';
 
-	run(q{SELECT outbox.enqueue('x', 'y', 'x', '{}'), outbox.subscribe('OUTBOX', 'swept', 'public.handle')});
-	ok(wait_published($node, 'postgres', 2), 'a relay publishes');
+	# The sweep has erased the first event, which no rollback undoes.
+	run(q{SELECT outbox.enqueue('x', 'y', 'x', '{}'), outbox.enqueue('x', 'z', 'x', '{}'), outbox.subscribe('OUTBOX', 'swept', 'public.handle')});
+	ok(wait_published($node, 'postgres'), 'a relay publishes');
 	ok(wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM handled'), 'a subscription handles the events');
 	run(q{SELECT outbox.replay(target_stream => 'OUTBOX'), outbox.replay(target_stream => 'OUTBOX', query => 'SELECT * FROM outbox.events')});
 	ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 2 FROM outbox.replays WHERE state = 'done' AND done = 2}), 'replays send them again');
