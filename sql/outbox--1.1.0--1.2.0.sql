@@ -483,6 +483,37 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.warn_of_overtaking IS
 'part of outbox.route() and unroute(): warns if aggregates leave a stream on which an ordered subscription is behind';
+CREATE OR REPLACE FUNCTION outbox.check_route_fits(route outbox.routing) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    other record;
+    streams bigint := (SELECT count(DISTINCT p.stream) FROM outbox.route_partitions p);
+BEGIN
+    IF streams > 64 THEN
+        RAISE program_limit_exceeded USING MESSAGE = 'routes lead to too many streams', DETAIL = format('They would lead to %s, and the limit is 64.', streams),
+            HINT = 'Let aggregate types share a stream, or use fewer partitions.';
+    END IF;
+    SELECT o.stream, o.subjects, n.stream AS own_stream, n.subjects AS own_subjects,
+           coalesce('the route of "' || o.aggregate_type || '"', 'the settings outbox.stream and outbox.subject_template') AS source INTO other
+    FROM outbox.route_partitions n,
+         (SELECT p.aggregate_type, p.stream, p.subjects FROM outbox.route_partitions p WHERE p.aggregate_type <> route.aggregate_type
+          UNION ALL SELECT NULL, current_setting('outbox.stream'), outbox.template_subjects(current_setting('outbox.subject_template'))) o
+    WHERE n.aggregate_type = route.aggregate_type
+      AND outbox.subjects_collide(n.stream, n.subjects, o.stream, o.subjects)
+    ORDER BY n.partition, o.aggregate_type LIMIT 1;
+    IF FOUND THEN
+        RAISE invalid_object_definition USING MESSAGE = format('the subjects of the route for "%s" collide with those of stream "%s"', route.aggregate_type, other.stream),
+            DETAIL = format('Stream "%s" would take "%s". By %s, stream "%s" takes "%s".', other.own_stream, other.own_subjects, other.source, other.stream, other.subjects),
+            HINT = CASE WHEN other.stream = other.own_stream THEN 'The templates of one stream must have the same tokens before their first placeholder.'
+                        ELSE 'Give each stream a subject template that begins with tokens of its own.' END;
+    END IF;
+    SELECT r.aggregate_type INTO other FROM outbox.routes r, outbox.routes n
+    WHERE n.aggregate_type = route.aggregate_type AND r.streams && n.streams AND r.stream_config <> n.stream_config ORDER BY 1 LIMIT 1;
+    IF FOUND THEN
+        RAISE invalid_object_definition USING MESSAGE = format('stream "%s" has another stream_config already', route.stream),
+            DETAIL = format('The route of "%s" has set it.', other.aggregate_type), HINT = 'Give stream_config with one route of a stream only, or the same with all.';
+    END IF;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.route(
     aggregate_type text, stream text, subject_template text DEFAULT NULL, partitions integer DEFAULT 1, stream_config jsonb DEFAULT NULL)
 RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -1311,6 +1342,37 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/57-filters.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_filter(filter text) RETURNS void
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    matches boolean;
+    advice text;
+    template text;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    -- Only real events show whether a dot belongs to the aggregate or to the event type.
+    WITH templates AS (
+        SELECT p.subject_template FROM outbox.route_partitions p UNION ALL SELECT current_setting('outbox.subject_template')
+    ), examples AS MATERIALIZED (
+        SELECT l.aggregate_type, l.aggregate_id, outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject) AS subject,
+               coalesce((SELECT replace(r.subject_template, '{partition}', outbox.partition_of(l.aggregate_id, r.partitions)::text)
+                         FROM outbox.routing r WHERE r.aggregate_type = l.aggregate_type), current_setting('outbox.subject_template')) AS template
+        FROM outbox.log l ORDER BY l.position DESC LIMIT 1000
+    )
+    SELECT (SELECT bool_or(outbox.subject_matches(filter, e.subject)) FROM examples e), c.advice, c.template INTO matches, advice, template
+    FROM (SELECT 1 AS rank, a AS advice, e.template FROM examples e, outbox.encoded_filter(filter, e.aggregate_type, e.aggregate_id, e.template) a
+          WHERE outbox.subject_matches(a, e.subject)
+          UNION ALL SELECT 2, outbox.encoded_filter(filter, '', '', t.subject_template), t.subject_template FROM templates t) c
+    WHERE c.advice IS NOT NULL ORDER BY c.rank, c.advice, c.template LIMIT 1;
+    IF advice IS NOT NULL AND matches IS NOT TRUE THEN
+        RAISE WARNING USING MESSAGE = format('subject filter "%s" ignores how subjects are encoded', filter),
+            DETAIL = format('In subjects of the template "%s", values are percent-encoded, and only {event_path} keeps dots.', template),
+            HINT = format('Use the filter "%s". See docs/subjects.md.', advice);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
 
 -- ---- sql/install/58-verify.sql

@@ -124,7 +124,7 @@ COMMENT ON FUNCTION outbox.warn_of_overtaking IS
 
 -- The route is in the table already. The default stream takes part as a route without a type.
 CREATE FUNCTION outbox.check_route_fits(route outbox.routing) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
     other record;
     streams bigint := (SELECT count(DISTINCT p.stream) FROM outbox.route_partitions p);

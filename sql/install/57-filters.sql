@@ -7,7 +7,7 @@ COMMENT ON FUNCTION outbox.encoded_filter IS
 
 -- The filter is never changed, because it may be meant for events that have their own subject.
 CREATE FUNCTION outbox.check_filter(filter text) RETURNS void
-LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     matches boolean;
