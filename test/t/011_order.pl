@@ -12,7 +12,7 @@ use Time::HiRes qw(time);
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats,
-	extra => "jit = off\ndeadlock_timeout = '200ms'\ntrack_commit_timestamp = on\noutbox.max_open_aggregates = 110000");
+	extra => "jit = off\ndeadlock_timeout = '200ms'\ntrack_commit_timestamp = on\noutbox.max_open_aggregates = 35000");
 
 sub session
 {
@@ -226,7 +226,7 @@ $node->safe_psql('postgres', q{
 		END LOOP;
 	END $$;
 });
-ok(wait_until(20, sub { scalar($nats->dump('OUTBOX', 'outbox.order.many-subs.>')) >= 5000 }), '10,000 subtransactions');
+ok(wait_published($node, 'postgres', undef, timeout => 20), '10,000 subtransactions');
 is(in_stream('many-subs'), join(' ', map { 'e' . (2 * $_ - 1) } 1 .. 5000), '... half of them rolled back');
 
 # nested
@@ -369,7 +369,7 @@ is_deeply(
 	[ sort map { $_->{msg_id} } @all ],
 	[ sort split(/\n/, $node->safe_psql('postgres', 'SELECT event_id FROM outbox.events')) ],
 	'the stream has every event, once, and none else');
-is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
+is_deeply([ check_order($nats, 'OUTBOX', \@all) ], [], 'in order');
 
 # (c) One call takes all its locks in one order, whatever order the ids have.
 my $many = $node->basedir . '/many.sql';
@@ -378,25 +378,26 @@ $node->command_checks_all([ 'pgbench', '-n', '-c', 2, '-t', 4, '-f', $many, '-h'
 	0, [qr/failed transactions: 0 /], [qr/^(?!.*(?:deadlock|ERROR))/s], 'enqueue_many of 1,000 aggregates in random order, in two sessions');
 ok(wait_until(30, sub { $nats->info('OUTBOX')->{messages} >= @all + 8000 }), '... and all published');
 
-# -------------------------------------------------------- 100,000 aggregates at once
+# --------------------------------------------------------- 30,000 aggregates at once
 
+# PostgreSQL's own lock table has room for about a quarter of them.
 is($node->safe_psql('postgres', 'SHOW max_locks_per_transaction'), '64', 'default max_locks_per_transaction');
 my $before = $nats->info('OUTBOX')->{messages};
 $one->query_safe('BEGIN');
-is($one->query_safe(q{SELECT count(outbox.enqueue('bulk', i::text, 'E', '1')) FROM generate_series(1, 100000) i}), '100000', '100,000 aggregates in one transaction');
+is($one->query_safe(q{SELECT count(outbox.enqueue('bulk', i::text, 'E', '1')) FROM generate_series(1, 30000) i}), '30000', '30,000 aggregates in one transaction');
 $two->query_safe("SET statement_timeout = '3s'");
 $two->query_safe(event('beside', 'e1'));
 arrives('beside', 'e1', 'others go on beside it');
 $two->query_safe('RESET statement_timeout');
 
 # outbox.max_open_aggregates is the limit; beyond it there is an error, and all is well afterwards
-my ($verdict) = sqlstates($node, 'postgres', q{SELECT count(outbox.enqueue('more', i::text, 'E', '1')) FROM generate_series(1, 12000) i});
+my ($verdict) = sqlstates($node, 'postgres', q{SELECT count(outbox.enqueue('more', i::text, 'E', '1')) FROM generate_series(1, 7000) i});
 is($verdict->[0], '53200', 'too many open aggregates');
 like($verdict->[1], qr/outbox\.max_open_aggregates/, '... with a hint');
 $one->query_safe('COMMIT');
-ok(wait_until(60, sub { $nats->info('OUTBOX')->{messages} >= $before + 100_001 }), 'all published');
-is($node->safe_psql('postgres', q{SELECT count(outbox.enqueue('again', i::text, 'E', '1')) FROM generate_series(1, 12000) i}), 12000, 'their places are free again');
-ok(wait_until(60, sub { $nats->info('OUTBOX')->{messages} >= $before + 112_001 }), 'all published');
+ok(wait_until(60, sub { $nats->info('OUTBOX')->{messages} >= $before + 30_001 }), 'all published');
+is($node->safe_psql('postgres', q{SELECT count(outbox.enqueue('again', i::text, 'E', '1')) FROM generate_series(1, 7000) i}), 7000, 'their places are free again');
+ok(wait_until(60, sub { $nats->info('OUTBOX')->{messages} >= $before + 37_001 }), 'all published');
 
 # -------------------------------------------------------------- the stranger at last
 
@@ -404,7 +405,7 @@ is(in_stream('stranger'), '', 'the open transaction is not published');
 $stranger->query_safe(event('stranger', 'e2'));
 $stranger->query_safe('COMMIT');
 arrives('stranger', 'e1 e2', 'until it commits');
-is($nats->info('OUTBOX')->{messages}, $before + 112_003, 'nothing was sent twice');
+is($nats->info('OUTBOX')->{messages}, $before + 37_003, 'nothing was sent twice');
 $_->quit foreach $stranger, $reader, $one, $two;
 
 check_no_crash($node);

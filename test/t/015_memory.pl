@@ -65,8 +65,9 @@ sub published
 ok(wait_state($node, 'postgres', 'active'), 'relay active');
 diag(sprintf('at rest: %.1f MB', rss()));
 
+# A hundred large events are more than twice the bound.
 foreach my $shape (
-	[ '300 events of 900 kB', 300, q{outbox.enqueue_text('large', i::text, 'E', repeat('0123456789', 90000))} ],
+	[ '100 events of 900 kB', 100, q{outbox.enqueue_text('large', i::text, 'E', repeat('0123456789', 90000))} ],
 	[ '60 events of 900 kB of one aggregate', 60, q{outbox.enqueue_text('large', 'one', 'E', repeat('0123456789', 90000))} ],
 	[ '40,000 events of one aggregate', 40_000, q{outbox.enqueue('one', '1', 'E', to_jsonb(i))} ],
 	[ '100,000 events of 100 aggregates', 100_000, q{outbox.enqueue('hundred', (i % 100)::text, 'E', to_jsonb(i))} ],
@@ -114,7 +115,7 @@ ok(wait_until(10, sub { own_status($node, 'postgres')->{backlog} == 0 }), 'backl
 $node->safe_psql('postgres', q{ALTER SYSTEM SET outbox.relay_memory = '200MB'});
 $node->reload;
 $nats->stop;
-$node->safe_psql('postgres', q{SELECT count(outbox.enqueue_text('large', i::text, 'E', repeat('0123456789', 90000))) FROM generate_series(1, 200) i});
+$node->safe_psql('postgres', q{SELECT count(outbox.enqueue_text('large', i::text, 'E', repeat('0123456789', 90000))) FROM generate_series(1, 100) i});
 my ($more) = watch(20, sub { rss() > MEMORY_MB + BASE_MB });
 ok($more, 'a larger outbox.relay_memory is used') or diag(rss());
 
@@ -122,7 +123,7 @@ ok($more, 'a larger outbox.relay_memory is used') or diag(rss());
 $node->safe_psql('postgres', q{ALTER SYSTEM RESET outbox.relay_memory});
 $node->reload;
 $nats->restart;
-my ($all) = watch(60, sub { published() >= $total + 200 });
+my ($all) = watch(60, sub { published() >= $total + 100 });
 ok($all, 'all published');
 ok(wait_until(10, sub { rss() < MEMORY_MB + BASE_MB }), 'memory was given back') or diag(rss());
 

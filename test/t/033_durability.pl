@@ -174,9 +174,10 @@ foreach my $round (1 .. 3)
 	is_deeply([ splice(@{ [ stream_differences($nats, 'OUTBOX', $node, $db) ] }, 0, 10) ],
 		[], "round $round: everything published survived, at its position");
 }
-is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
+my @messages = $nats->dump('OUTBOX');
+is_deeply([ check_order($nats, 'OUTBOX', \@messages) ], [], 'in order');
 my %positions;
-$positions{ $_->{headers}{'ce-sequence'} }{ $_->{msg_id} } = 1 foreach $nats->dump('OUTBOX');
+$positions{ $_->{headers}{'ce-sequence'} }{ $_->{msg_id} } = 1 foreach @messages;
 is_deeply([ grep { keys %{ $positions{$_} } > 1 } keys %positions ], [], 'no position was given twice');
 
 check_no_crash($node);

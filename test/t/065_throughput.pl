@@ -41,14 +41,15 @@ sub stored
 	return map { $_->{payload} } $nats->dump('OUTBOX', "outbox.$type.>");
 }
 
-# --------------------------------------------------- twenty thousand, and a restart
+# ------------------------------------------------------ ten thousand, and a restart
 
-$node->safe_psql($db, q{SELECT count(outbox.enqueue_text('many', (i % 7)::text, 'e', repeat('x', 200) || i, priority => i % 201 - 100)) FROM generate_series(1, 20000) i});
-ok(wait_for_query($node, $db, q{SELECT published >= 2000 FROM outbox.status()}, timeout => 30), 'under way');
+# Their payloads alone are twice the relay's memory.
+$node->safe_psql($db, q{SELECT count(outbox.enqueue_text('many', (i % 7)::text, 'e', repeat('x', 200) || i, priority => i % 201 - 100)) FROM generate_series(1, 10000) i});
+ok(wait_for_query($node, $db, q{SELECT published >= 1000 FROM outbox.status()}, timeout => 30), 'under way');
 $node->restart;
 enqueue($node, $db, 'later', 'e');
 ok(wait_drained($node, $db, timeout => 60), 'all published');
-is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE publish_state = 'published'}), 20001, 'each of them');
+is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE publish_state = 'published'}), 10001, 'each of them');
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'the stream has them, once');
 
 # ------------------------------------------------------------------- failures

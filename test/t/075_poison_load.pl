@@ -39,17 +39,18 @@ sub cpu
 
 # ------------------------------------------------------- a deep wait
 
-# a head in back-off with many followers, many more such aggregates, dead heads
+# A head in back-off with many followers, many more such aggregates, and dead heads. Here and below,
+# 5,000 events are more than twice the relay's longest queue (2,048) and several of its batches (1,024).
 $node->safe_psql($db, q{
 	SELECT outbox.enqueue_text('deep', 'H', 'e', 'x', subject => 'none.x');
-	SELECT count(outbox.enqueue_text('deep', 'H', 'e', 'x')) FROM generate_series(1, 10000) i;
+	SELECT count(outbox.enqueue_text('deep', 'H', 'e', 'x')) FROM generate_series(1, 5000) i;
 	SELECT count(outbox.enqueue_text('waits', i::text, 'e', 'x', subject => 'none.x')) FROM generate_series(1, 200) i;
 	SELECT count(outbox.enqueue_text('waits', i::text, 'e', 'x')) FROM generate_series(1, 200) i;
 	SELECT count(outbox.enqueue_text('dead', i::text, 'e', repeat('x', 3000))) FROM generate_series(1, 20) i;
 	SELECT count(outbox.enqueue_text('dead', i::text, 'e', 'x')) FROM generate_series(1, 20) i});
 ok(wait_for_query($node, $db, q{SELECT (SELECT count(*) FROM outbox.dead_letters) = 20 AND (SELECT count(*) FROM outbox.delivery WHERE state = 'r') = 201}, timeout => 20),
 	'all wait, or are dead');
-is($node->safe_psql($db, q{SELECT reason, count(*), max(depth) FROM outbox.blocked_aggregates GROUP BY 1 ORDER BY 1}), "blocked|20|1\nretrying|201|10000", 'all are shown');
+is($node->safe_psql($db, q{SELECT reason, count(*), max(depth) FROM outbox.blocked_aggregates GROUP BY 1 ORDER BY 1}), "blocked|20|1\nretrying|201|5000", 'all are shown');
 $node->safe_psql($db, q{SELECT outbox.enqueue_text('fresh', i::text, 'e', 'x') FROM generate_series(1, 5) i});
 ok(wait_for_query($node, $db, q{SELECT count(*) = 5 FROM outbox.events WHERE aggregate_type = 'fresh' AND publish_state = 'published'}, timeout => 2), 'five fresh events are out at once');
 my $before = cpu();
@@ -59,7 +60,7 @@ $before = cpu();
 # a restart finds it all again, and goes for no stream
 $node->restart;
 ok($relay = wait_relay($node, $db), 'a restart');
-ok(wait_for_query($node, $db, q{SELECT backlog = 10441 FROM outbox.status()}, timeout => 20), 'the backlog is the same');
+ok(wait_for_query($node, $db, q{SELECT backlog = 5441 FROM outbox.status()}, timeout => 20), 'the backlog is the same');
 $nats->tool('update', 'OUTBOX', 'outbox.>,none.>', '--max-msg-size', 100_000);
 alter_system($node, 'outbox.poison_policy = park', 'outbox.retry_base_delay = \'100ms\'', 'outbox.retry_max_delay = \'1s\'');
 is($node->safe_psql($db, q{SELECT outbox.redrive()}), 20, 'the dead ones redriven');
@@ -67,21 +68,21 @@ $node->safe_psql($db, q{SELECT outbox.pause(aggregate_type => 'nobody')});
 ok(wait_drained($node, $db, timeout => 60), 'all published');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
 
-# ------------------------------------------ twenty thousand parked, and writers
+# -------------------------------------------- five thousand parked, and writers
 
 $nats->tool('update', 'OUTBOX', 'outbox.>,none.>', '--max-msg-size', 2000);
 $node->safe_psql($db, q{
 	SELECT outbox.enqueue_text('load', '1', 'e', repeat('x', 3000));
-	SELECT count(outbox.enqueue_text('load', '1', 'e', 'x')) FROM generate_series(1, 20000) i});
+	SELECT count(outbox.enqueue_text('load', '1', 'e', 'x')) FROM generate_series(1, 5000) i});
 my $load = start_load($node, $db, rate => 150, aggregates => 3);
 good_ones($node, $db, 'beside');
 good_ones_pass($node, $db, 'beside', 5);
-ok(wait_for_query($node, $db, q{SELECT count(*) > 20010 FROM outbox.delivery WHERE state = 'p'}, timeout => 60), 'all are parked, and those that come');
+ok(wait_for_query($node, $db, q{SELECT count(*) > 5010 FROM outbox.delivery WHERE state = 'p'}, timeout => 60), 'all are parked, and those that come');
 # too early
-is($node->safe_psql($db, q{SELECT outbox.redrive(aggregate_type => 'load') > 20010}), 't', 'redriven too early');
-ok(wait_for_query($node, $db, q{SELECT count(*) > 20010 AND min(failed_at) > now() - interval '1 min' FROM outbox.delivery WHERE state = 'p' AND attempts <= 1}, timeout => 60), 'all are parked again');
+is($node->safe_psql($db, q{SELECT outbox.redrive(aggregate_type => 'load') > 5010}), 't', 'redriven too early');
+ok(wait_for_query($node, $db, q{SELECT count(*) > 5010 AND min(failed_at) > now() - interval '1 min' FROM outbox.delivery WHERE state = 'p' AND attempts <= 1}, timeout => 60), 'all are parked again');
 $nats->tool('update', 'OUTBOX', 'outbox.>,none.>', '--max-msg-size', 100_000);
-is($node->safe_psql($db, q{SELECT outbox.redrive(aggregate_type => 'load', max_events => 1) > 20010}), 't', 'redriven');
+is($node->safe_psql($db, q{SELECT outbox.redrive(aggregate_type => 'load', max_events => 1) > 5010}), 't', 'redriven');
 ok(wait_for_query($node, $db, q{SELECT published > 1000 FROM outbox.status()}, timeout => 20), 'they go out, while more come');
 ok(wait_until(60, sub { $node->safe_psql($db, q{SELECT count(*) FROM outbox.delivery WHERE state IN ('p', 'r')}) < 1000 }), 'most of them');
 stop_load($load);

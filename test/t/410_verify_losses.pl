@@ -99,7 +99,7 @@ sub strangers_and_disorder
 	counts_are($node, $from, 'OUTBOX checked=12', 'messages of other producers and databases count for nothing');
 	is($node->safe_psql('other', 'SELECT * FROM outbox.verify()'), 'OUTBOX|15|0|0|0|0|0|0', 'nor in the other database');
 
-	my @own = grep { $_->{seq} > $before && ($_->{headers}{'ce-source'} // '') eq '/outbox/postgres' } $nats->dump('OUTBOX');
+	my @own = grep { $_->{seq} > $before && $_->{headers}{'ce-source'} eq '/outbox/postgres' } $nats->dump('OUTBOX', 'outbox.mixed.>');
 
 	store_again($nats, 'OUTBOX', $_) foreach @own[ 1, 1, 5 ];
 	counts_are($node, $from, 'OUTBOX checked=12 duplicated=2', 'duplicates beyond the window are counted by event');
@@ -109,7 +109,7 @@ sub strangers_and_disorder
 
 	publish($node, 'same', 1, db => 'other', more => $given);
 	publish($node, 'same', 1, more => $given);
-	delete_messages($nats, 'OUTBOX', map { $_->{seq} } grep { $_->{subject} =~ /same/ && $_->{headers}{'ce-source'} eq '/outbox/postgres' } $nats->dump('OUTBOX'));
+	delete_messages($nats, 'OUTBOX', map { $_->{seq} } grep { $_->{headers}{'ce-source'} eq '/outbox/postgres' } $nats->dump('OUTBOX', 'outbox.same.>'));
 	counts_are($node, $from, 'OUTBOX checked=13 missing=1 duplicated=1 out_of_order=1', 'an event of another database with the same id is no copy');
 	return;
 }
