@@ -20,7 +20,8 @@ use Test::More;
 our @EXPORT = qw(sanitized_cluster restart_sanitized);
 
 # Without -fno-wrapv, PostgreSQL's flags would keep UBSan from reporting an overflow.
-my $FLAGS = '-O0 -g1 -fsanitize=address,undefined -fno-wrapv';
+# The parameter turns each check of an address into a call, which takes less time to compile.
+my $FLAGS = '-O0 -g1 -pipe -fsanitize=address,undefined -fno-wrapv --param=asan-instrumentation-with-call-threshold=0';
 
 my $preload;
 

@@ -23,10 +23,14 @@ my ($node, $nats) = start_shop();
 my ($examples, $drivers) = map { checkout() . $_ } qw(/examples /test/drivers);
 my $drizzle = npm_folder('examples/drizzle');
 my $go = PostgreSQL::Test::Utils::tempdir('go');
-my @java = ('java', '-XX:TieredStopAtLevel=1', '-XX:-UsePerfData', '-cp', $jdbc);
+my $classes = PostgreSQL::Test::Utils::tempdir('java');
+my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
+my @compiled = (@java, '-cp', "$jdbc:$classes");
 
 copy("$drivers/with_drizzle.mjs", $drizzle) or die "copy: $!";
 system_or_bail('env', 'GO111MODULE=off', "GOPATH=$gopath", "GOCACHE=$go/cache", '/usr/bin/go', 'build', '-o', "$go/producer", "$examples/go/producer.go");
+# Java takes seconds to compile a file each time that it runs it. The runtime has the compiler, but not its command.
+system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d), $classes, '-cp', $jdbc, "$examples/jdbc/Producer.java", "$drivers/WithJdbc.java");
 
 # ------------------------------------------------------------------- examples
 
@@ -34,7 +38,7 @@ my %producer = (
 	django => [ $python, "$examples/django/producer.py" ],
 	drizzle => [ 'node', "$drizzle/producer.mjs" ],
 	go => ["$go/producer"],
-	jdbc => [ @java, "$examples/jdbc/Producer.java" ],
+	jdbc => [ @compiled, 'Producer' ],
 	sqlalchemy => [ $python, "$examples/sqlalchemy/producer.py" ],
 );
 my $id = 0;
@@ -42,10 +46,9 @@ foreach my $name (sort keys %producer)
 {
 	check_producer($name, ++$id, sub { return @{ $producer{$name} }, @_ }, traced => 1);
 }
-foreach my $name (qw(go jdbc))
-{
-	check_producer_on_kit($name, ++$id, sub { return @{ $producer{$name} }, @_ });
-}
+check_producer_on_kit('go', ++$id, sub { return @{ $producer{go} }, @_ });
+# This once, Java runs the source file, as the example says.
+check_producer_on_kit('jdbc', ++$id, sub { return @java, '-cp', $jdbc, "$examples/jdbc/Producer.java", @_ });
 
 # -------------------------------------------------------------------- recipes
 
@@ -71,7 +74,7 @@ check_recipes($_->[0], $_->[1], 'env', "PYTHONPATH=$examples/$_->[0]", $python, 
 is(arrived($_), 'kept 7', "sqlalchemy: the id $_ needs no cast") foreach 7, 2**40, '00000000-0000-0000-0000-000000000007';
 check_recipes('drizzle', 5, 'node', "$drizzle/with_drizzle.mjs");
 is((messages_of('driver', 9))[0]{payload}, '[1]', 'drizzle: an array arrives as JSON');
-is(check_recipes('jdbc', 3, @java, "$drivers/WithJdbc.java"), <<'STATES', 'jdbc: only a payload sent as varchar needs a cast');
+is(check_recipes('jdbc', 3, @compiled, 'WithJdbc'), <<'STATES', 'jdbc: only a payload sent as varchar needs a cast');
 string without a cast: 42883
 string with a cast: 00000
 rolled back: 00000
