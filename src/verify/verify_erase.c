@@ -116,7 +116,6 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	static BrokerErasure erasure;
 	static VerifyStream stream;
 	BrokerScanResult deletion = {0};
-	bool deletes;
 
 	strlcpy(stream.name, verify->order->stream, sizeof(stream.name));
 	verify->streams = &stream;
@@ -132,13 +131,12 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	erasure.sequences = (int64_t *) sequences.data;
 	erasure.count = sequences.len / (int) sizeof(int64);
 	erasure.created = stream.scan.extent.created;
-	deletes = !dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ;
-	if (deletes)
+	if (!dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ)
 		outbox_verify_look(verify, &stream, &deletion);
 	/* outbox.erase_stream() reads this. */
 	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d\n%s", (long long) erasure.count,
 			 (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,
-			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, deletes ? deletion.text : stream.scan.text);
+			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, deletion.text[0] != '\0' ? deletion.text : stream.scan.text);
 }
 
 /* The counters of errors keep the last text of an outside relay, which may quote any event. */
