@@ -3808,7 +3808,7 @@ SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room
 -- ---- sql/install/68-subscribe-policies.sql
 
 CREATE FUNCTION outbox.consumer_holder(subscription integer, order_key bigint, OUT held_key bigint, OUT waits boolean)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 BEGIN
     IF order_key = -1 THEN
@@ -3827,7 +3827,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_holder IS
 'for a subscription''s worker: the key behind which a new message must be set aside; null if it may be handled';
 CREATE FUNCTION outbox.consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
@@ -3845,7 +3845,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_count_free IS
 'for a subscription''s worker: how many of these messages may be handled before one must be set aside';
 CREATE FUNCTION outbox.consumer_is_first(subscription integer, order_key bigint, id bigint) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 BEGIN
     RETURN id = (SELECT p.id FROM outbox.parked_message p
@@ -3919,7 +3919,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_review IS
 'for a subscription''s worker: follows a change of the policy, outbox.retry_parked() and outbox.discard_parked()';
 CREATE FUNCTION outbox.consumer_retried(id bigint, counts boolean, error_code text, error text) RETURNS bigint
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     m record;
@@ -3967,7 +3967,7 @@ COMMENT ON FUNCTION outbox.consumer_retried IS
 'for a subscription''s worker: records the result of a retry, and returns how many messages that has parked';
 CREATE FUNCTION outbox.consumer_next_retry(
     subscription integer, review boolean, OUT id bigint, OUT delay_us bigint, OUT holds boolean, OUT has_room boolean)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     longest interval := current_setting('outbox.retry_max_delay')::interval;
@@ -4191,7 +4191,7 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_repeated IS
 'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
 CREATE FUNCTION outbox.bridge_finished(offer jsonb) RETURNS jsonb
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     ids uuid[] := ARRAY(SELECT unnest(ARRAY[(o->>1)::uuid, outbox.substitute_id((o->>1)::uuid, (o->>2)::timestamptz)])
                         FROM jsonb_array_elements(offer) o);

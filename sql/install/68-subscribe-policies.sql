@@ -7,7 +7,7 @@
 -- They turn enable_seqscan off because their plans are kept, and are usually made while the table is empty.
 
 CREATE FUNCTION outbox.consumer_holder(subscription integer, order_key bigint, OUT held_key bigint, OUT waits boolean)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 BEGIN
     IF order_key = -1 THEN
@@ -28,7 +28,7 @@ COMMENT ON FUNCTION outbox.consumer_holder IS
 
 -- A call of consumer_holder() for each message would cost about as much as a simple handler.
 CREATE FUNCTION outbox.consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
@@ -47,7 +47,7 @@ COMMENT ON FUNCTION outbox.consumer_count_free IS
 'for a subscription''s worker: how many of these messages may be handled before one must be set aside';
 
 CREATE FUNCTION outbox.consumer_is_first(subscription integer, order_key bigint, id bigint) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 BEGIN
     RETURN id = (SELECT p.id FROM outbox.parked_message p
@@ -128,7 +128,7 @@ COMMENT ON FUNCTION outbox.consumer_review IS
 'for a subscription''s worker: follows a change of the policy, outbox.retry_parked() and outbox.discard_parked()';
 
 CREATE FUNCTION outbox.consumer_retried(id bigint, counts boolean, error_code text, error text) RETURNS bigint
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     m record;
@@ -178,7 +178,7 @@ COMMENT ON FUNCTION outbox.consumer_retried IS
 -- The attempt is recorded before it begins, so that a message that crashes the server is parked in the end.
 CREATE FUNCTION outbox.consumer_next_retry(
     subscription integer, review boolean, OUT id bigint, OUT delay_us bigint, OUT holds boolean, OUT has_room boolean)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     longest interval := current_setting('outbox.retry_max_delay')::interval;

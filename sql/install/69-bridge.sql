@@ -192,7 +192,7 @@ COMMENT ON FUNCTION outbox.bridge_repeated IS
 -- The source offers only what the cursor has passed. If the log lacks such an event, retention or outbox.reset() has
 -- removed it.
 CREATE FUNCTION outbox.bridge_finished(offer jsonb) RETURNS jsonb
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     ids uuid[] := ARRAY(SELECT unnest(ARRAY[(o->>1)::uuid, outbox.substitute_id((o->>1)::uuid, (o->>2)::timestamptz)])
                         FROM jsonb_array_elements(offer) o);

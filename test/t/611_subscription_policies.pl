@@ -132,5 +132,9 @@ refuse();
 retry();
 shows('a1 a2 a3 a4', '', '... and all are retried in order');
 
+# A sequential scan that the planner can't avoid costs so much then that JIT would compile the query at each call.
+is($node->safe_psql('postgres', q{SELECT proname FROM pg_proc WHERE 'enable_seqscan=off' = ANY (proconfig) AND 'jit=off' <> ALL (proconfig)}),
+	'', 'functions that turn sequential scans off also turn JIT off');
+
 check_no_crash($node);
 done_testing();
