@@ -19,6 +19,21 @@ use strict;
 use warnings;
 
 ##########################################################################
+# The headers in a line of "natstool dump". They become an array of [key, value] when they are used as one, which is rare.
+package OutboxHeaders;
+
+use overload '@{}' => \&_pairs, fallback => 1;
+
+sub unescape { return $_[0] =~ s/%([0-9A-F]{2})/chr(hex($1))/ger }
+
+sub _pairs
+{
+	my ($text) = @_;
+
+	return [ map { [ map { unescape($_) } split(/=/, $_, 2) ] } split(/\t/, $$text) ];
+}
+
+##########################################################################
 package OutboxNats;
 
 use Carp;
@@ -468,13 +483,16 @@ sub dump
 
 	foreach my $line (split(/\n/, $self->tool('dump', $stream, @filter)))
 	{
-		my ($seq, $subject, $msg_id, $sha256, $payload, @headers) = split(/\t/, $line, -1);
-		my @pairs = map { [ split(/=/, $_, 2) ] } @headers;
+		my ($seq, $subject, $msg_id, $sha256, $payload, $text) = split(/\t/, $line, 6);
+		my $all = bless(\($text //= ''), 'OutboxHeaders');
+		my @flat = $text =~ /([^\t=]*)=([^\t]*)/g;
+		my %first = @flat;
 
-		# Few lines have an escape, and a dump may have a hundred thousand lines.
-		if (index($line, '%') >= 0)
+		# Few lines have an escape or a header twice, and a dump may have a hundred thousand lines.
+		if (index($line, '%') >= 0 || 2 * keys(%first) != @flat)
 		{
-			$$_ =~ s/%([0-9A-F]{2})/chr(hex($1))/ge foreach \$subject, \$msg_id, map { \(@$_) } @pairs;
+			($subject, $msg_id) = map { OutboxHeaders::unescape($_) } $subject, $msg_id;
+			%first = map { @$_ } reverse @$all;
 		}
 		push @messages,
 		  {
@@ -483,8 +501,8 @@ sub dump
 			msg_id => $msg_id,
 			sha256 => $sha256,
 			payload => decode_base64($payload),
-			headers => { map { @$_ } reverse @pairs },
-			all_headers => \@pairs,
+			headers => \%first,
+			all_headers => $all,
 		  };
 	}
 	return @messages;
@@ -686,7 +704,7 @@ sub _pause
 {
 	my ($start, $at_least) = @_;
 
-	sleep(max($at_least, min((time() - $start) / 10, 0.2)));
+	sleep(max($at_least, min((time() - $start) / 4, 0.2)));
 	return;
 }
 

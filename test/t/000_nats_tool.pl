@@ -36,7 +36,7 @@ is(publish('ev.a', $payload, 'Nats-Msg-Id=m1', 'b=2', 'a=tab% =x', 'b=1'), "stre
 is(publish('ev.a', 'again', 'Nats-Msg-Id=m1'), "stream=EV seq=1 duplicate=true\n", 'a duplicate');
 is(publish('ev.b', ''), "stream=EV seq=2 duplicate=false\n", 'empty payload');
 is_deeply(
-	[ $nats->dump('EV') ],
+	[ map { +{ %$_, all_headers => [ @{ $_->{all_headers} } ] } } $nats->dump('EV') ],
 	[
 		{
 			seq => 1,
