@@ -3,6 +3,7 @@
  *	  The arguments of outbox-replay, and its help.
  */
 #include <getopt.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,227 +63,115 @@ static const char help[] =
 	"Exit codes: 0 all is sent, 1 wrong arguments, 2 the events can't be read, 3 NATS can't be reached,\n"
 	"4 an event was refused, 130 interrupted.\n";
 
-enum
+typedef enum OptionKind
 {
-	OPT_FROM_ARCHIVE = 256,
-	OPT_ENVELOPE,
-	OPT_FROM_CLICKHOUSE,
-	OPT_FROM_DATABASE,
-	OPT_DATABASE,
-	OPT_ROUTES_FROM,
-	OPT_TOPIC,
-	OPT_EVENT_TYPE,
-	OPT_AGGREGATE_TYPE,
-	OPT_AGGREGATE_ID,
-	OPT_FROM,
-	OPT_TO,
-	OPT_FROM_POSITION,
-	OPT_TO_POSITION,
-	OPT_TO_NATS,
-	OPT_STREAM,
-	OPT_SUBJECT_PREFIX,
-	OPT_CREATE_STREAM,
-	OPT_STREAM_CONFIG,
-	OPT_CREDS,
-	OPT_NKEY,
-	OPT_LOGIN_FILE,
-	OPT_TLS_CA,
-	OPT_TLS_CERT,
-	OPT_TLS_KEY,
-	OPT_TLS_FIRST,
-	OPT_JS_DOMAIN,
-	OPT_JS_API_PREFIX,
-	OPT_INBOX_PREFIX,
-	OPT_RATE,
-	OPT_DRY_RUN,
-	OPT_BATCH_ID,
-	OPT_BEHIND,
-	OPT_TEMPLATE,
-	OPT_SOURCE,
-	OPT_ACK_TIMEOUT,
-	OPT_CONNECT_TIMEOUT,
-	OPT_QUIET,
-	OPT_HELP,
-	OPT_VERSION
+	OPTION_TEXT,
+	OPTION_JSON,
+	OPTION_TIME,
+	OPTION_NUMBER,
+	OPTION_DURATION,
+	OPTION_BATCH_ID,
+	OPTION_FLAG, /* from here on, an option takes no value */
+	OPTION_HELP,
+	OPTION_VERSION
+} OptionKind;
+
+typedef struct Option
+{
+	const char *name;
+	OptionKind kind;
+	size_t offset; /* of the member of CliOptions, whose type follows from the kind */
+	int64_t min; /* of a number */
+	int64_t max;
+} Option;
+
+#define MEMBER(name) .offset = offsetof(CliOptions, name)
+
+static const Option known[] = {
+	{"from-archive", OPTION_TEXT, MEMBER(from_archive)},
+	{"from-clickhouse", OPTION_TEXT, MEMBER(from_clickhouse)},
+	{"from-database", OPTION_TEXT, MEMBER(from_database)},
+	{"database", OPTION_TEXT, MEMBER(database)},
+	{"routes-from", OPTION_TEXT, MEMBER(routes_from)},
+	{"topic", OPTION_TEXT, MEMBER(filter.subject)},
+	{"event-type", OPTION_TEXT, MEMBER(filter.event_type)},
+	{"aggregate-type", OPTION_TEXT, MEMBER(filter.aggregate_type)},
+	{"aggregate-id", OPTION_TEXT, MEMBER(filter.aggregate_id)},
+	{"from", OPTION_TIME, MEMBER(filter.from_time)},
+	{"to", OPTION_TIME, MEMBER(filter.to_time)},
+	{"from-position", OPTION_NUMBER, MEMBER(filter.from_position), 1, INT64_MAX},
+	{"to-position", OPTION_NUMBER, MEMBER(filter.to_position), 1, INT64_MAX},
+	{"to-nats", OPTION_TEXT, MEMBER(broker.url)},
+	{"stream", OPTION_TEXT, MEMBER(broker.stream)},
+	{"nats-stream", OPTION_TEXT, MEMBER(broker.stream)},
+	{"subject-prefix", OPTION_TEXT, MEMBER(subject_prefix)},
+	{"create-stream", OPTION_FLAG, MEMBER(broker.stream_create)},
+	{"stream-config", OPTION_JSON, MEMBER(broker.stream_config)},
+	{"creds", OPTION_TEXT, MEMBER(broker.credentials_file)},
+	{"nkey", OPTION_TEXT, MEMBER(broker.nkey_seed_file)},
+	{"login-file", OPTION_TEXT, MEMBER(broker.login_file)},
+	{"tls-ca", OPTION_TEXT, MEMBER(broker.tls_ca_file)},
+	{"tls-cert", OPTION_TEXT, MEMBER(broker.tls_cert_file)},
+	{"tls-key", OPTION_TEXT, MEMBER(broker.tls_key_file)},
+	{"tls-first", OPTION_FLAG, MEMBER(broker.tls_handshake_first)},
+	{"js-domain", OPTION_TEXT, MEMBER(broker.jetstream_domain)},
+	{"js-api-prefix", OPTION_TEXT, MEMBER(broker.jetstream_api_prefix)},
+	{"inbox-prefix", OPTION_TEXT, MEMBER(broker.inbox_prefix)},
+	{"rate", OPTION_NUMBER, MEMBER(rate), 1, 10000000},
+	{"dry-run", OPTION_FLAG, MEMBER(dry_run)},
+	{"batch-id", OPTION_BATCH_ID, MEMBER(batch_id)},
+	{"behind", OPTION_NUMBER, MEMBER(behind), 0, INT64_MAX},
+	{"subject-template", OPTION_TEXT, MEMBER(subject_template)},
+	{"cloudevents-source", OPTION_TEXT, MEMBER(source)},
+	{"envelope", OPTION_TEXT, MEMBER(envelope)},
+	{"ack-timeout", OPTION_DURATION, MEMBER(broker.ack_timeout_ms)},
+	{"connect-timeout", OPTION_DURATION, MEMBER(broker.connect_timeout_ms)},
+	{"quiet", OPTION_FLAG, MEMBER(quiet)},
+	{.name = "help", .kind = OPTION_HELP},
+	{.name = "version", .kind = OPTION_VERSION},
 };
 
-static const struct option long_options[] = {
-	{"from-archive", required_argument, NULL, OPT_FROM_ARCHIVE},
-	{"from-clickhouse", required_argument, NULL, OPT_FROM_CLICKHOUSE},
-	{"from-database", required_argument, NULL, OPT_FROM_DATABASE},
-	{"database", required_argument, NULL, OPT_DATABASE},
-	{"routes-from", required_argument, NULL, OPT_ROUTES_FROM},
-	{"topic", required_argument, NULL, OPT_TOPIC},
-	{"event-type", required_argument, NULL, OPT_EVENT_TYPE},
-	{"aggregate-type", required_argument, NULL, OPT_AGGREGATE_TYPE},
-	{"aggregate-id", required_argument, NULL, OPT_AGGREGATE_ID},
-	{"from", required_argument, NULL, OPT_FROM},
-	{"to", required_argument, NULL, OPT_TO},
-	{"from-position", required_argument, NULL, OPT_FROM_POSITION},
-	{"to-position", required_argument, NULL, OPT_TO_POSITION},
-	{"to-nats", required_argument, NULL, OPT_TO_NATS},
-	{"stream", required_argument, NULL, OPT_STREAM},
-	{"nats-stream", required_argument, NULL, OPT_STREAM},
-	{"subject-prefix", required_argument, NULL, OPT_SUBJECT_PREFIX},
-	{"create-stream", no_argument, NULL, OPT_CREATE_STREAM},
-	{"stream-config", required_argument, NULL, OPT_STREAM_CONFIG},
-	{"creds", required_argument, NULL, OPT_CREDS},
-	{"nkey", required_argument, NULL, OPT_NKEY},
-	{"login-file", required_argument, NULL, OPT_LOGIN_FILE},
-	{"tls-ca", required_argument, NULL, OPT_TLS_CA},
-	{"tls-cert", required_argument, NULL, OPT_TLS_CERT},
-	{"tls-key", required_argument, NULL, OPT_TLS_KEY},
-	{"tls-first", no_argument, NULL, OPT_TLS_FIRST},
-	{"js-domain", required_argument, NULL, OPT_JS_DOMAIN},
-	{"js-api-prefix", required_argument, NULL, OPT_JS_API_PREFIX},
-	{"inbox-prefix", required_argument, NULL, OPT_INBOX_PREFIX},
-	{"rate", required_argument, NULL, OPT_RATE},
-	{"dry-run", no_argument, NULL, OPT_DRY_RUN},
-	{"batch-id", required_argument, NULL, OPT_BATCH_ID},
-	{"behind", required_argument, NULL, OPT_BEHIND},
-	{"subject-template", required_argument, NULL, OPT_TEMPLATE},
-	{"cloudevents-source", required_argument, NULL, OPT_SOURCE},
-	{"envelope", required_argument, NULL, OPT_ENVELOPE},
-	{"ack-timeout", required_argument, NULL, OPT_ACK_TIMEOUT},
-	{"connect-timeout", required_argument, NULL, OPT_CONNECT_TIMEOUT},
-	{"quiet", no_argument, NULL, OPT_QUIET},
-	{"help", no_argument, NULL, OPT_HELP},
-	{"version", no_argument, NULL, OPT_VERSION},
-	{NULL, 0, NULL, 0},
-};
+#define OPTION_COUNT (sizeof(known) / sizeof(known[0]))
+
+/* getopt_long() returns this plus the option's index. It would accept an ambiguous abbreviation of options with equal values. */
+#define FIRST_OPTION 256
 
 static bool
-read_time(const char *name, const char *text, int64_t *value)
+take_option(const Option *option, const char *text, CliOptions *options, int *exit_code)
 {
-	return outbox_replay_parse_time(text, value) ||
-		cli_complain("--%s must be a time such as 2024-10-27T08:30:00+02:00, not \"%s\"", name, text);
-}
+	void *member = (char *) options + option->offset;
+	char complaint[OUTBOX_STREAM_COMPLAINT_SIZE];
+	int64_t ms = 0;
 
-static bool
-read_stream_config(const char *text, BrokerConfig *broker)
-{
-	char		complaint[OUTBOX_STREAM_COMPLAINT_SIZE];
-
-	broker->stream_config = text;
-	return outbox_stream_config_check(text, complaint) || cli_complain("--stream-config is invalid: %s", complaint);
-}
-
-static bool
-read_milliseconds(const char *name, const char *text, int *value)
-{
-	int64_t		ms;
-
-	if (!cli_read_duration(name, text, &ms))
-		return false;
-	*value = (int) ms;
-	return true;
-}
-
-/* One option that has a value to be checked, or none at all. */
-static bool
-take_checked(int option, CliOptions *options)
-{
-	OutboxReplayFilter *filter = &options->filter;
-
-	switch (option)
+	switch (option->kind)
 	{
-		case OPT_FROM:
-			return read_time("from", optarg, &filter->from_time);
-		case OPT_TO:
-			return read_time("to", optarg, &filter->to_time);
-		case OPT_FROM_POSITION:
-			return cli_read_number("from-position", optarg, 1, INT64_MAX, &filter->from_position);
-		case OPT_TO_POSITION:
-			return cli_read_number("to-position", optarg, 1, INT64_MAX, &filter->to_position);
-		case OPT_RATE:
-			return cli_read_number("rate", optarg, 1, 10000000, &options->rate);
-		case OPT_BEHIND:
-			return cli_read_number("behind", optarg, 0, INT64_MAX, &options->behind);
-		case OPT_ACK_TIMEOUT:
-			return read_milliseconds("ack-timeout", optarg, &options->broker.ack_timeout_ms);
-		case OPT_CONNECT_TIMEOUT:
-			return read_milliseconds("connect-timeout", optarg, &options->broker.connect_timeout_ms);
-		case OPT_DRY_RUN:
-			options->dry_run = true;
+		case OPTION_TEXT:
+			*(const char **) member = text;
+			return text[0] != '\0' || cli_complain("--%s has no value", option->name);
+		case OPTION_JSON:
+			*(const char **) member = text;
+			return outbox_stream_config_check(text, complaint) || cli_complain("--%s is invalid: %s", option->name, complaint);
+		case OPTION_FLAG:
+			*(bool *) member = true;
 			return true;
-		case OPT_QUIET:
-			options->quiet = true;
+		case OPTION_TIME:
+			return outbox_replay_parse_time(text, member) ||
+				cli_complain("--%s must be a time such as 2024-10-27T08:30:00+02:00, not \"%s\"", option->name, text);
+		case OPTION_NUMBER:
+			return cli_read_number(option->name, text, option->min, option->max, member);
+		case OPTION_DURATION:
+			if (!cli_read_duration(option->name, text, &ms))
+				return false;
+			*(int *) member = (int) ms;
 			return true;
-		case OPT_TLS_FIRST:
-			options->broker.tls_handshake_first = true;
-			return true;
-		case OPT_CREATE_STREAM:
-			options->broker.stream_create = true;
-			return true;
-		case OPT_STREAM_CONFIG: return read_stream_config(optarg, &options->broker);
-		case OPT_BATCH_ID:
-			if (strlen(optarg) != 36 || strspn(optarg, "0123456789abcdefABCDEF-") != 36)
-				return cli_complain("--batch-id must be a UUID, not \"%s\"", optarg);
-			strcpy(options->batch_id, optarg);
-			return true;
+		case OPTION_BATCH_ID:
+			snprintf(options->batch_id, sizeof(options->batch_id), "%s", text);
+			return (strlen(text) == 36 && strspn(text, "0123456789abcdefABCDEF-") == 36) ||
+				cli_complain("--%s must be a UUID, not \"%s\"", option->name, text);
 		default:
-			return cli_complain("wrong arguments");
-	}
-}
-
-/* Where the text of an option goes; NULL: it is another kind of option. */
-static const char **
-text_of(int option, CliOptions *options)
-{
-	BrokerConfig *broker = &options->broker;
-
-	switch (option)
-	{
-		case OPT_FROM_ARCHIVE:
-			return &options->from_archive;
-		case OPT_FROM_CLICKHOUSE:
-			return &options->from_clickhouse;
-		case OPT_FROM_DATABASE:
-			return &options->from_database;
-		case OPT_DATABASE:
-			return &options->database;
-		case OPT_ROUTES_FROM:
-			return &options->routes_from;
-		case OPT_TOPIC:
-			return &options->filter.subject;
-		case OPT_EVENT_TYPE:
-			return &options->filter.event_type;
-		case OPT_AGGREGATE_TYPE:
-			return &options->filter.aggregate_type;
-		case OPT_AGGREGATE_ID:
-			return &options->filter.aggregate_id;
-		case OPT_TO_NATS:
-			return &broker->url;
-		case OPT_STREAM:
-			return &broker->stream;
-		case OPT_SUBJECT_PREFIX:
-			return &options->subject_prefix;
-		case OPT_CREDS:
-			return &broker->credentials_file;
-		case OPT_NKEY:
-			return &broker->nkey_seed_file;
-		case OPT_LOGIN_FILE:
-			return &broker->login_file;
-		case OPT_TLS_CA:
-			return &broker->tls_ca_file;
-		case OPT_TLS_CERT:
-			return &broker->tls_cert_file;
-		case OPT_TLS_KEY:
-			return &broker->tls_key_file;
-		case OPT_JS_DOMAIN:
-			return &broker->jetstream_domain;
-		case OPT_JS_API_PREFIX:
-			return &broker->jetstream_api_prefix;
-		case OPT_INBOX_PREFIX:
-			return &broker->inbox_prefix;
-		case OPT_TEMPLATE:
-			return &options->subject_template;
-		case OPT_SOURCE:
-			return &options->source;
-		case OPT_ENVELOPE:
-			return &options->envelope;
-		default:
-			return NULL;
+			fputs(option->kind == OPTION_HELP ? help : "outbox-replay " OUTBOX_VERSION "\n", stdout);
+			*exit_code = CLI_DONE;
+			return false;
 	}
 }
 
@@ -371,26 +260,17 @@ make_batch_id(char *text)
 bool
 cli_parse(int argc, char **argv, CliOptions *options, int *exit_code)
 {
-	int			option;
+	struct option long_options[OPTION_COUNT + 1] = {{0}};
+	int option;
 
 	*exit_code = CLI_USAGE;
+	for (size_t i = 0; i < OPTION_COUNT; i++)
+		long_options[i] = (struct option) {known[i].name, known[i].kind < OPTION_FLAG ? required_argument : no_argument, NULL, FIRST_OPTION + (int) i};
 	while ((option = getopt_long(argc, argv, "", long_options, NULL)) != -1)
 	{
-		const char **text = text_of(option, options);
-
-		if (option == OPT_HELP || option == OPT_VERSION)
-		{
-			fputs(option == OPT_HELP ? help : "outbox-replay " OUTBOX_VERSION "\n", stdout);
-			*exit_code = CLI_DONE;
-			return false;
-		}
-		if (text != NULL)
-		{
-			if (optarg[0] == '\0')
-				return cli_complain("an option has no value");
-			*text = optarg;
-		}
-		else if (!take_checked(option, options))
+		if (option < FIRST_OPTION)
+			return cli_complain("wrong arguments");
+		if (!take_option(&known[option - FIRST_OPTION], optarg, options, exit_code))
 			return false;
 	}
 	if (optind < argc)
