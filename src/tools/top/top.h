@@ -238,21 +238,4 @@ extern void top_screen_size(int *width, int *height);
 extern void top_screen_show(const TopFrame *frame);
 extern void top_screen_redraw(void);
 
-typedef enum TopKey
-{
-	TOP_KEY_NONE = 0,			/* others are their character */
-	TOP_KEY_UP = 1000,
-	TOP_KEY_DOWN,
-	TOP_KEY_LEFT,
-	TOP_KEY_RIGHT,
-	TOP_KEY_PAGE_UP,
-	TOP_KEY_PAGE_DOWN,
-	TOP_KEY_HOME,
-	TOP_KEY_END,
-	TOP_KEY_ENTER,
-	TOP_KEY_BACK
-} TopKey;
-
-extern int	top_screen_key(void);
-
 #endif							/* OUTBOX_TOP_H */

@@ -6,6 +6,7 @@
  * One loop waits for keys, the server, signals and the time. Signals are let in
  * while it waits only, so that none is missed and no code is interrupted.
  */
+#include <curses.h>
 #include <langinfo.h>
 #include <locale.h>
 #include <poll.h>
@@ -21,6 +22,8 @@
 #define PLAIN_WIDTH 200
 #define LEAST_WIDTH 30
 #define LEAST_HEIGHT 8
+#define ESCAPE 27
+#define DELETE 127
 
 static volatile sig_atomic_t interrupted = 0;
 static volatile sig_atomic_t resized = 0;
@@ -233,31 +236,31 @@ handle_motion(Top *top, int key)
 
 	switch (key)
 	{
-		case TOP_KEY_UP:
+		case KEY_UP:
 		case 'k':
 			move_by(state, -1);
 			break;
-		case TOP_KEY_DOWN:
+		case KEY_DOWN:
 		case 'j':
 			move_by(state, 1);
 			break;
-		case TOP_KEY_PAGE_UP:
+		case KEY_PPAGE:
 			move_by(state, -(state->page > 1 ? state->page : 1));
 			break;
-		case TOP_KEY_PAGE_DOWN:
+		case KEY_NPAGE:
 			move_by(state, state->page > 1 ? state->page : 1);
 			break;
-		case TOP_KEY_HOME:
+		case KEY_HOME:
 			move_by(state, -state->rows);
 			break;
-		case TOP_KEY_END:
+		case KEY_END:
 			move_by(state, state->rows);
 			break;
 		case '\t':
-		case TOP_KEY_RIGHT:
+		case KEY_RIGHT:
 			go_to(top, (TopViewId) ((state->view + 1) % TOP_VIEWS), "");
 			break;
-		case TOP_KEY_LEFT:
+		case KEY_LEFT:
 			go_to(top, (TopViewId) ((state->view + TOP_VIEWS - 1) % TOP_VIEWS), "");
 			break;
 		default:
@@ -300,10 +303,15 @@ handle_key(Top *top, int key)
 		case '-':
 			change_interval(top, key == '+');
 			break;
-		case TOP_KEY_ENTER:
+		case KEY_ENTER:
+		case '\r':
+		case '\n':
 			enter(top);
 			break;
-		case TOP_KEY_BACK:
+		case ESCAPE:
+		case DELETE:
+		case KEY_BACKSPACE:
+		case '\b':
 			go_back(top);
 			break;
 		case 'L' - '@':
@@ -354,7 +362,7 @@ run_screen(Top *top)
 		make_frame(top);
 		top_screen_show(&top->frame);
 		wait_for(top, top->state.paused || top->state.details ? -1 : top->next_us, true);
-		while ((key = top_screen_key()) != TOP_KEY_NONE)
+		while ((key = getch()) != ERR)
 		{
 			handle_key(top, key);
 			/* what a key means depends on what the one before has led to */

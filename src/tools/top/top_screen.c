@@ -1,6 +1,6 @@
 /*
  * top_screen.c
- *	  The terminal, by ncurses: draws frames, reads keys, and leaves it as it was
+ *	  The terminal, by ncurses: draws frames, and leaves it as it was
  *	  however the program ends.
  */
 #include <curses.h>
@@ -178,45 +178,4 @@ top_screen_show(const TopFrame *frame)
 	for (int i = 0; i < frame->count; i++)
 		show_line(i, frame->lines[i], frame->width);
 	refresh();
-}
-
-/* A key that was pressed; TOP_KEY_NONE: none. */
-int
-top_screen_key(void)
-{
-	int			key = getch();
-
-	switch (key)
-	{
-		case ERR:
-		case KEY_RESIZE:
-			return TOP_KEY_NONE;
-		case KEY_UP:
-			return TOP_KEY_UP;
-		case KEY_DOWN:
-			return TOP_KEY_DOWN;
-		case KEY_LEFT:
-			return TOP_KEY_LEFT;
-		case KEY_RIGHT:
-			return TOP_KEY_RIGHT;
-		case KEY_PPAGE:
-			return TOP_KEY_PAGE_UP;
-		case KEY_NPAGE:
-			return TOP_KEY_PAGE_DOWN;
-		case KEY_HOME:
-			return TOP_KEY_HOME;
-		case KEY_END:
-			return TOP_KEY_END;
-		case KEY_ENTER:
-		case '\r':
-		case '\n':
-			return TOP_KEY_ENTER;
-		case 27:
-		case KEY_BACKSPACE:
-		case 127:
-		case '\b':
-			return TOP_KEY_BACK;
-		default:
-			return key;
-	}
 }
