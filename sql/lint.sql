@@ -85,6 +85,18 @@ SELECT * FROM pg_temp.findings();
 SELECT count(*) FROM outbox.lint() WHERE coalesce(reason, '') !~ '\.$' OR coalesce(remedy, '') !~ '\.$' OR severity NOT IN ('error', 'warning', 'info');
 SELECT reason, remedy FROM outbox.lint() WHERE object = 'capture_test.f_swallow()';
 
+-- a period without a unit is in seconds
+BEGIN;
+SET LOCAL outbox.retention = 30;
+SET LOCAL outbox.dead_letter_retention = 14;
+SET LOCAL client_min_messages = error;
+SELECT outbox.inbox_configure('hasty', retention => '30');
+SELECT object, problem, remedy FROM outbox.lint() WHERE problem ~ 'seconds';
+SET LOCAL outbox.retention = 0;
+SET LOCAL outbox.dead_letter_retention = '1min';
+SELECT object FROM outbox.lint() WHERE problem ~ 'seconds';
+ROLLBACK;
+
 \set ECHO none
 SET client_min_messages = error;
 DROP SCHEMA capture_test CASCADE;

@@ -2111,6 +2111,15 @@ BEGIN
          'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
          format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.',
                 outbox.shell_word(s.stream)), 'warning'),
+        (s.max_age BETWEEN 1 AND 59999999999,
+         'keeps events for less than a minute',
+         format('Its max_age is %s seconds. A max_age without a unit is in nanoseconds.', trim_scale(s.max_age / 1e9)),
+         format('Raise it: nats stream edit %s --max-age=7d. In a stream_config, write "max_age": "7d".',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_bytes BETWEEN 1 AND 102399,
+         'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
+         format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
+                outbox.shell_word(s.stream)), 'warning'),
         (s.clustered AND s.replicas = 1,
          'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
          format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
@@ -2326,8 +2335,47 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
     FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
 $$;
+CREATE FUNCTION outbox.lint_periods(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT p.name, format('is only %s seconds', trim_scale(extract(epoch FROM p.period))),
+           'A number without a unit is in seconds. Nothing is kept for longer.', 'Give a unit, as in ' || p.example || '.',
+           'warning'
+    FROM (SELECT 'setting ' || s.name, s.setting::integer * interval '1 s', s.name || ' = ''30d'''
+          FROM pg_settings s WHERE s.name IN ('outbox.retention', 'outbox.dead_letter_retention')
+          UNION ALL
+          SELECT format('retention of inbox "%s"', c.consumer), c.retention,
+                 format('outbox.inbox_configure(%L, retention => ''30 days'')', c.consumer)
+          FROM outbox.inbox_consumer c
+          UNION ALL
+          SELECT 'keep of the bridge', b.keep, 'keep => ''3 days'' of outbox.bridge()' FROM outbox.bridge_source b
+    ) p (name, period, example)
+    WHERE p.period > '0' AND p.period < '1 min';
+END $$;
+COMMENT ON FUNCTION outbox.lint_periods() IS 'part of outbox.lint(): periods that are so short that a unit may be missing';
+CREATE OR REPLACE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log() UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()) f
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem
+$$;
+COMMENT ON FUNCTION outbox.lint() IS
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or info). A monitor may call it. It reports:
+
+- disabled or broken captures and guards, and unsuitable keys;
+- triggers and rules that suppress changes;
+- functions that publish directly, or that enqueue and catch all errors;
+- publications, triggers and row-level security on the extension''s tables;
+- periods of retention below a minute, which may lack a unit;
+- unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
+
+It judges functions by their text, so it can be wrong';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
 
 -- ---- sql/install/63-backfill.sql
 

@@ -223,11 +223,32 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
 $$;
 COMMENT ON FUNCTION outbox.lint_code() IS 'part of outbox.lint(): functions that publish past the outbox, or lose its errors; by their text, so it may err';
 
+CREATE FUNCTION outbox.lint_periods(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT p.name, format('is only %s seconds', trim_scale(extract(epoch FROM p.period))),
+           'A number without a unit is in seconds. Nothing is kept for longer.', 'Give a unit, as in ' || p.example || '.',
+           'warning'
+    FROM (SELECT 'setting ' || s.name, s.setting::integer * interval '1 s', s.name || ' = ''30d'''
+          FROM pg_settings s WHERE s.name IN ('outbox.retention', 'outbox.dead_letter_retention')
+          UNION ALL
+          SELECT format('retention of inbox "%s"', c.consumer), c.retention,
+                 format('outbox.inbox_configure(%L, retention => ''30 days'')', c.consumer)
+          FROM outbox.inbox_consumer c
+          UNION ALL
+          SELECT 'keep of the bridge', b.keep, 'keep => ''3 days'' of outbox.bridge()' FROM outbox.bridge_source b
+    ) p (name, period, example)
+    WHERE p.period > '0' AND p.period < '1 min';
+END $$;
+COMMENT ON FUNCTION outbox.lint_periods() IS 'part of outbox.lint(): periods that are so short that a unit may be missing';
+
 CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log() UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
-                   UNION ALL SELECT * FROM outbox.lint_adoptions()) f
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()) f
     ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem
 $$;
 COMMENT ON FUNCTION outbox.lint() IS
@@ -237,9 +258,11 @@ COMMENT ON FUNCTION outbox.lint() IS
 - triggers and rules that suppress changes;
 - functions that publish directly, or that enqueue and catch all errors;
 - publications, triggers and row-level security on the extension''s tables;
+- periods of retention below a minute, which may lack a unit;
 - unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
 
 It judges functions by their text, so it can be wrong';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');

@@ -118,7 +118,7 @@ check_stream_config(char **value, void **extra, GucSource source)
 	if (outbox_stream_config_check(*value, complaint))
 		return true;
 	GUC_check_errdetail("%s", complaint);
-	GUC_check_errhint("Example: {\"max_age\": 604800000000000, \"max_bytes\": 10000000000}. See docs/streams.md.");
+	GUC_check_errhint("Example: {\"max_age\": \"7d\", \"max_bytes\": \"10GB\"}. See docs/streams.md.");
 	return false;
 }
 
@@ -291,7 +291,9 @@ define_connection_settings(void)
 							 "outbox.stream_config configures the new stream, and docs/streams.md lists the defaults.",
 							 &outbox_stream_create, true, PGC_SUSET, 0, NULL, NULL, NULL);
 	DefineCustomStringVariable("outbox.stream_config", "Configuration of a stream that is created, as a JSON object in the format of NATS.",
-							   "Its fields replace the defaults. An existing stream is never changed.",
+							   "Its fields replace the defaults. An existing stream is never changed. "
+							   "max_age, duplicate_window and subject_delete_marker_ttl take nanoseconds, or a text such as \"1h30m\" with the units ms, s, m, h, d, w and y. "
+							   "max_bytes and max_msg_size take bytes, or a text such as \"10GB\", in which a kB has 1024 bytes.",
 							   &outbox_stream_config, "", PGC_SUSET, 0, check_stream_config, NULL, NULL);
 }
 

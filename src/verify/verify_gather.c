@@ -24,6 +24,7 @@
 #include "runtime/settings.h"
 #include "runtime/worker.h"
 #include "wire/encode.h"
+#include "wire/stream_config.h"
 
 #define TELL_US INT64CONST(1000000)
 #define WAIT_MS 100
@@ -307,12 +308,20 @@ assume_limits(const OutboxVerify *verify, const char *stream, BrokerScanResult *
 {
 	const OutboxRoute *route = outbox_run_route_to(verify->envelope, stream);
 	const char *config = route != NULL ? route->stream_config : (strcmp(stream, outbox_stream) == 0 ? outbox_stream_config : "");
-	char *info = psprintf("{\"state\":{},\"config\":%s}", config[0] != '\0' ? config : "{}");
+	OutboxBuffer info = {0};
 	OutboxSubjectList subjects;
 
-	(void) outbox_stream_info_read(info, strlen(info), &result->facts, &subjects);
-	(void) outbox_stream_extent_read(info, strlen(info), &result->extent);
-	pfree(info);
+	outbox_buffer_put_text(&info, "{\"state\":{},\"config\":");
+	outbox_stream_config_for_route("", config, &info);
+	outbox_buffer_put_text(&info, "}");
+	if (!info.no_memory)
+	{
+		(void) outbox_stream_info_read(info.data, info.length, &result->facts, &subjects);
+		(void) outbox_stream_extent_read(info.data, info.length, &result->extent);
+	}
+	free(info.data);
+	if (info.no_memory)
+		ereport(ERROR, (errcode(ERRCODE_OUT_OF_MEMORY), errmsg("out of memory")));
 }
 
 static void

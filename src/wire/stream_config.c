@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "wire/json.h"
+#include "wire/units.h"
 
 #define KEY_SIZE 64
 
@@ -28,6 +29,7 @@ typedef enum FieldKind
 {
 	FIELD_ANY,
 	FIELD_DURATION,
+	FIELD_SIZE,
 	FIELD_REPLICAS,
 	FIELD_FALSE,
 	FIELD_SUBJECTS,
@@ -46,6 +48,8 @@ static const Field fields[] = {
 	{"allow_msg_counter", "a stream of counters takes no events", FIELD_FALSE, false},
 	{"duplicate_window", NULL, FIELD_DURATION, false},
 	{"max_age", NULL, FIELD_DURATION, false},
+	{"max_bytes", NULL, FIELD_SIZE, false},
+	{"max_msg_size", NULL, FIELD_SIZE, false},
 	{"mirror", "a mirror takes no events", FIELD_REFUSED, true},
 	{"name", "the stream's name is a setting of its own", FIELD_REFUSED, true},
 	{"no_ack", "an event needs an acknowledgement", FIELD_FALSE, false},
@@ -53,6 +57,7 @@ static const Field fields[] = {
 	{"republish", NULL, FIELD_ANY, true},
 	{"sealed", "a sealed stream takes no events", FIELD_FALSE, false},
 	{"sources", NULL, FIELD_ANY, true},
+	{"subject_delete_marker_ttl", NULL, FIELD_DURATION, false},
 	{"subject_transform", NULL, FIELD_ANY, true},
 	{"subjects", NULL, FIELD_SUBJECTS, true},
 };
@@ -92,12 +97,16 @@ enter(OutboxJson *json, const char *config)
 	(void) outbox_json_enter(json);
 }
 
+/* Reads a whole number, or a text with a unit if the field has one. NATS itself takes only nanoseconds and bytes. */
 static bool
-is_between(OutboxJson value, int64_t least, int64_t most)
+read_number(FieldKind kind, OutboxJson value, int64_t *number)
 {
-	int64_t number;
+	char text[KEY_SIZE];
 
-	return outbox_json_signed(&value, &number) && outbox_json_ended(&value) && number >= least && number <= most;
+	if (*value.at != '"')
+		return outbox_json_signed(&value, number) && outbox_json_ended(&value);
+	return outbox_json_copy_string(&value, text, sizeof(text)) &&
+		(kind == FIELD_DURATION ? outbox_read_duration(text, number) : kind == FIELD_SIZE && outbox_read_size(text, number));
 }
 
 static bool
@@ -117,13 +126,16 @@ static const char *
 check_value(const Field *field, OutboxJson value)
 {
 	char first = *value.at;
+	int64_t number = 0;
+	bool is_number = read_number(field->kind, value, &number);
 
 	switch (field->kind)
 	{
 		case FIELD_ANY: return NULL;
 		case FIELD_DURATION:
-			return is_between(value, 0, 0) || is_between(value, SHORTEST_NS, INT64_MAX) ? NULL : "must be a whole number of nanoseconds: 0, or at least 100000000";
-		case FIELD_REPLICAS: return is_between(value, 1, 5) ? NULL : "must be a number from 1 to 5";
+			return is_number && (number == 0 || number >= SHORTEST_NS) ? NULL : "must be a duration such as \"7d\" or \"1h30m\", or nanoseconds: 0, or at least 100 ms";
+		case FIELD_SIZE: return is_number || first != '"' ? NULL : "must be a size such as \"10GB\", or a number of bytes";
+		case FIELD_REPLICAS: return is_number && number >= 1 && number <= 5 ? NULL : "must be a number from 1 to 5";
 		case FIELD_FALSE: return first == 'f' ? NULL : "must be false: ";
 		case FIELD_SUBJECTS: return is_list_of_texts(value) ? NULL : "must be an array of one or more subjects";
 		case FIELD_REFUSED: break;
@@ -257,11 +269,15 @@ put_members_except(OutboxBuffer *out, const char *config, bool with_routes, cons
 	while (next_member(&json, key, &value))
 	{
 		const Field *field = find_field(key);
+		int64_t number;
 
 		if ((field != NULL && field->routes && !with_routes) || outbox_stream_config_has(other, key))
 			continue;
 		put_key(out, key);
-		outbox_buffer_put(out, value.at, (size_t) (value.end - value.at));
+		if (field != NULL && read_number(field->kind, value, &number))
+			outbox_buffer_put_integer(out, number);
+		else
+			outbox_buffer_put(out, value.at, (size_t) (value.end - value.at));
 	}
 }
 
@@ -290,8 +306,9 @@ static bool
 window_fits(const char *config, int64_t window_ns)
 {
 	OutboxJson max_age;
+	int64_t ns;
 
-	return window_ns > 0 && !(find_value(config, "max_age", &max_age) && is_between(max_age, 1, window_ns));
+	return window_ns > 0 && !(find_value(config, "max_age", &max_age) && read_number(FIELD_DURATION, max_age, &ns) && ns > 0 && ns <= window_ns);
 }
 
 void

@@ -27,7 +27,10 @@ typedef struct OutboxStreamDefaults
 /* An empty text is valid. If the result is false, complaint has a sentence that names the field. */
 extern bool outbox_stream_config_check(const char *config, char complaint[OUTBOX_STREAM_COMPLAINT_SIZE]);
 
-/* The other functions take a valid configuration. Those with a buffer append to it, with a NUL that isn't counted. */
+/*
+ * The other functions take a valid configuration. Those with a buffer append to it, with a NUL that isn't counted,
+ * and write durations and sizes as plain numbers.
+ */
 extern bool outbox_stream_config_has(const char *config, const char *field);
 extern void outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defaults, OutboxBuffer *request);
 

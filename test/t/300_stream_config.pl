@@ -44,8 +44,9 @@ my %invalid = (
 	'{} x' => 'The value is not a JSON object.',
 	'{"max age": 0}' => 'Field "max age" has no valid name',
 	'{"No_Ack": true}' => 'Field "No_Ack" has no valid name',
-	'{"max_age": "7d"}' => 'Field "max_age" must be a whole number of nanoseconds',
-	'{"max_age": 3600}' => 'Field "max_age" must be a whole number of nanoseconds',
+	'{"max_age": "1 month"}' => 'Field "max_age" must be a duration',
+	'{"max_age": 3600}' => 'Field "max_age" must be a duration',
+	'{"max_bytes": "10,000"}' => 'Field "max_bytes" must be a size',
 	'{"max_bytes": 1, "max_bytes": 2}' => 'Field "max_bytes" is given twice',
 	'{"num_replicas": 7}' => 'Field "num_replicas" must be a number from 1 to 5',
 	'{"subjects": ["a", 1]}' => 'Field "subjects" must be an array of one or more subjects',
@@ -59,7 +60,7 @@ my ($many) = sqlstates($node, $db, q{SELECT outbox.route('a', 'A', stream_config
 like("@$many", qr/^22023 .*more than 100 fields/s, 'refused: more fields than a stream could have');
 
 # --- merged over the defaults
-use_stream($node, 'MERGED', q{outbox.stream_config = '{"max_age": 60000000000, "max_bytes": 1000000, "description": "a \"b\"", "subjects": ["merged.>", "more.*"]}'});
+use_stream($node, 'MERGED', q{outbox.stream_config = '{"max_age": "1min", "max_bytes": 1000000, "description": "a \"b\"", "subjects": ["merged.>", "more.*"]}'});
 ok(wait_stream($node, 'MERGED', 'active'), 'a stream with a configuration');
 config_has($nats, 'MERGED', max_age => 60e9, max_bytes => 1e6, description => 'a "b"', subjects => [ 'merged.>', 'more.*' ], storage => 'file', duplicate_window => 60e9);
 
@@ -71,8 +72,8 @@ config_has($nats, 'AGAIN', max_bytes => 1e6, subjects => ['again.merged.>']);
 
 my @command = ('outbox-replay', '--from-database', $node->connstr($db), '--to-nats', $nats->url, qw(--stream COMMAND --subject-prefix command --create-stream --quiet));
 command_fails_like([ @command, '--stream-config', '{"sealed": true}' ], qr/--stream-config is invalid: Field "sealed"/, 'the command refuses an invalid one');
-command_ok([ @command, '--stream-config', '{"max_bytes": 500000}' ], '... and takes a valid one');
-config_has($nats, 'COMMAND', max_bytes => 500_000);
+command_ok([ @command, '--stream-config', '{"max_bytes": "500kB"}' ], '... and takes a valid one');
+config_has($nats, 'COMMAND', max_bytes => 512_000);
 $node->command_checks_all([ @command, '--stream-config', '{"max_byte": 1}' ], 0, [qr/^$/], [qr/warning: .*"COMMAND".*: max_byte$/m], 'it names a field that the stream lacks');
 
 make_stream($nats, 'EXISTING', subjects => ['existing.>'], storage => 'memory');
@@ -83,6 +84,11 @@ make_stream($nats, 'A$B', subjects => ['a$b.>']);
 use_stream($node, 'A$B');
 ok(wait_for_query($node, $db, q{SELECT remedy LIKE '%edit ''A$B''' FROM outbox.lint() WHERE object = 'stream A$B' AND problem ~ 'lacks'}),
 	'the remedy quotes the name for the shell');
+
+# --- limits in the wrong unit
+use_stream($node, 'BRIEF', q{outbox.stream_config = '{"max_age": 604800000, "max_bytes": 1000}'});
+ok(findings($node, 'BRIEF', 'warning: keeps events for less than a minute', 'warning: keeps less than 100 kB', $subjects),
+	'lint() reports an age in milliseconds, and a size in megabytes');
 
 # --- a field that the server doesn't know: an older one ignores it, a newer one refuses it
 use_stream($node, 'FUTURE', q{outbox.stream_config = '{"max_age": 60000000000, "future": {"a": 1}, "max_byte": 5, "unused": false, "sources": [ ]}'});
@@ -97,6 +103,16 @@ ok(wait_for_query($node, $db, q{SELECT detail ~ 'could not create stream "DISK":
 use_stream($node, 'THREE', q{outbox.stream_config = '{"num_replicas": 3}'});
 ok(wait_for_query($node, $db, q{SELECT detail ~ 'could not create stream "THREE": .*\(10074\); see "num_replicas"' FROM outbox.health() WHERE reason = 'stream_trouble'}),
 	'replicas that the user wants are not given up');
+
+# --- verify() judges a missing stream by the setting
+use_stream($node, 'GONE', q{outbox.stream_config = '{"max_age": "100ms"}'});
+ok(wait_stream($node, 'GONE', 'active'), 'a stream whose events expire');
+$node->safe_psql($db, q{SELECT outbox.enqueue('a', '1', 'e', '1')});
+ok(wait_published($node, $db, 4), '... has had an event');
+$node->safe_psql($db, 'SELECT outbox.pause()');
+$nats->tool('delete', 'GONE');
+ok(wait_for_query($node, $db, q{SELECT expired = 1 FROM outbox.verify(stream => 'GONE')}), 'verify() reads a max_age with a unit');
+$node->safe_psql($db, 'SELECT outbox.resume()');
 
 SKIP:
 {
