@@ -31,3 +31,28 @@ SELECT pg_temp.attempt($$INSERT INTO outbox.events (aggregate_type, aggregate_id
 SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{ids}', '{ok,""}', '{e}', ARRAY['{}'::jsonb])$$);
 SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{ids}', '{ok,NULL}', '{e}', ARRAY['{}'::jsonb])$$);
 SELECT count(*) FROM outbox.events WHERE aggregate_type = 'ids' AND aggregate_id = 'ok';
+
+-- other functions take the ids that enqueue() takes, with the rights of their callers
+BEGIN;
+CREATE ROLE regress_ids;
+SELECT outbox.grant_reader('regress_ids'), outbox.grant_consumer('regress_ids'), outbox.grant_producer('regress_ids'),
+    outbox.grant_monitor('regress_ids');
+SET LOCAL ROLE regress_ids;
+CREATE FUNCTION pg_temp.answers(id text, OUT events bigint, OUT partition int, OUT answer text) LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE format($q$SELECT outbox.enqueue('typed', %1$s, 'e', '{}'), outbox.inbox_set_version('c', 'typed', %1$s, 5)$q$, id);
+    EXECUTE format($q$SELECT count(*), outbox.partition_of(%1$s, 64), outbox.inbox_accept_version('c', gen_random_uuid(), 'typed', %1$s, 4)
+                      FROM outbox.history('typed', %1$s)$q$, id) INTO events, partition, answer;
+END $$;
+SELECT id, a.* FROM unnest(ARRAY['$$42$$', '$$42$$::varchar', '42', '42::smallint', '42::bigint', '42::numeric',
+    'md5($$a$$)::uuid::text', 'md5($$a$$)::uuid']) id, pg_temp.answers(id) a;
+SELECT count(*) FROM outbox.history(aggregate_id => 42, aggregate_type => 'typed');
+SELECT pg_temp.attempt($$SELECT outbox.erase('typed', 42)$$);
+-- a null and an untyped parameter still mean text
+SELECT count(*), outbox.partition_of(NULL, 4) FROM outbox.history('typed', NULL);
+PREPARE untyped AS SELECT outbox.partition_of($1, $2), outbox.inbox_set_version($3, $4, $5, $6),
+    outbox.inbox_accept_version($7, $8, $9, $10, $11), outbox.erase($12, $13) FROM outbox.history($14, $15);
+SELECT parameter_types FROM pg_prepared_statements WHERE name = 'untyped';
+ROLLBACK;
+SELECT outbox.enqueue('typed', 42, 'e', '{}') IS NOT NULL AS ok;
+SELECT erased FROM outbox.erase('typed', 42, dry_run => true) WHERE place = 'log';

@@ -2992,6 +2992,9 @@ BEGIN
       AND v.aggregate_id = aggregate_id COLLATE "C";
     RETURN 'new';
 END $$;
+COMMENT ON FUNCTION outbox.inbox_accept_version(text, uuid, text, text, bigint, boolean) IS
+'works like outbox.inbox_accept(), and also compares the aggregate''s version with the last one that was accepted. Returns new, duplicate, or stale for an older version.
+With `dense`, versions must start at 0 or 1 and have no gaps. If an earlier version is missing, the call then returns gap and records nothing. See outbox.inbox_set_version()';
 CREATE OR REPLACE FUNCTION outbox.inbox_set_version(consumer text, aggregate_type text, aggregate_id text, version bigint) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -5073,6 +5076,36 @@ BEGIN
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
+
+-- ---- sql/install/71-typed-ids.sql
+
+DO $$
+DECLARE
+    f record;
+BEGIN
+    -- The update runs this again.
+    FOR f IN
+        SELECT p.proname, id, pg_catalog.pg_get_function_result(p.oid) AS result,
+               pg_catalog.replace(pg_catalog.pg_get_function_arguments(p.oid), 'aggregate_id text', 'aggregate_id ' || id)
+                   AS arguments,
+               CASE p.provolatile WHEN 's' THEN 'STABLE' ELSE 'VOLATILE' END AS volatility,
+               CASE p.proparallel WHEN 's' THEN 'SAFE' ELSE 'UNSAFE' END AS parallel,
+               (SELECT pg_catalog.string_agg('$' || n || CASE n WHEN a.place THEN '::text' ELSE '' END, ', ' ORDER BY n)
+                FROM pg_catalog.generate_series(1, p.pronargs) n) AS passed
+        FROM pg_catalog.pg_proc p, pg_catalog.array_position(p.proargnames, 'aggregate_id') a (place),
+             pg_catalog.unnest('{numeric, uuid}'::text[]) id
+        WHERE p.pronamespace = 'outbox'::pg_catalog.regnamespace AND p.proargtypes[a.place - 1] = 'text'::pg_catalog.regtype
+          AND p.proname IN ('history', 'erase', 'partition_of', 'inbox_accept_version', 'inbox_set_version')
+        ORDER BY p.proname, id
+    LOOP
+        EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.%1$I(%2$s) RETURNS %3$s LANGUAGE sql %4$s PARALLEL %5$s
+                                   BEGIN ATOMIC SELECT * FROM outbox.%1$I(%6$s); END',
+                                  f.proname, f.arguments, f.result, f.volatility, f.parallel, f.passed);
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%I(%s) IS %L', f.proname,
+                                  pg_catalog.regexp_replace(f.arguments, ' DEFAULT [^,]+', '', 'g'),
+                                  'the same with an aggregate_id of type ' || f.id);
+    END LOOP;
+END $$;
 
 -- ---- sql/install/89-duplicates.sql
 

@@ -136,7 +136,7 @@ BEGIN
       AND v.aggregate_id = aggregate_id COLLATE "C";
     RETURN 'new';
 END $$;
-COMMENT ON FUNCTION outbox.inbox_accept_version IS
+COMMENT ON FUNCTION outbox.inbox_accept_version(text, uuid, text, text, bigint, boolean) IS
 'works like outbox.inbox_accept(), and also compares the aggregate''s version with the last one that was accepted. Returns new, duplicate, or stale for an older version.
 With `dense`, versions must start at 0 or 1 and have no gaps. If an earlier version is missing, the call then returns gap and records nothing. See outbox.inbox_set_version()';
 

@@ -59,7 +59,7 @@ CREATE FUNCTION pg_temp.arguments(function oid, modes text) RETURNS text[] LANGU
 CREATE TEMP VIEW functions AS
 SELECT p.oid, p.proname::text AS name, obj_description(p.oid, 'pg_proc') AS comment, p.prokind = 'p' AS is_procedure,
        regexp_replace(p.proname, '^revoke_', 'grant_') = ANY (string_to_array(:'documented', ' ')) AS documented,
-       p.proname ~ '^enqueue' AND p.prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql') AS only_casts,
+       obj_description(p.oid, 'pg_proc') ^@ 'the same with a' AS only_casts,
        pg_temp.arguments(p.oid, 'ibv') AS arguments,
        CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
        || coalesce('(' || array_to_string(pg_temp.arguments(p.oid, 'obt'), ', ') || ')', format_type(p.prorettype, NULL)) AS result
@@ -135,7 +135,8 @@ SELECT format(E'\n### outbox.%s\n\n```text\n%soutbox.%s(%s)%s\n```\n\n%s', f.nam
               CASE WHEN NOT f.is_procedure THEN E'\nRETURNS ' || f.result END, pg_temp.sentence(f.comment))
        || coalesce(E'\n\nOverloads, by the types of `aggregate_id` and `payload`: ' || (
               SELECT string_agg(format('(%s, %s)', split_part(o.arguments[2], ' ', 2), split_part(o.arguments[4], ' ', 2)), ', ' ORDER BY o.oid)
-              FROM functions o WHERE o.name = f.name AND o.only_casts) || '.', '')
+              FROM functions o WHERE o.name = f.name AND o.only_casts AND o.name ^@ 'enqueue') || '.',
+              (SELECT E'\n\n`aggregate_id` may also be an integer, numeric or uuid.' FROM functions o WHERE o.name = f.name AND o.only_casts LIMIT 1), '')
 FROM functions f WHERE f.documented AND NOT f.only_casts ORDER BY f.name COLLATE "C", f.oid;
 \qecho
 \qecho '## Views, tables, types'
