@@ -283,6 +283,12 @@ SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]),
 
 -- ---- sql/install/20-events.sql
 
+COMMENT ON FUNCTION outbox.status() IS
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
+
+- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
+- `published` counts events since the server started.
+- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
 CREATE OR REPLACE FUNCTION outbox.find_position(event_id uuid) RETURNS bigint
 LANGUAGE sql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT l.position FROM outbox.log l WHERE l.event_id = $1
@@ -5477,7 +5483,9 @@ DECLARE
     step bigint;
     rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
     counted bigint;
-    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' AND d.position <= behind ORDER BY d.position LIMIT max_rows);
+    -- The relays count a dead letter that blocks its aggregate, so it is counted here, too.
+    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state IN ('r', 'b') AND d.position <= behind
+                             ORDER BY d.position LIMIT max_rows);
 BEGIN
     -- The log is locked by now.
     PERFORM outbox.require_complete();
@@ -5491,7 +5499,7 @@ BEGIN
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1::double precision
         FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
         WHERE l.position > behind AND l.position <= reached
-          AND (d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
+          AND (d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
         UNION ALL
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1
         FROM outbox.log l WHERE l.position = ANY (passed);
@@ -5512,7 +5520,7 @@ BEGIN
         CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
                             FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
         LEFT JOIN outbox.delivery d ON d.position = l.position
-        WHERE d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
+        WHERE d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.report_dead_letters(
     max_rows integer DEFAULT 50, of_type text DEFAULT NULL,

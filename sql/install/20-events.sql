@@ -48,7 +48,7 @@ RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', '
 COMMENT ON FUNCTION outbox.status() IS
 'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
 
-- `backlog` counts the pending events. It is an upper bound until the relay has read the whole log.
+- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
 - `published` counts events since the server started.
 - `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
 

@@ -15,7 +15,9 @@ DECLARE
     step bigint;
     rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
     counted bigint;
-    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state = 'r' AND d.position <= behind ORDER BY d.position LIMIT max_rows);
+    -- The relays count a dead letter that blocks its aggregate, so it is counted here, too.
+    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state IN ('r', 'b') AND d.position <= behind
+                             ORDER BY d.position LIMIT max_rows);
 BEGIN
     -- The log is locked by now.
     PERFORM outbox.require_complete();
@@ -29,7 +31,7 @@ BEGIN
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1::double precision
         FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
         WHERE l.position > behind AND l.position <= reached
-          AND (d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
+          AND (d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
         UNION ALL
         SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1
         FROM outbox.log l WHERE l.position = ANY (passed);
@@ -50,7 +52,7 @@ BEGIN
         CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
                             FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
         LEFT JOIN outbox.delivery d ON d.position = l.position
-        WHERE d.state = 'r' OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
+        WHERE d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
 END $$;
 COMMENT ON FUNCTION outbox.report_pending(integer) IS
 'pending events with how many of the backlog each stands for: 1, or more in a sample of what is beyond max_rows';

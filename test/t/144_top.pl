@@ -90,12 +90,12 @@ ok(wait_for_query($node, $db, q{SELECT (SELECT sum(published) = 322 FROM outbox.
 	ok($code == 0 && $err eq '', 'one look') || diag("$code $err");
 	like($out, qr/\Aoutbox-top  postgres  \d\d:\d\d:\d\d/, 'title');
 	like($out, qr/^CRITICAL \(and 1 more\)  aggregates_blocked  aggregates blocked by a failed event: 40;/m, 'verdict');
-	like($out, qr/^Waiting \d+  in [\d.-]+\/s  out [\d.-]+\/s  failed [\d.-]+\/s  oldest \S+  in flight 0/m, 'flow');
+	like($out, qr/^Waiting 80  in [\d.-]+\/s  out [\d.-]+\/s  failed [\d.-]+\/s  oldest \S+  in flight 0/m, 'flow');
 	like($out, qr/^Dead letters 40  blocked 40  retried 0  relays 1 of 1  nats:\S+  stream OUTBOX/m, 'trouble');
 	like($out, qr/^Commit to ack p50 \S+ p95 \S+ p99 \S+ max \S+  enqueue to commit p95 \S+  ack to settle p95 \S+$/m, 'latencies');
 	like($out, qr/^TYPE +WAITING +OLDEST +PUB\/S▼/m, 'head');
 	like($out, qr/^order +0 +- +0 +300 +0B +0 +0 +0 +\S+$/m, 'a type');
-	like($out, qr/^big +40 +\S+ +0 +0 +0B +0 +40 +40 +-$/m, 'a blocked one');
+	like($out, qr/^big +80 +\S+ +0 +0 +0B +0 +40 +40 +-$/m, 'a blocked one has all that waits');
 	like($out, qr/^evil\?\[2J\?\]0;x\? \? /m, 'no type controls the terminal');
 	like($out, qr/^größe /m, 'UTF-8');
 	unlike($out, qr/[\x00-\x09\x0b-\x1f]|PAYLOAD/, 'no controls, no payload');
@@ -111,7 +111,7 @@ ok(wait_for_query($node, $db, q{SELECT (SELECT sum(published) = 322 FROM outbox.
 	unlike($out, qr/[^\n -~]/, '--ascii');
 	($code, $out) = run_top(@there, '-n', 3, '-i', '0.1', '-d', "dbname=$db application_name=mine");
 	is(scalar(() = $out =~ /^outbox-top  /mg), 3, '--count');
-	my %expected = (streams => qr/^OUTBOX +0 +322 /m, subjects => qr/^outbox\.big\.\*\.too%2Ebig +0 +- +40 +\S/m,
+	my %expected = (streams => qr/^OUTBOX +0 +322 /m, subjects => qr/^outbox\.big\.\*\.too%2Ebig +40 +\S+ +40 +\S/m,
 		relays => qr/^ *0 +active +\S+ +\d+ +0 /m, dead => qr/^ *\S+ +big +\d+ +too\.big +1 +0 +blocks its aggregate /m,
 		blocked => qr/^big +\d+ +\S+ +1 +1 +- +blocked /m, errors => qr/^event, permanent +NATS client +0 +40 /m, health => qr/^critical +aggregates_blocked +aggregates blocked by a failed event: 40;/m);
 	foreach my $view (sort keys %expected)
@@ -119,6 +119,8 @@ ok(wait_for_query($node, $db, q{SELECT (SELECT sum(published) = 322 FROM outbox.
 		($code, $out, $err) = run_top(@there, '-v', $view, '-i', '0.1', $db);
 		ok($code == 0 && $out =~ $expected{$view}, "view $view") || diag(encode('UTF-8', "$code $out $err"));
 	}
+	ask(q{UPDATE outbox.delivery SET last_code = 10054 WHERE state = 'b'});
+	like((run_top(@there, '-v', $_, '-i', '0.1', $db))[1], qr/ 10054 /, "view $_ shows an error code as it is") foreach qw(dead blocked);
 }
 
 # --- a terminal
@@ -165,7 +167,7 @@ screen_is(qr/^TYPE▼ .*^order.*^größe.*^evil.*^big.*^account/ms, 'the other w
 $terminal->type('end');
 $terminal->type('up');
 $terminal->type('enter');
-screen_is(qr/^SUBJECT.*^outbox\.big\.\*\.too%2Ebig +0 .*^type big/ms, 'subjects of a type');
+screen_is(qr/^SUBJECT.*^outbox\.big\.\*\.too%2Ebig +40 .*^type big/ms, 'subjects of a type');
 is(scalar(grep { /^outbox\./ } $terminal->lines), 2, 'and of no other');
 $terminal->type('enter');
 screen_is(qr/^ *AGO.*too\.big.*type big  row 1 of 40/ms, 'its dead letters');

@@ -125,6 +125,7 @@ extern void top_snapshot_free(TopSnapshot *snapshot);
 typedef enum TopKind
 {
 	TOP_TEXT,
+	TOP_CODE, /* a number that is no quantity */
 	TOP_COUNT,
 	TOP_RATE,					/* by which a count rises in a second */
 	TOP_BYTES,

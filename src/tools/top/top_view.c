@@ -88,7 +88,7 @@ const TopView top_views[TOP_VIEWS] = {
 		.down = false,
 		.drill = -1,
 		.columns = {
-			{"RELAY", 0, TOP_COUNT, 0, 0},
+			{"RELAY", 0, TOP_CODE, 0, 0},
 			{"STATE", 2, TOP_TEXT, 12, 0},
 			{"SINCE", 3, TOP_AGE, 0, 2},
 			{"WAITING", 4, TOP_COUNT, 0, 1},
@@ -117,7 +117,7 @@ const TopView top_views[TOP_VIEWS] = {
 			{"ID", 3, TOP_TEXT, 8, 1},
 			{"EVENT", 4, TOP_TEXT, 8, 3},
 			{"TRIES", 5, TOP_COUNT, 0, 4},
-			{"CODE", 6, TOP_COUNT, 0, 3},
+			{"CODE", 6, TOP_CODE, 0, 3},
 			{"STATE", 7, TOP_TEXT, 8, 5},
 			{"ERROR", 8, TOP_TEXT, 16, 2},
 		},
@@ -140,7 +140,7 @@ const TopView top_views[TOP_VIEWS] = {
 			{"TRIES", 4, TOP_COUNT, 0, 3},
 			{"NEXT", 5, TOP_AGE, 0, 4},
 			{"STATE", 6, TOP_TEXT, 8, 2},
-			{"CODE", 7, TOP_COUNT, 0, 4},
+			{"CODE", 7, TOP_CODE, 0, 4},
 			{"ERROR", 8, TOP_TEXT, 16, 3},
 		},
 	},
@@ -155,7 +155,7 @@ const TopView top_views[TOP_VIEWS] = {
 		.columns = {
 			{"CLASS", 0, TOP_TEXT, 10, 0},
 			{"SOURCE", 1, TOP_TEXT, 9, 3},
-			{"CODE", 2, TOP_COUNT, 0, 1},
+			{"CODE", 2, TOP_CODE, 0, 1},
 			{"COUNT", 3, TOP_COUNT, 0, 0},
 			{"PER S", 3, TOP_RATE, 0, 2},
 			{"LAST", 4, TOP_AGE, 0, 2},
@@ -256,7 +256,7 @@ make_cell(TopCell *cell, const TopColumn *column, const TopSnapshot *now, int ro
 	}
 	if (cell->null)
 		strcpy(cell->text, column->kind == TOP_TEXT ? "" : "-");
-	else if (column->kind == TOP_TEXT)
+	else if (column->kind == TOP_TEXT || column->kind == TOP_CODE)
 		top_clean(text, cell->text, TOP_CELL);
 	else if (column->kind == TOP_RATE)
 		top_rate(cell->value, cell->text, TOP_CELL);
