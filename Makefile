@@ -81,7 +81,7 @@ $(CLI_OBJS) $(TOP_OBJS): %.o: %.c
 -include $(CLI_OBJS:.o=.d) $(TOP_OBJS:.o=.d)
 outbox-replay: $(CLI_OBJS) $(ARCHIVES)
 	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq $(PLAIN_LIBS)
-outbox-top: $(TOP_OBJS) src/tools/cli_common.o
+outbox-top: $(TOP_OBJS) src/tools/cli_common.o src/wire/units.o
 	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq -lncursesw -lm
 
 # The command outbox-sidecar: a shell script that runs a private server.

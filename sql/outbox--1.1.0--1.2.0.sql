@@ -1234,6 +1234,56 @@ BEGIN
     END IF;
     RETURN statement;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.check_replay(job outbox.replay_job, caller oid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given text;
+BEGIN
+    FOREACH given IN ARRAY ARRAY[job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.target_url, job.target_stream, job.target_prefix, job.source_text] LOOP
+        IF given = '' THEN
+            RAISE invalid_parameter_value USING MESSAGE = 'an argument of a replay must not be empty',
+                HINT = 'Leave it out, or give null.';
+        END IF;
+    END LOOP;
+    IF job.from_time > job.to_time THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the time range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_time, job.to_time);
+    END IF;
+    IF job.from_position > job.to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the position range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_position, job.to_position);
+    END IF;
+    IF job.aggregate_id IS NOT NULL AND job.aggregate_type IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
+            DETAIL = 'Ids are unique within a type only.';
+    END IF;
+    IF job.subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND job.subject <> '>' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', job.subject),
+            DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
+    END IF;
+    IF job.target_prefix !~ E'^[^\\s.*>$]+(\\.[^\\s.*>]+)*$' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('target_prefix "%s" is not the beginning of a subject', job.target_prefix),
+            DETAIL = 'It consists of tokens without blanks and wildcards, with dots between them and none at the end.';
+    END IF;
+    IF job.target_stream !~ '^[!-~]{1,255}$' OR job.target_stream ~ E'[.*>/\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', job.target_stream);
+    END IF;
+    IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
+    END IF;
+    IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',
+            HINT = 'Example: https://clickhouse.example.com:8443/database/table';
+    END IF;
+    IF job.rate < 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message in a second', HINT = 'Leave it out for no limit.';
+    END IF;
+    -- What reads files, calls other servers or runs SQL does so with the server's rights.
+    IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
+    END IF;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.report_removed(job outbox.replay_job, dry_run boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

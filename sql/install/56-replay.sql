@@ -131,7 +131,8 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', job.target_stream);
     END IF;
     IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs', HINT = 'Example: nats://nats.example.com:4222';
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
     END IF;
     IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
         RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 
 #include "wire/encode.h"
 #include "wire/subject.h"
@@ -69,14 +70,14 @@ take_fraction(const char **at)
 	int			micros = 0;
 	int			scale = 100000;
 
-	if (**at != '.')
+	if (**at != '.' && **at != ',')
 		return 0;
 	for ((*at)++; **at >= '0' && **at <= '9'; (*at)++, scale /= 10)
 		micros += (**at - '0') * scale;
 	return micros;
 }
 
-/* "Z", "+02", "+02:00", "+0200", or nothing, which is UTC. */
+/* "Z", "UTC", "GMT", "+02", "+02:00", "+0200", or nothing, which is UTC. */
 static bool
 take_zone(const char **at, int *minutes)
 {
@@ -85,9 +86,9 @@ take_zone(const char **at, int *minutes)
 	int			minute = 0;
 
 	*minutes = 0;
-	if (**at == 'Z' || **at == 'z')
+	if (strcasecmp(*at, "Z") == 0 || strcasecmp(*at, "UTC") == 0 || strcasecmp(*at, "GMT") == 0)
 	{
-		(*at)++;
+		*at += strlen(*at);
 		return true;
 	}
 	if (**at != '+' && **at != '-')
@@ -100,7 +101,7 @@ take_zone(const char **at, int *minutes)
 	if (**at != '\0' && !take_digits(at, 2, &minute))
 		return false;
 	*minutes = sign * (hour * 60 + minute);
-	return true;
+	return hour < 24 && minute < 60;
 }
 
 bool
@@ -124,6 +125,7 @@ outbox_replay_parse_time(const char *text, int64_t *unix_us)
 				return false;
 			micros = take_fraction(&at);
 		}
+		at += strspn(at, " ");
 		if (!take_zone(&at, &zone))
 			return false;
 	}

@@ -11,7 +11,16 @@
 #include <string.h>
 #include <time.h>
 
+#include "wire/units.h"
+
 const char *cli_program;
+
+bool
+cli_suggest_help(void)
+{
+	fprintf(stderr, "Try \"%s --help\".\n", cli_program);
+	return false;
+}
 
 bool
 cli_complain(const char *format, ...)
@@ -22,8 +31,8 @@ cli_complain(const char *format, ...)
 	va_start(arguments, format);
 	vfprintf(stderr, format, arguments);
 	va_end(arguments);
-	fprintf(stderr, "\nTry \"%s --help\".\n", cli_program);
-	return false;
+	fputc('\n', stderr);
+	return cli_suggest_help();
 }
 
 bool
@@ -41,25 +50,14 @@ cli_read_number(const char *name, const char *text, int64_t min, int64_t max, in
 bool
 cli_read_duration(const char *name, const char *text, int64_t *ms)
 {
-	static const struct
-	{
-		const char *name;
-		double		ms;
-	} units[] = {{"", 1000}, {"ms", 1}, {"s", 1000}, {"m", 60000}, {"min", 60000}, {"h", 3600000}};
-	char	   *unit;
-	double		number = strtod(text, &unit);
+	char seconds[64];
+	bool is_bare = text[strspn(text, "0123456789.")] == '\0' && (size_t) snprintf(seconds, sizeof(seconds), "%ss", text) < sizeof(seconds);
+	int64_t ns = 0;
+	bool valid = outbox_read_duration(is_bare ? seconds : text, &ns);
 
-	unit += strspn(unit, " ");
-	for (size_t i = 0; i < sizeof(units) / sizeof(units[0]); i++)
-	{
-		double		value = number * units[i].ms;
-
-		if (strcmp(unit, units[i].name) == 0 && value >= 100 && value <= 3600000)
-		{
-			*ms = (int64_t) value;
-			return true;
-		}
-	}
+	*ms = ns / 1000000;
+	if (valid && *ms >= 100 && *ms <= 3600000)
+		return true;
 	return cli_complain("--%s must be a number of seconds from 0.1 to 3600, not \"%s\". It may have a unit, such as 500ms, 5s, 2min or 1h", name, text);
 }
 

@@ -11,6 +11,9 @@
 /* The command's name, for its complaints; each main() sets it first. */
 extern const char *cli_program;
 
+/* Ends a complaint that getopt has printed; returns false. */
+extern bool cli_suggest_help(void);
+
 /* Says on stderr what is wrong with the arguments; returns false. */
 extern bool cli_complain(const char *format, ...) __attribute__((format(printf, 1, 2)));
 

@@ -185,6 +185,7 @@ split_nats() {
 	local LC_ALL=C rest=$1, url login='' user
 	local pattern='^ *(nats://|tls://)(([^[:space:]]*)@)?([^@[:space:][:cntrl:]]+) *$'
 	[ -n "$1" ] || refuse '--nats is missing'
+	[[ ! $1 =~ \;(nats|tls):// && ${1##*@} != *\;* ]] || refuse 'separate the URLs of --nats with commas, not semicolons'
 	nats_urls=
 	while [ -n "$rest" ]; do
 		url=${rest%%,*}

@@ -9,10 +9,24 @@
  * into a query of ours, the table's name, is letters, digits and underscores. Pure
  * logic; it must know neither PostgreSQL nor NATS.
  */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE /* memrchr, memmem */
+#endif
+
 #include "wire/url.h"
 
 #include <stddef.h>
 #include <string.h>
+
+/* Whether a semicolon stands where a comma was meant: before a scheme, or in the host or port. A password may contain one. */
+static bool
+has_semicolon(const char *address, size_t length)
+{
+	const char *sign = memrchr(address, '@', length);
+	const char *host = sign == NULL ? address : sign + 1;
+
+	return host[strcspn(host, ",/?#;")] == ';' || memmem(address, length, ";nats://", 8) != NULL || memmem(address, length, ";tls://", 7) != NULL;
+}
 
 /* Whether length bytes of text are a scheme of ours and something more, without white space. */
 static bool
@@ -26,7 +40,7 @@ is_server_url(const char *text, size_t length)
 		size_t		scheme_length = strlen(schemes[i]);
 
 		if (length > scheme_length && memcmp(text, schemes[i], scheme_length) == 0)
-			has_scheme = true;
+			has_scheme = !has_semicolon(text + scheme_length, length - scheme_length);
 	}
 	for (size_t i = 0; i < length; i++)
 	{

@@ -48,6 +48,12 @@ valid_list(const char *list)
 
 		if (scheme == 0 || url[scheme] == '\0')
 			valid = false;
+		else
+		{
+			const char *host = strrchr(url, '@') != NULL ? strrchr(url, '@') : url + scheme;
+
+			valid = valid && strcspn(host, ";") >= strcspn(host, "/?#") && strstr(url, ";nats://") == NULL && strstr(url, ";tls://") == NULL;
+		}
 		for (; *url != '\0'; url++)
 			valid = valid && (unsigned char) *url > ' ' && *url != 0x7f;
 	}

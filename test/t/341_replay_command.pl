@@ -32,6 +32,13 @@ $node->safe_psql($db, q{SELECT outbox.enqueue('shop.user', '1', 'joined', '1'), 
 ok(wait_published($node, $db, 9), 'events are published');
 my $day = $node->safe_psql($db, q{SELECT (min(created_at) AT TIME ZONE 'UTC')::date FROM outbox.events});
 
+like(replay_command(@database, '--from', "$day 00:00:00 UTC", '--to', '2999-01-01 01:00:00 +0100'), qr/^0: .*^all +9 /ms, 'a zone may follow a space');
+like(replay_command(@database, '--form', $day), qr/^1: [^\n]*'--form'\nTry /, 'an unknown option is named');
+like(replay_command(@database, '--topic', ''), qr/^1: .*--topic has no value/, 'so is one without a value');
+like(replay_command(@database, '--from', $day, '08:00'), qr/^1: .*"08:00".*quotes/, 'a time without quotes is explained');
+like(replay_command(@database, '--to-nats', $nats->url . ';' . $nats->url), qr/^1: .*--to-nats.*commas/, 'so are URLs with a semicolon between them');
+like(replay_command(@database, '--ack-timeout', '1m30s', '--connect-timeout', '5 seconds'), qr/^0: /, 'durations have the units of stream_config');
+
 sub check_source
 {
 	my (@source) = @_;

@@ -50,6 +50,7 @@ refused('a password that is not encoded', 2, qr/%40/, '--source', 'postgresql://
 refused('an open quote', 2, qr/--source/, '--source', q{dbname=shop password='s3cret});
 refused('a line break in a password', 2, qr/PGPASSWORD/, '--source', 'postgresql://127.0.0.1/shop?password=s3cret%0A');
 refused('a URL without a scheme', 2, qr/--nats/, '--nats', 'u:s3cret@127.0.0.1');
+refused('a semicolon between URLs', 2, qr/commas/, '--nats', 'nats://u:s3cret@127.0.0.1:1;nats://u:s3cret@127.0.0.1:2');
 refused('a time without a unit', 2, qr/unit/, '--keep', '3');
 refused('a path that no socket fits', 2, qr/too long/, '--data', "$top/" . 'x' x 100);
 refused('a missing file', 1, qr/cannot read/, '--config', $config);

@@ -33,12 +33,13 @@ main(void)
 	static const char *const good[] = {
 		"nats://h", "tls://h", "nats://h:4222", "nats://user:pass@h:4222", "nats://[::1]:4222",
 		"nats://a:1,nats://b:2, tls://c:3", "  nats://a", "nats://a,  nats://b", "nats://a ", "nats://a , nats://b  ,tls://c",
-		"nats://user:p%20w@h", "nats://h\xc3\xbc"};
+		"nats://user:p%20w@h", "nats://h\xc3\xbc", "nats://u:p;w@h", "nats://h/;x"};
 	static const char *const bad[] = {
 		"", " ", ",", "h:4222", "http://h", "NATS://h", "nats:/h", "nats://", "tls://", "tls:/",
 		"nats://a,", ",nats://a", "nats://a, ", "nats://a,,nats://b", "nats://a,b", "nats://,nats://b", "\tnats://a",
 		"nats://user:pass word@h", "nats://a nats://b", "nats://user:p\tw@h", "nats://u:p\n@h", "nats://u:p\r@h", "nats://u:p\x01@h", "nats://u:p\x1f@h",
-		"nats://u:p\x7f@h", "nats:// ", "nats:// ,nats://b", "nats://a\t", "nats://a,nats://b\n", "nats://a\n,nats://b"};
+		"nats://u:p\x7f@h", "nats:// ", "nats:// ,nats://b", "nats://a\t", "nats://a,nats://b\n", "nats://a\n,nats://b",
+		"nats://a:1;nats://b:2", "nats://u:p@a;tls://u:p@b", "nats://a/;nats://b", "nats://a:1;b:2", "nats://a;"};
 
 	static const char *const good_archive[] = {
 		"http://h/t", "http://h/t/", "http://h/d/t/", "https://h:8443/d/t", "http://u@h/t", "http://u:p@h:1/d_1/T9", "http://u:p%40%2F@[::1]:8123/t"};

@@ -45,7 +45,7 @@ typedef struct CliOptions
 	bool		quiet;
 	int64_t		rate;
 	char		batch_id[37];
-	int64_t		behind;			/* go on behind this position */
+	int64_t		behind;			/* continue after this position */
 } CliOptions;
 
 /* cli_options.c: false: the command has an exit code already. */

@@ -156,7 +156,7 @@ take_option(const Option *option, const char *text, CliOptions *options, int *ex
 			return true;
 		case OPTION_TIME:
 			return outbox_replay_parse_time(text, member) ||
-				cli_complain("--%s must be a time such as 2024-10-27T08:30:00+02:00, not \"%s\"", option->name, text);
+				cli_complain("--%s must be a time such as 2024-10-27T08:30:00+02:00 or \"2024-10-27 06:30 UTC\", not \"%s\"", option->name, text);
 		case OPTION_NUMBER:
 			return cli_read_number(option->name, text, option->min, option->max, member);
 		case OPTION_DURATION:
@@ -237,7 +237,7 @@ check(const CliOptions *options)
 	if (options->broker.url == NULL)
 		return true;
 	if (!outbox_url_check_list(options->broker.url))
-		return cli_complain("--to-nats must be a list of NATS URLs, such as nats://nats.example.com:4222");
+		return cli_complain("--to-nats must be a list of NATS URLs with commas between them, such as nats://nats.example.com:4222");
 	if (options->broker.stream == NULL && options->from_database == NULL && options->routes_from == NULL)
 		return cli_complain("--to-nats needs --stream, or --routes-from to send each event where its route leads");
 	if (options->broker.stream != NULL && !is_stream(options->broker.stream))
@@ -269,12 +269,12 @@ cli_parse(int argc, char **argv, CliOptions *options, int *exit_code)
 	while ((option = getopt_long(argc, argv, "", long_options, NULL)) != -1)
 	{
 		if (option < FIRST_OPTION)
-			return cli_complain("wrong arguments");
+			return cli_suggest_help();
 		if (!take_option(&known[option - FIRST_OPTION], optarg, options, exit_code))
 			return false;
 	}
 	if (optind < argc)
-		return cli_complain("there is no argument \"%s\"", argv[optind]);
+		return cli_complain("there is no argument \"%s\"; put a value with spaces in quotes", argv[optind]);
 	if (!check(options))
 		return false;
 	if (options->from_database != NULL)

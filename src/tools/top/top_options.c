@@ -117,7 +117,7 @@ take_option(int option, TopOptions *options, const char **sort)
 			options->ascii = true;
 			return true;
 		default:
-			return cli_complain("wrong arguments");
+			return cli_suggest_help();
 	}
 }
 
@@ -143,6 +143,6 @@ top_parse(int argc, char **argv, TopOptions *options, int *exit_code)
 	if (optind < argc && options->dbname == NULL)
 		options->dbname = argv[optind++];
 	if (optind < argc)
-		return cli_complain("there is no argument \"%s\"", argv[optind]);
+		return cli_complain("there is no argument \"%s\"; put a value with spaces in quotes", argv[optind]);
 	return sort == NULL || read_sort(sort, options);
 }
