@@ -2,7 +2,8 @@
 import { sql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import pg from 'pg'
-import { events, orders } from './schema.mjs'
+import { events } from './outbox.mjs'
+import { orders } from './schema.mjs'
 
 const pool = new pg.Pool() // It connects by PGHOST, PGDATABASE and so on.
 const db = drizzle(pool)

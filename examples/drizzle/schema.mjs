@@ -1,18 +1,6 @@
-import { sql } from 'drizzle-orm'
-import { integer, jsonb, numeric, pgSchema, pgTable, text, uuid } from 'drizzle-orm/pg-core'
+import { integer, numeric, pgTable } from 'drizzle-orm/pg-core'
 
 export const orders = pgTable('orders', {
 	id: integer('id').primaryKey(),
 	total: numeric('total').notNull(),
-})
-
-// An insert into the view outbox.events enqueues. The extension owns the view, so keep it out of your migrations.
-export const events = pgSchema('outbox').table('events', {
-	eventId: uuid('event_id').primaryKey().default(sql`NULL`), // Left out, it is created by the extension.
-	aggregateType: text('aggregate_type').notNull(),
-	aggregateId: text('aggregate_id').notNull(),
-	eventType: text('event_type').notNull(),
-	payload: jsonb('payload').notNull(),
-	headers: jsonb('headers'),
-	subject: text('subject'),
 })

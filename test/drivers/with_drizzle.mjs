@@ -2,7 +2,7 @@
 import { sql, TransactionRollbackError } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import pg from 'pg'
-import { events } from './schema.mjs'
+import { events } from './outbox.mjs'
 
 const pool = new pg.Pool()
 const row = (n, eventType = 'kept') => ({ aggregateType: 'driver', aggregateId: 'drizzle', eventType, payload: { n } })

@@ -1,4 +1,4 @@
-# The recipes of docs/recovery.md, replay.md and ha.md, each as it stands there.
+# The recipes of docs/recovery.md, replay.md and ha.md, each as it stands there, and with the permissions of connecting.md.
 
 use strict;
 use warnings;
@@ -7,14 +7,22 @@ use OutboxArchive;
 use OutboxDocs;
 use OutboxLife;
 use OutboxReplay;
+use OutboxServer;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $db = 'postgres';
 my $directory = archive_directory();
-my $nats = OutboxNats->start;
+my ($permissions) = map { $_->{text} =~ /^permissions:.*?publish: \[(.*?)^  \]/ms } blocks('docs/connecting.md');
+my $publish = join('', map { $permissions =~ s/OUTBOX/$_/gr =~ s/"outbox\.>"/"\L$_\E.>"/r } qw(OUTBOX TUESDAY BOOTSTRAP));
+my $nats = OutboxServer->start(tool => [qw(--user admin --password secret)], authorization => <<"USERS");
+users: [ { user: admin, password: secret }
+{ user: outbox, password: secret, permissions: { publish: [ $publish ], subscribe: [ "_INBOX_outbox.>" ] } } ]
+USERS
 my $node = new_cluster('main', nats => $nats, allows_streaming => 1, extra => <<"CONF");
+outbox.nats_url = 'nats://outbox:secret\@127.0.0.1:@{[ $nats->port ]}'
+outbox.inbox_prefix = '_INBOX_outbox'
 outbox.retention = -1
 outbox.archive_directory = '$directory'
 outbox.retry_max_delay = 200ms

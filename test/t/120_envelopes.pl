@@ -10,6 +10,7 @@ use Encode qw(decode_utf8 encode_utf8);
 use IPC::Run;
 use JSON::PP;
 use MIME::Base64 qw(decode_base64 encode_base64);
+use OutboxDocs;
 use OutboxNode;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -214,6 +215,18 @@ foreach my $envelope (qw(binary structured))
 		check_attributes("$envelope $i", $rows->[$i], $decoded[$i]);
 		check_data("$envelope $i", $payloads[$i], $decoded[$i], $envelope) if $i < @payloads && $payloads[$i][1] !~ /\d{16}/;
 	}
+}
+
+# The manual's lines for that SDK. A Map has the two methods that they use of a NATS message's headers.
+{
+	my ($recipe) = map { $_->{language} eq 'js' ? $_->{text} : () } blocks('docs/wire-format.md');
+	my ($row, $message) = map { $_->[ @payloads + 1 ] } @{ $rows{binary} };
+	my ($headers, $body) = map { JSON::PP->new->ascii->allow_nonref->encode($_) } @$message{qw(headers payload)};
+
+	append_to_file("$decoder/recipe.js", "import { HTTP } from 'cloudevents'\n"
+		  . "const message = { headers: new Map(Object.entries($headers)), string: () => $body }\n${recipe}console.log(JSON.stringify(event))\n");
+	my $event = $json->decode(decode_utf8((run_command([ 'node', "$decoder/recipe.js" ]))[0]));
+	is_deeply([ @$event{qw(id subject type data)} ], [ $row->{event_id}, $awkward, $awkward, $json->decode($message->{payload}) ], 'the manual decodes an event');
 }
 
 # Binary and bare: the body is the payload, byte for byte.

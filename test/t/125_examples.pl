@@ -6,8 +6,10 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use OutboxDocs;
 use OutboxExamples;
 use OutboxNode;
+use OutboxServer;
 use OutboxTest;
 use PostgreSQL::Test::RecursiveCopy;
 use PostgreSQL::Test::Utils;
@@ -73,6 +75,21 @@ run_example('shop', $producer{c}->(++$id, '0.50'));
 ($ok, $out, $err) = run_example('billing', "$c/consumer", 2);
 ok($ok && $out =~ /^seen before \Q$repeated->{msg_id}\E\ncounted/m, 'c: knows one that comes again, and goes on') or diag("$out$err");
 is(revenue('c'), "$id 48", 'c: the revenue');
+
+# The Node consumer again, with no more than the manual's permissions for it.
+my ($permissions) = map { $_->{text} =~ /^publish:/ ? $_->{text} : () } blocks('docs/connecting.md');
+my $strict = OutboxServer->start(tool => [qw(--user admin --password secret)],
+	authorization => "users: [ { user: admin, password: secret }\n{ user: billing, password: secret, permissions: {\n$permissions} } ]");
+my $options = "servers: '" . $strict->url . "', user: 'billing', pass: 'secret', inboxPrefix: '_INBOX_billing'";
+$strict->tool('create', 'OUTBOX', 'outbox.>');
+$strict->tool('publish', $repeated->{subject}, $repeated->{payload}, '-H', "ce-id=$repeated->{msg_id}") foreach 1 .. 2;
+append_to_file("$node{node}/strict.js", slurp_file("$node{node}/consumer.js") =~ s/servers: [^}]*/$options/r);
+($out, $err) = ('', '');
+my $billing = start_example('billing', \$out, \$err, 'node', "$node{node}/strict.js", 'billing');
+# The second message comes only after the acknowledgement of the first.
+ok($nats->wait_until(60, sub { $billing->pump_nb; return (() = $out =~ /\n/g) == 2 }), 'node: consumes with the documented permissions') or diag("$out$err");
+$billing->kill_kill;
+unlike($strict->log_content, qr/Violation/, '... and needs no others');
 
 check_no_crash($node);
 done_testing();

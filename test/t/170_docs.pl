@@ -108,6 +108,11 @@ sub differences
 
 # ---------------------------------------------------------------- examples
 
+# Most readers have followed the advice of docs/subjects.md.
+my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template = '[^']+')/ or die 'no template is recommended';
+$node->append_conf('postgresql.conf', $template);
+$node->restart;
+
 my %made;
 
 # A database of that name, with the extension unless it shall be bare.

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -92,6 +93,20 @@ $again->stop;
 
 my $plain = restore('plain', '');
 cmp_ok(next_position($plain), '>', $highest, 'a base backup that keeps its timeline jumps, too');
+
+# ------------------------------------------- the manual's steps to disarm a copy
+
+my ($steps) = map { $_->{text} =~ /^pg_ctl -D copy/ ? $_->{text} : () } blocks('docs/upgrading.md');
+$plain->stop;
+{
+	local @ENV{qw(PGHOST PGPORT COPY)} = ($plain->host, $plain->port, $plain->data_dir);
+
+	$steps =~ s/-D copy/-D "\$COPY"/g;
+	is(system('sh', '-ec', 'exec >>"$0" 2>&1; ' . $steps =~ s/-d app/-d $db/r, $plain->logfile), 0, 'the steps to disarm a physical copy run');
+}
+$plain->_update_pid(1);
+is($plain->safe_psql($db, q{SELECT current_setting('shared_preload_libraries'), outbox.not_armed_because() IS NOT NULL}), 'outbox|t',
+	'... and leave it disarmed, with the library loaded');
 
 check_no_crash($_) foreach $node, $promoted, $again, $plain;
 done_testing();

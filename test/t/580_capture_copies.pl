@@ -74,6 +74,7 @@ my $listed = 'SELECT * FROM outbox.captures ORDER BY id; SELECT * FROM outbox.gu
 my $original = run($listed);
 $db = 'loaded';
 is(run($listed), $original, '... and has the same captures and guards');
+is(run('SELECT outbox.not_armed_because() IS NULL'), 't', '... and is armed');
 is(events(q{INSERT INTO orders VALUES (1, 1, 's')}), 'order.created 1 {"n": 1, "id": 1}', 'a capture works');
 like(events('INSERT INTO invoices VALUES (1)'), qr/without enqueuing an event/, 'a guard works');
 run(q{CREATE TABLE later (id int PRIMARY KEY); SELECT outbox.capture('later')});
