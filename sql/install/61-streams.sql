@@ -53,7 +53,7 @@ RETURNS SETOF record LANGUAGE c STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outb
 COMMENT ON FUNCTION outbox.nats_library() IS 'part of outbox.lint(): the version of libnats, and whether the relay''s fast paths are known to work with it';
 
 CREATE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
-RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
     many_subjects CONSTANT bigint := 100000;
