@@ -439,6 +439,12 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chose
 
 -- ---- sql/install/32-routes.sql
 
+CREATE OR REPLACE VIEW outbox.route_partitions AS
+SELECT r.aggregate_type, n AS partition, r.partitions, s.stream, t AS subject_template, outbox.template_subjects(t) AS subjects,
+       coalesce(pg_catalog.first_value(r.stream_config) OVER (PARTITION BY s.stream ORDER BY r.stream_config IS NULL, r.aggregate_type), '{}') AS stream_config
+FROM outbox.routing r, pg_catalog.unnest(ARRAY(SELECT pg_catalog.generate_series(0, r.partitions - 1))) n,
+     pg_catalog.replace(r.subject_template, '{partition}', n::text) t,
+     LATERAL (SELECT CASE WHEN r.partitions = 1 THEN r.stream ELSE r.stream || '_' || n::text END AS stream) s;
 COMMENT ON FUNCTION outbox.stream_of(bigint) IS
 'returns the stream that acknowledged the event at this position. Returns null if none has, or if no stream is on
 record, as for the events of an outside relay';

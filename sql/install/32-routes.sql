@@ -18,10 +18,12 @@ RETURN pg_catalog.regexp_replace(template, '[{].*', '>');
 COMMENT ON FUNCTION outbox.template_subjects(text) IS 'the subjects that a stream for this template listens to';
 
 -- Routes with different numbers of partitions can share streams, so a configuration belongs to the stream's full name.
+-- The planner expects 10 rows of an array but 1,000 of a series, and for so many it would compile each query with JIT.
 CREATE VIEW outbox.route_partitions AS
 SELECT r.aggregate_type, n AS partition, r.partitions, s.stream, t AS subject_template, outbox.template_subjects(t) AS subjects,
        coalesce(pg_catalog.first_value(r.stream_config) OVER (PARTITION BY s.stream ORDER BY r.stream_config IS NULL, r.aggregate_type), '{}') AS stream_config
-FROM outbox.routing r, pg_catalog.generate_series(0, r.partitions - 1) n, pg_catalog.replace(r.subject_template, '{partition}', n::text) t,
+FROM outbox.routing r, pg_catalog.unnest(ARRAY(SELECT pg_catalog.generate_series(0, r.partitions - 1))) n,
+     pg_catalog.replace(r.subject_template, '{partition}', n::text) t,
      LATERAL (SELECT CASE WHEN r.partitions = 1 THEN r.stream ELSE r.stream || '_' || n::text END AS stream) s;
 COMMENT ON VIEW outbox.route_partitions IS 'the routes with one row for each partition, as the relays use them';
 
