@@ -270,10 +270,13 @@ foreach my $create ('off', 'on')
 	arrives($nats, "foreign-$create", $id, 'it goes and ours comes: published', timeout => 15);
 }
 
-# ... and outbox.stream can be made theirs.
+# ... and outbox.stream can be made theirs. The relay must not create its stream again between the two commands.
+alter_system($node, 'outbox.stream_create = off');
+$node->safe_psql('postgres', 'SELECT pg_terminate_backend(pid, 60000) FROM outbox.status()');
 $nats->tool('delete', 'OUTBOX');
 $nats->tool('create', 'THEIRS', 'outbox.>');
 alter_system($node, "outbox.stream = 'THEIRS'");
+alter_system($node, 'outbox.stream_create = on');
 $id = enqueue($node, 'postgres', 'adopted');
 arrives($nats, 'adopted', $id, 'outbox.stream changed', stream => 'THEIRS');
 ok(wait_until(10, sub { own_status($node, 'postgres')->{stream} eq 'THEIRS' }), 'status() names it');
