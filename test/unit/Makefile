@@ -24,6 +24,7 @@ archive_file_ldflags = -lcrypto -lz -lzstd
 archive_line_ldflags = -lcrypto
 replay_line_ldflags = -lcrypto
 stream_info_ldflags = -lcrypto
+spelling_ldflags = -lcrypto
 consumer_queue_sources = consume/consumer_queue.c
 top_text_sources = tools/top/top_text.c
 top_text_ldflags = -lm
