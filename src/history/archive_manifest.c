@@ -219,8 +219,9 @@ add_line(Sum *sum, const char *line, size_t length, ArchiveError *error)
 {
 	int64_t		position;
 
-	if (!outbox_archive_line_position(line, length, &position) || line[length - 1] != '}')
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "line %" PRId64 " is not an event", sum->lines + 1);
+	if (!outbox_archive_line_position(line, length, &position) || line[length - (line[length - 1] == '\r' ? 2 : 1)] != '}')
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0,
+									   "line %" PRId64 " is not an event: it must have the form {\"position\":1,...}, without a byte order mark", sum->lines + 1);
 	if (sum->lines > 0 && position <= sum->last)
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "line %" PRId64 " has position %" PRId64 " after %" PRId64,
 									   sum->lines + 1, position, sum->last);

@@ -233,6 +233,8 @@ test_lines(void)
 		{"{\"position\":10,}\n{\"position\":99999999999999999999,}\n{\"position\":14,}\n", "line 2 is not an event"},
 		{"{\"position\":10,}\n{\"position\":12,\n{\"position\":14,}\n", "line 2 is not an event"},
 		{"{\"position\":10,}\n{\"position\":12,}\n{\"position\":14,}", "incomplete"},
+		{"\xEF\xBB\xBF{\"position\":10,}\n{\"position\":12,}\n{\"position\":14,}\n", "byte order mark"},
+		{"{\"position\":10,}\r\n{\"position\":12,}\r\n{\"position\":14,}\r\n", ""},
 		{"{\"position\":10,}\n{\"position\":12,}\n{\"position\":14,}\n", ""}};
 
 	ok(write_file(ARCHIVE_GZIP, 3, 3, &manifest, false), "three lines");
