@@ -6,4 +6,4 @@ use warnings;
 use FindBin;
 
 local $ENV{OUTBOX_TEST_UPDATE_FROM} = '1.0.0';
-exec($^X, "$FindBin::RealBin/153_update_from_release.pl") or die "could not start perl: $!";
+exec($^X, (map { "-I$_" } @INC), "$FindBin::RealBin/153_update_from_release.pl") or die "could not start perl: $!";
