@@ -222,6 +222,11 @@ GRANT EXECUTE ON FUNCTION outbox.error_counts() TO regress_grants_monitor;
 SELECT outbox.revoke_producer('regress_grants_monitor');
 SELECT pg_temp.may('regress_grants_monitor');
 REVOKE ALL ON FUNCTION outbox.error_counts() FROM regress_grants_monitor;
+-- a name that was unique in an earlier release needs no arguments
+GRANT EXECUTE ON FUNCTION outbox.history, outbox.partition_of, outbox.inbox_accept_version, outbox.inbox_set_version TO regress_grants_monitor;
+SELECT count(*) FROM pg_proc WHERE proacl::text ~ 'regress_grants_monitor';
+REVOKE ALL ON FUNCTION outbox.history, outbox.partition_of, outbox.inbox_accept_version, outbox.inbox_set_version FROM regress_grants_monitor;
+SELECT count(*) FROM pg_proc WHERE proacl::text ~ 'regress_grants_monitor';
 SELECT outbox.revoke_monitor('regress_grants_monitor');
 SELECT outbox.revoke_producer('regress_grants_producer');
 SELECT outbox.revoke_consumer('regress_grants_consumer');

@@ -2,9 +2,9 @@
  * overloads.c
  *	  GRANT and REVOKE on a function of ours that is named without its arguments.
  *
- * In release 1.0.0 the name outbox.enqueue was unique, so users' migrations say
- * GRANT EXECUTE ON FUNCTION outbox.enqueue. PostgreSQL refuses that for an
- * overloaded name. Here it is made to mean all of the overloads.
+ * Names such as outbox.enqueue and outbox.history were unique in earlier releases, so
+ * users' migrations say GRANT EXECUTE ON FUNCTION outbox.enqueue. PostgreSQL refuses
+ * that for an overloaded name. Here it is made to mean all of the overloads.
  */
 #include "control/overloads.h"
 
@@ -19,11 +19,9 @@
 static FuncCandidateList
 our_overloads(const ObjectWithArgs *function)
 {
-	const char *name = strVal(llast(function->objname));
 	FuncCandidateList candidates;
 
-	if (!function->args_unspecified || strncmp(name, "enqueue", strlen("enqueue")) != 0 ||
-		!OidIsValid(get_extension_oid(OUTBOX_EXTENSION, true)))
+	if (!function->args_unspecified || !OidIsValid(get_extension_oid(OUTBOX_EXTENSION, true)))
 		return NULL;
 	candidates = FuncnameGetCandidates(function->objname, -1, NIL, false, false, false, true);
 	if (candidates == NULL || candidates->next == NULL)
