@@ -30,6 +30,7 @@ typedef enum FieldKind
 	FIELD_ANY,
 	FIELD_DURATION,
 	FIELD_SIZE,
+	FIELD_NUMBER,
 	FIELD_REPLICAS,
 	FIELD_FALSE,
 	FIELD_SUBJECTS,
@@ -49,7 +50,10 @@ static const Field fields[] = {
 	{"duplicate_window", NULL, FIELD_DURATION, false},
 	{"max_age", NULL, FIELD_DURATION, false},
 	{"max_bytes", NULL, FIELD_SIZE, false},
+	{"max_consumers", NULL, FIELD_NUMBER, false},
 	{"max_msg_size", NULL, FIELD_SIZE, false},
+	{"max_msgs", NULL, FIELD_NUMBER, false},
+	{"max_msgs_per_subject", NULL, FIELD_NUMBER, false},
 	{"mirror", "a mirror takes no events", FIELD_REFUSED, true},
 	{"name", "the stream's name is a setting of its own", FIELD_REFUSED, true},
 	{"no_ack", "an event needs an acknowledgement", FIELD_FALSE, false},
@@ -134,7 +138,8 @@ check_value(const Field *field, OutboxJson value)
 		case FIELD_ANY: return NULL;
 		case FIELD_DURATION:
 			return is_number && (number == 0 || number >= SHORTEST_NS) ? NULL : "must be a duration such as \"7d\" or \"1h30m\", or nanoseconds: 0, or at least 100 ms";
-		case FIELD_SIZE: return is_number || first != '"' ? NULL : "must be a size such as \"10GB\", or a number of bytes";
+		case FIELD_SIZE: return is_number ? NULL : "must be a size such as \"10GB\", or a whole number of bytes";
+		case FIELD_NUMBER: return is_number ? NULL : "must be a whole number, without quotes or a unit";
 		case FIELD_REPLICAS: return is_number && number >= 1 && number <= 5 ? NULL : "must be a number from 1 to 5";
 		case FIELD_FALSE: return first == 'f' ? NULL : "must be false: ";
 		case FIELD_SUBJECTS: return is_list_of_texts(value) ? NULL : "must be an array of one or more subjects";

@@ -56,7 +56,8 @@ test_units(void)
 	static const char *const no_age[] = {
 		"\"\"", "\"7\"", "\"d\"", "\"1M\"", "\"1 month\"", "\"-1d\"", "\"1,5h\"", "\"1h30\"", "\"1ms\"", "\"300y\"", "\"infs\"", "\"0x10s\"", "3600", "1.5", "true"};
 	static const char *const ten[] = {"\"10GB\"", "\"10 gb\"", "\"10GiB\"", "\"10G\"", "\"10240MB\"", "\"10737418240\"", "10737418240"};
-	static const char *const no_size[] = {"\"\"", "\"lots\"", "\"10,000\"", "\"10 000\"", "\"1GB 1MB\"", "\"0.1\"", "\"9999999TB\""};
+	static const char *const no_size[] = {"\"\"", "\"lots\"", "\"10,000\"", "\"10 000\"", "\"1GB 1MB\"", "\"0.1\"", "\"9999999TB\"", "1e10", "2.5"};
+	static const char *const counts[] = {"max_msgs", "max_msgs_per_subject", "max_consumers"};
 
 	for (size_t i = 0; i < sizeof(week) / sizeof(week[0]); i++)
 		check_field("max_age", week[i], "604800000000000");
@@ -66,6 +67,12 @@ test_units(void)
 		check_field("max_bytes", ten[i], "10737418240");
 	for (size_t i = 0; i < sizeof(no_size) / sizeof(no_size[0]); i++)
 		check_field("max_bytes", no_size[i], NULL);
+	for (size_t i = 0; i < sizeof(counts) / sizeof(counts[0]); i++)
+	{
+		check_field(counts[i], "\"1M\"", NULL);
+		check_field(counts[i], "1e6", NULL);
+		check_field(counts[i], "-1", "-1");
+	}
 	check_field("max_age", "\"0s\"", "0");
 	check_field("max_bytes", "-1", "-1");
 	check_field("duplicate_window", "\"1.5m\"", "90000000000");
