@@ -174,7 +174,9 @@ claim_once(OutboxRelay *relay, ReturnSetInfo *result, int max)
 			outbox_destinations_each(relay, outbox_schedule_end_waits);
 		outbox_store_refill(relay);
 		outbox_store_read(relay);
-		count = give(relay, result, max);
+		/* An event that this transaction has discarded stays in the schedule until the commit. */
+		if (relay->request_count == 0)
+			count = give(relay, result, max);
 		outbox_store_begin(relay);
 		outbox_store_record(relay);
 		outbox_store_end(relay);

@@ -331,7 +331,7 @@ outbox_store_enact_redriven(OutboxRelay *relay)
 
 	for (int i = 0; i < relay->request_count; i++)
 	{
-		if (relay->requests[i].kind == REQUEST_DISCARD)
+		if (relay->requests[i].done && relay->requests[i].kind == REQUEST_DISCARD)
 			relay->requests[left++] = relay->requests[i];
 		else if (relay->requests[i].done)
 			enact(relay, &relay->requests[i]);
