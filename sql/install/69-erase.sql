@@ -78,27 +78,38 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.erase_events(jsonb) IS 'part of outbox.erase(): the events of the log that it concerns';
 
--- A template names an aggregate if it has the id, and the type or a route for it. Nothing has a fixed place after
--- {event_path}.
+CREATE FUNCTION outbox.percent_encoded(value text, is_token boolean) RETURNS text
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(CASE WHEN b NOT BETWEEN 33 AND 126 THEN code
+                           WHEN chr(b) COLLATE "C" ~ CASE WHEN $2 THEN '[^A-Za-z0-9_-]' ELSE '["%]' END THEN code
+                           ELSE chr(b) END, '' ORDER BY i)
+    FROM convert_to($1, 'UTF8') bytes, generate_series(0, length(bytes) - 1) i, get_byte(bytes, i) b,
+         concat('%', upper(lpad(to_hex(b), 2, '0'))) code
+$$;
+COMMENT ON FUNCTION outbox.percent_encoded(text, boolean) IS
+'encodes a text as a token of a subject, or else as the value of a ce- header';
+
+-- A template names an aggregate if it has the id, and the type or a stream for that type alone. Nothing has a fixed
+-- place after {event_path}. Older messages may be in another partition, or from before the type had a route.
 CREATE FUNCTION outbox.erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH templates AS (
-        SELECT t.aggregate_type, string_to_array(regexp_replace(t.template, '[{]event_path[}].*', '>'), '.') AS tokens
-        FROM (SELECT r.aggregate_type, r.subject_template FROM outbox.routing r
-              UNION ALL SELECT NULL, current_setting('outbox.subject_template')) t (aggregate_type, template)
+        SELECT t.aggregate_type, t.stream, regexp_replace(t.template, '[{]event_path[}].*', '>') AS template
+        FROM (SELECT r.aggregate_type, r.stream, r.subject_template FROM outbox.routing r
+              UNION ALL SELECT NULL, current_setting('outbox.stream'), current_setting('outbox.subject_template'))
+            t (aggregate_type, stream, template)
     ), naming AS (
         SELECT * FROM templates t
-        WHERE '{aggregate_id}' = ANY (t.tokens)
-          AND (t.aggregate_type IS NOT NULL OR '{aggregate_type}' = ANY (t.tokens))
+        WHERE t.template ~ '[{]aggregate_id[}]'
+          AND (t.template ~ '[{]aggregate_type[}]'
+               OR t.aggregate_type IS NOT NULL AND (SELECT count(*) FROM templates o WHERE o.stream = t.stream) = 1)
     )
-    SELECT DISTINCT regexp_replace(array_to_string(n.tokens, '.'), '[^.]*[{][^.]*', '*', 'g'), false FROM naming n
-    UNION ALL
-    SELECT string_agg(CASE u.token WHEN '{event_type}' THEN '*' WHEN '>' THEN '>'
-                                   ELSE split_part(s, '.', u.i::integer) END, '.' ORDER BY u.i), true
-    FROM naming n, unnest(n.tokens) WITH ORDINALITY u (token, i), outbox.subject_of($1->>'type', $1->>'id', 'e') s
-    WHERE s IS NOT NULL AND n.aggregate_type IS NOT DISTINCT FROM
-        (SELECT r.aggregate_type FROM outbox.routing r WHERE r.aggregate_type = $1->>'type')
-    HAVING count(*) > 0
+    SELECT DISTINCT regexp_replace(p.template, '[^.]*[{][^.]*', '*', 'g'), p.is_own FROM (
+        SELECT n.template, false FROM naming n
+        UNION ALL
+        SELECT replace(replace(n.template, '{aggregate_type}', outbox.percent_encoded($1->>'type', true)),
+                       '{aggregate_id}', outbox.percent_encoded($1->>'id', true)), true
+        FROM naming n WHERE n.template ~ '[{]aggregate_type[}]' OR n.aggregate_type = $1->>'type') p (template, is_own)
 $$;
 COMMENT ON FUNCTION outbox.erase_subjects(jsonb) IS
 'part of outbox.erase(): the subjects that name any aggregate, and those that name its own';
@@ -138,8 +149,10 @@ BEGIN
             AND extract(epoch FROM stored_at) BETWEEN extract(epoch FROM coalesce(e.settled_at, e.created_at)) - 120
                 AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60;
     END IF;
+    -- Copies of one template have the same key, so another source outweighs the id.
     -- The default source is only the database's name. An id of our form that we have not made may be a namesake's.
-    RETURN has_batch OR outbox.id_was_made_here(event_id, position)
+    RETURN has_batch
+        OR (has_source OR position = 0 OR NOT has_attributes) AND outbox.id_was_made_here(event_id, position)
         OR has_source AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = position)
            AND (substr(event_id::text, 15, 1) <> '7' OR current_setting('outbox.cloudevents_source') <> ''
                 OR EXISTS (SELECT FROM outbox.bridge_source));
@@ -197,16 +210,18 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.subscription, p.id, outbox.erase_proof(
         $1, m.event_id, coalesce(substring(m.headers->>'ce-sequence' FROM '^0?([0-9]{1,18})$')::bigint, 0),
         m.published_at,
-        coalesce(m.headers->>'ce-source' = coalesce(nullif(current_setting('outbox.cloudevents_source'), ''),
-                                                    '/outbox/' || current_database()), false),
+        coalesce(m.headers->>'ce-source' = (SELECT outbox.percent_encoded(coalesce(
+            nullif(current_setting('outbox.cloudevents_source'), ''),
+            '/outbox/' || outbox.percent_encoded(current_database(), true)), false)), false),
         EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id::text = m.headers->>'x-replay-batch-id'),
         m.aggregate_type IS NOT NULL,
         coalesce(m.subject = outbox.subject_of(e.aggregate_type, e.aggregate_id, e.event_type, e.subject), false))
     FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
     LEFT JOIN outbox.erase_events($1) e ON e.event_id = m.event_id
     WHERE CASE WHEN m.aggregate_type IS NOT NULL THEN m.aggregate_type = $1->>'type' AND m.aggregate_id = $1->>'id'
-               ELSE e.event_id IS NOT NULL OR outbox.subject_matches(
-                   (SELECT s.pattern FROM outbox.erase_subjects($1) s WHERE s.is_own), m.subject) END
+               ELSE e.event_id IS NOT NULL OR EXISTS (
+                   SELECT FROM outbox.erase_subjects($1) s
+                   WHERE s.is_own AND outbox.subject_matches(s.pattern, m.subject)) END
 $$;
 COMMENT ON FUNCTION outbox.erase_parked(jsonb) IS
 'part of outbox.erase(): the messages that subscriptions have set aside, and that may be the aggregate''s';
@@ -506,6 +521,9 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
                           FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
                                 UNION ALL SELECT r.at FROM outbox.resets r
+                                -- The copies from such a replay may never have been in the log.
+                                UNION ALL SELECT 'epoch' FROM outbox.replay_job j
+                                          WHERE j.source NOT IN ('log', 'verify')
                                 UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1) removals (t)))
 $$;
 COMMENT ON FUNCTION outbox.erase_start IS 'part of outbox.erase(): describes the call to its other parts';
@@ -541,6 +559,14 @@ BEGIN
         late := outbox.erase_commit(step);
     END IF;
     unproven := (SELECT count(*) FROM outbox.erase_parked(step) p WHERE NOT p.is_proven OR p.is_proven AND NOT dry_run);
+    -- A bare message that has outlived its event may be anybody's.
+    IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+               WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
+                 AND outbox.position_of(m.event_id) IS NULL
+                 AND NOT EXISTS (SELECT FROM outbox.erase_subjects(step) s
+                                 WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
+        unproven := NULL;
+    END IF;
     RETURN QUERY
         SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
@@ -553,7 +579,8 @@ BEGIN
              coalesce((step->'unfinished')::bigint, 0),
              'no relay had discarded them when the streams were read, so one may still send them' || again),
             ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
-             'they are not proven to be this database''s, or were just parked; see outbox.parked_messages'),
+             'they name no aggregate, are not proven to be this database''s, or were just parked; '
+             || 'see outbox.parked_messages'),
             ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
@@ -578,17 +605,17 @@ events of a transaction that is still open count as later ones.
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and outbox.verify() would count it as a copy.
-- This database has generated its id, or has replayed it.
+- This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
 - It has this database''s `ce-source`. If its id is a version 7 UUID, the database must be a sidecar or have the
   setting outbox.cloudevents_source.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
-the current template';
+a current template. A template without {aggregate_type} counts only if no other type shares its stream';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
-    subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures, bridge_erased,
-    erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams, erase_elsewhere,
-    erase_stop_senders, erase_start}'::name[]), '1.2.0';
+    percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
+    bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
+    erase_elsewhere, erase_stop_senders, erase_start}'::name[]), '1.2.0';

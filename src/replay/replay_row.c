@@ -251,7 +251,11 @@ outbox_row_read(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, Ou
 	}
 	has_payload = read_payload(shape, tuple, desc, row);
 	outbox_held_row_to_utf8(row);
-	if (!has_payload && !outbox_replay_is_erased(outbox_source_aggregate(row), row->position, row->created_at))
+	if (has_payload)
+		return;
+	/* An erased aggregate's event without a payload is left out, whatever time the query gives it. */
+	row->created_at = 0;
+	if (!outbox_replay_is_erased(outbox_source_aggregate(row), row->position, row->created_at))
 		ereport(ERROR,
 				(errcode(ERRCODE_NULL_VALUE_NOT_ALLOWED),
 				 errmsg("position %lld has no payload", (long long) row->position)));

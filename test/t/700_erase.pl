@@ -12,7 +12,7 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $directory = archive_directory();
-my $node = new_cluster('main', nats => $nats, extra => "wal_level = logical\nmax_worker_processes = 16\njit = off\noutbox.archive_directory = '$directory'\n");
+my $node = new_cluster('main', nats => $nats, extra => "wal_level = logical\nmax_worker_processes = 24\njit = off\noutbox.archive_directory = '$directory'\n");
 
 sub sql { return $node->safe_psql($_[1] // 'postgres', "SET client_min_messages = error; $_[0]") }
 
@@ -125,6 +125,13 @@ foreach my $id (qw(bob ann))
 	wait_for_query($node, 'postgres', q{SELECT outbox.fail(position, convert_from(payload, 'UTF8'), permanent => true) FROM outbox.claim(1, '1 s')})
 	  or die 'no dead letter';
 }
+sql(sprintf(q{SELECT outbox.discard('unwanted', '%s')}, put('note', '1', 'unwanted')));
+my $claimed = 0;
+wait_until(30, sub {
+	$claimed += sql(q{SELECT count(*) FROM outbox.claim(1, '1 s')});
+	return sql('SELECT count(*) FROM outbox.request') == 0;
+}) or die 'no discard';
+is($claimed . ' ' . sql('SELECT discard_reason FROM outbox.discarded_events'), '0 unwanted', 'an outside relay does not get the event that its claim discards');
 set_workers(1) or die 'no relay';
 like(replay(q{query => 'SELECT * FROM outbox.events WHERE (payload #>> ''{}'')::integer > 0',}), qr/^stopped.*new-ann/, 'a replay fails');
 put('customer', 'ann', 'new-ann', q{, not_before => now() + interval '1 day'});
@@ -147,7 +154,7 @@ is(places_of('new-bob', %shown), 'dump relations report top', 'they have those o
 is(sql(q{SELECT outbox.redrive(aggregate_id => 'ann')}), 0, 'no dead letter is left to redrive');
 is(sql(q{SELECT count(*), count(published_at), count(payload), min(last_error) FROM outbox.history('customer', 'ann')}),
 	'8|6|0|erased', 'the events stay, without their data');
-is(sql('SELECT count(*), min(discard_reason) FROM outbox.discarded_events'), '2|erased', 'the unpublished ones are discarded');
+is(sql(q{SELECT count(*), min(discard_reason) FROM outbox.discarded_events WHERE aggregate_id = 'ann'}), '2|erased', 'the unpublished ones are discarded');
 is(erase(q{'customer', 'ann'}, 'log|AGAIN'), 'log 0/0, stream AGAIN 0/0', 'a second call finds nothing');
 
 put('customer', 'ann', 'later');
@@ -157,14 +164,16 @@ counts_are($node, 'repair => true', 'OUTBOX checked=8', 'verify misses nothing')
 is(replay(''), 'done|8|8|', 'a replay of the log leaves the events out');
 is(replay("archive => '$directory',"), 'done|3|3|', 'so does one of older files');
 is(replay(q{query => 'SELECT position, event_id, aggregate_type, aggregate_id, event_type, payload, created_at FROM outbox.events',}),
-	'done|9|9|', 'and one of a query');
+	'done|10|10|', 'and one of a query');
+is(replay(q{query => 'SELECT position, event_id, aggregate_type, aggregate_id, event_type, payload, ''2100-01-01Z''::timestamptz AS occurred_at
+	FROM outbox.events WHERE position <= 7',}), 'done|0|0|', 'whatever time it gives an event that has lost its payload');
 is(stored('-ann', 'OUTBOX', 'AGAIN') . ' ' . stored('later', 'AGAIN'), '0 2', 'only the later event is replayed');
 is(command_count('--from-database', $node->connstr('postgres')), 1, 'the command finds only that one in the database');
 
 sql('CREATE DATABASE copy');
 sql($shown{dump}, 'copy');
 sql('DELETE FROM outbox.subscription; SELECT outbox.arm()', 'copy');
-is(replay(q{query => 'SELECT * FROM outbox.events',}, 'copy'), 'done|8|8|', 'a restored dump knows the erasure');
+is(replay(q{query => 'SELECT * FROM outbox.events',}, 'copy'), 'done|9|9|', 'a restored dump knows the erasure');
 
 purge_all($node, 'postgres');
 is(join(' ', map { $_->{state} } grep { $_->{aggregate_id} eq 'ann' && $_->{position} > 6 } archived_events($directory)),
@@ -173,15 +182,50 @@ my $archived = join('', map { archived_lines($_) } glob("$directory/*.jsonl.*"))
 is(join(' ', grep { $archived =~ /new-$_/ } qw(ann bob)), 'bob', 'and has only the data of the other aggregate');
 
 set_envelope('bare');
+put('account', 'a.b c', 'unrouted');
+wait_published($node, 'postgres');
 sql(q{SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 2)});
 put('account', $_, "routed-$_") foreach 'a.b c', 'd';
 wait_published($node, 'postgres');
 purge_all($node, 'postgres');
 like(erase(q{'account', 'a.b c'}, 'ACCOUNTS'), qr{_. 1/0}, 'a routed aggregate is erased from its partition');
 is(stored('routed', 'ACCOUNTS_1'), 1, 'where the other one stays');
+is(stored('unrouted'), 0, 'its message from before the route is erased too');
+sql(q{SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 1 + min(n)) FROM generate_series(2, 9) n WHERE outbox.partition_of('d', n + 1) <> 1});
+isnt(sql(q{SELECT outbox.subject_of('account', 'd', 'e')}), 'accounts.1.d.e', 'which moves to another partition');
 make_stream($nats, 'ACCOUNTS_1', %{ ask($nats, 'STREAM.INFO.ACCOUNTS_1')->{config} }, verb => 'UPDATE', deny_delete => JSON::PP::true());
 like(sql(q{SELECT erased, remaining, detail FROM outbox.erase('account', 'd') WHERE place = 'stream ACCOUNTS_1'}),
 	qr/^0\|1\|.*not permitted/, 'a stream that denies deletes is reported');
+
+sql(q{SELECT outbox.route(t, 'SHOP', 'shop.{aggregate_id}.{event_path}') FROM unnest('{cart, order}'::text[]) t});
+put('order', '1', 'ordered');
+wait_published($node, 'postgres');
+sql(q{SELECT outbox.subscribe('SHOP', 'failing', 'fail', max_attempts => 1)});
+put('cart', '1', 'carted');
+wait_for_query($node, 'postgres', q{SELECT count(*) > 0 FROM outbox.parked_messages WHERE last_error ~ 'carted'}) or die 'not parked';
+purge_all($node, 'postgres');
+is(erase(q{'cart', '1'}, 'SHOP|parked') . ' ' . stored('ordered', 'SHOP'),
+	'parked messages 0/?, stream SHOP 0/? 1', 'a subject without the type names nobody in a stream of two types');
+
+sql(q{ALTER DATABASE other SET outbox.envelope = 'bare'});
+sql(q{SELECT outbox.route('customer', 'QUERIED')}, 'other');
+sql(q{SELECT outbox.replay(dry_run => false, query => $$SELECT 1 AS position, gen_random_uuid() AS event_id, 'customer' AS aggregate_type,
+	'cat' AS aggregate_id, 'changed' AS event_type, '{}'::jsonb AS payload, now() AS created_at$$)}, 'other');
+wait_for_query($node, 'other', q{SELECT state = 'done' FROM outbox.replays}) or die 'no replay';
+is(sql(q{SELECT remaining IS NULL FROM outbox.erase('customer', 'cat') WHERE place = 'stream QUERIED'}, 'other'),
+	't', 'a bare message that was replayed from a query may be the aggregate\'s');
+
+# Copies of one template generate their ids with the same key. The dot is encoded in ce-source.
+sql('CREATE DATABASE model');
+sql(q{CREATE EXTENSION outbox; CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'bad'; END$$}, 'model');
+sql(qq{CREATE DATABASE "twin.$_" TEMPLATE model}), sql('SELECT outbox.arm()', "twin.$_") foreach 1, 2;
+sql(q{SELECT outbox.subscribe('OUTBOX', 'twin', 'fail', subject => 'outbox.twin.>', max_attempts => 1)}, 'twin.1');
+put('twin', 'ann', "twin-$_", '', "twin.$_") foreach 1, 2;
+put('twin', 'ann', 'twin-1', ', event_id => gen_random_uuid()', 'twin.1');
+wait_for_query($node, 'twin.1', 'SELECT count(*) = 3 FROM outbox.parked_messages') && wait_published($node, 'twin.1') or die 'not parked';
+purge_all($node, 'twin.1');
+is(sql(q{SELECT erased FROM outbox.erase('twin', 'ann') WHERE place ~ 'OUTBOX|parked'}, 'twin.1') . ' ' . stored('twin-2'),
+	"2\n2 1", 'a copy of a template erases its own messages, and not those of another copy');
 
 is_deeply(
 	[
