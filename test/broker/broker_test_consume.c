@@ -75,7 +75,7 @@ static _Atomic(const char *) next_answer;
 static void
 add_to_number(const natsMsg *msg, const char *name, int more)
 {
-	char	   *at = strstr(natsMsg_GetData(msg), name) + strlen(name);
+	char	   *at = strstr((char *) natsMsg_GetData(msg), name) + strlen(name);
 	char		digits[24];
 
 	memcpy(at, digits, (size_t) snprintf(digits, sizeof(digits), "%ld", strtol(at, NULL, 10) + more));
