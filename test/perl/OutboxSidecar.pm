@@ -31,6 +31,9 @@ sub start
 	if ($pid == 0)
 	{
 		OutboxNats::_die_with_parent();
+
+		# A shell can't trap a signal that was ignored at its start, as SIGHUP is when the tests run under nohup.
+		local $SIG{HUP} = 'DEFAULT';
 		open(STDIN, '<', '/dev/null') or POSIX::_exit(127);
 		open(STDERR, '>>', $log) or POSIX::_exit(127);
 		exec('outbox-sidecar', @arguments) or POSIX::_exit(127);
