@@ -4613,7 +4613,8 @@ CREATE FUNCTION outbox.erase_proof(
     step jsonb, event_id uuid, "position" bigint, stored_at timestamptz, has_source boolean, has_batch boolean,
     has_attributes boolean, has_subject boolean)
 RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
     e record;
@@ -4709,9 +4710,9 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SET position = greatest(e.position, excluded.position), erased_at = greatest(e.erased_at, excluded.erased_at),
         erased_by = excluded.erased_by, at_source = e.at_source AND e.erased_at = excluded.erased_at;
     INSERT INTO outbox.request (kind, agg_hash, position, reason, requested_by)
-    SELECT 'x', outbox.aggregate_hash(e.aggregate_type, e.aggregate_id), e.position, 'erased', $1->>'by'
-    FROM outbox.erase_events($1) e
-    WHERE e.is_open AND e.position NOT IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
+    SELECT 'x', outbox.aggregate_hash($1->>'type', $1->>'id'), e.position, 'erased', $1->>'by'
+    FROM (SELECT o.position FROM outbox.erase_events($1) o WHERE o.is_open
+          EXCEPT SELECT q.position FROM outbox.request q WHERE q.kind = 'x') e
     ORDER BY e.position;
     SELECT outbox.tell_relays(), outbox.tell_replayers();
 $$;
@@ -4865,6 +4866,9 @@ BEGIN
         RAISE feature_not_supported USING MESSAGE = 'outbox.erase() needs isolation level READ COMMITTED',
             DETAIL = 'An older snapshot would hide what its worker does.',
             HINT = 'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.';
+    ELSIF pg_is_in_recovery() THEN
+        RAISE read_only_sql_transaction USING MESSAGE = 'outbox.erase() cannot run on a standby',
+            HINT = 'Call it on the primary, also for a dry run.';
     ELSIF NOT dry_run AND current_setting('transaction_read_only')::boolean THEN
         RAISE read_only_sql_transaction USING MESSAGE = 'cannot execute outbox.erase() in a read-only transaction';
     END IF;

@@ -66,6 +66,7 @@ SELECT format('SELECT outcome(%L)', statement) FROM statements ORDER BY statemen
 SQL
 cmp_ok(scalar(grep { /^00000/ } @outcomes), '>', 100, 'most statements work on a standby');
 is_deeply([ grep { /^(?:57014|XX)/ && !/ outbox\.\w+\(\): .*trigger/ } @outcomes ], [], 'none hangs or meets an internal error');
+like(($standby->psql($db, q{SELECT outbox.erase('order', '1', dry_run => true)}))[2], qr/ERROR: .*standby/, 'a dry run of erase() names the standby as the cause');
 is_deeply([ grep { /^(?:42883|42725).* outbox\.(\w+)\(.*function outbox\.\1\(/ } @outcomes ], [], 'each call reaches its function');
 is_deeply([ grep { /^(?!00000)\w+ SELECT \* FROM/ } @outcomes ], [], 'each relation can be read');
 

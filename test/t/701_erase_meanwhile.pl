@@ -199,5 +199,18 @@ cmp_ok(
 		COMMIT}) =~ s/\s//gr,
 	'<', 300, 'the call reads hardly any rows of other aggregates');
 
+# The requests exceed work_mem here, and each pass over them is counted.
+cmp_ok(
+	sql(
+		q{BEGIN;
+		SELECT FROM (SELECT count(outbox.enqueue('customer', 'max', 'changed', '{}')) AS n FROM generate_series(1, 3000)) c WHERE n = 0;
+		SET LOCAL work_mem = '64kB'; SET LOCAL hash_mem_multiplier = 1; SET LOCAL enable_material = off;
+		SELECT FROM outbox.erase_record(outbox.erase_start('customer', 'max', false));
+		ANALYZE outbox.request;
+		SELECT FROM outbox.erase_record(outbox.erase_start('customer', 'max', false));
+		SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'request';
+		ROLLBACK}) =~ s/\s//gr,
+	'<', 30000, 'nor does it read the waiting discards once for each event');
+
 check_no_crash($node);
 done_testing();
