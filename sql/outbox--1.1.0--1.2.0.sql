@@ -5198,7 +5198,7 @@ BEGIN
     FOR f IN
         SELECT p.proname, id, pg_catalog.pg_get_function_result(p.oid) AS result,
                -- The session may have quote_all_identifiers on.
-               pg_catalog.regexp_replace(pg_catalog.pg_get_function_arguments(p.oid), '"?aggregate_id"? "?text"?',
+               pg_catalog.regexp_replace(pg_catalog.pg_get_function_arguments(p.oid), '"*aggregate_id"* "*text"*',
                                          'aggregate_id ' || id) AS arguments,
                CASE p.provolatile WHEN 's' THEN 'STABLE' ELSE 'VOLATILE' END AS volatility,
                CASE p.proparallel WHEN 's' THEN 'SAFE' ELSE 'UNSAFE' END AS parallel,
