@@ -4773,6 +4773,7 @@ BEGIN
             'type', encode(convert_to(e.aggregate_type, 'UTF8'), 'hex'),
             'id', encode(convert_to(e.aggregate_id, 'UTF8'), 'hex'),
             'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'position', e.position, 'at', e.erased_at,
+            'sent', clock_timestamp(),
             'ids', ARRAY(SELECT l.event_id FROM outbox.erase_events(jsonb_build_object(
                              'type', e.aggregate_type, 'id', e.aggregate_id, 'position', e.position)) l
                          ORDER BY l.position DESC LIMIT 10))

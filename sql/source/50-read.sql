@@ -27,8 +27,9 @@ BEGIN
 
     CREATE TABLE outbox.source_erasure (
         n       bigint PRIMARY KEY,
-        erasure jsonb  NOT NULL UNIQUE  -- as the sidecar has sent it
+        erasure jsonb  NOT NULL  -- as the sidecar has first sent it
     );
+    CREATE UNIQUE INDEX source_erasure_call ON outbox.source_erasure ((erasure - 'position'));
 END $$;
 COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for a new or restored one';
 COMMENT ON TABLE outbox.source_receipt IS
@@ -224,18 +225,24 @@ LANGUAGE plpgsql AS $$
 DECLARE
     of_type text;
     of_id text;
+    called_at timestamptz;
     known bigint;
     ids jsonb;
 BEGIN
-    INSERT INTO outbox.source_erasure SELECT coalesce(max(s.n), 0) + 1, $1 - 'ids' FROM outbox.source_erasure s
+    INSERT INTO outbox.source_erasure SELECT coalesce(max(s.n), 0) + 1, $1 - 'ids' - 'sent' FROM outbox.source_erasure s
     ON CONFLICT DO NOTHING;
+    -- The clocks may differ, so the time of the call is converted to ours. That makes it late by the way of the
+    -- request, so an erasure that is repeated must not go by the time again.
+    IF FOUND THEN
+        called_at := (erasure->>'at')::timestamptz + (statement_timestamp() - (erasure->>'sent')::timestamptz);
+    END IF;
     BEGIN
         of_type := convert_from(decode(erasure->>'type', 'hex'), 'UTF8');
         of_id := convert_from(decode(erasure->>'id', 'hex'), 'UTF8');
     EXCEPTION WHEN untranslatable_character THEN
         RETURN '[]';
     END;
-    -- The clocks may differ, but all events before one that the sidecar has erased are older than its call (TURN).
+    -- A clock may have been set, but all events before one that the sidecar has erased are older than its call (TURN).
     known := (SELECT max(e.n) FROM outbox.source_event e
               WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
                 AND e.aggregate_type = of_type AND e.aggregate_id = of_id);
@@ -243,7 +250,7 @@ BEGIN
         DELETE FROM outbox.source_event e
         WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
           AND e.aggregate_type = of_type AND e.aggregate_id = of_id
-          AND (e.created_at <= (erasure->>'at')::timestamptz OR e.n <= known)
+          AND (e.created_at <= called_at OR e.n <= known)
         RETURNING e.n, e.xid, e.event_id)
     SELECT coalesce(jsonb_agg(r.event_id), '[]') INTO ids
     FROM (SELECT g.event_id FROM gone g

@@ -1,17 +1,41 @@
 # outbox.erase() on a sidecar erases its source, and holds for a restored source, a restored sidecar and a new one.
+# The source's clock is first ahead of the sidecar's, and then behind it.
 
 use strict;
 use warnings;
 
+use Cwd qw(abs_path);
+use FindBin;
+use IPC::Run;
 use OutboxBridge;
 use OutboxSource;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('sidecar', nats => $nats);
 my $source = new_source('source');
 my $WITH_DATA = q{SELECT string_agg(event_type, ' ' ORDER BY position) FROM outbox.events WHERE payload IS NOT NULL};
+my $clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
+
+# Sets the source's clock for its next start.
+sub set_clock
+{
+	my ($seconds) = @_;
+
+	unlink($clock);
+	return append_to_file($clock, pack('q', $seconds * 1_000_000));
+}
+
+sub start
+{
+	my ($server) = @_;
+
+	return $server->start if $server != $source;
+	local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = ($clock, abs_path("$FindBin::RealBin/../tools/build/clockshift.so"));
+	return $server->start;
+}
 
 sub copy_data
 {
@@ -19,7 +43,7 @@ sub copy_data
 
 	$server->stop;
 	system('cp', '-a', $server->data_dir, $server->data_dir . '.copy') == 0 or die 'cp';
-	return $server->start;
+	return start($server);
 }
 
 sub restore_data
@@ -29,26 +53,39 @@ sub restore_data
 
 	$server->stop;
 	rename($data, "$data.old") and rename("$data.copy", $data) or die "rename: $!";
-	return $server->start;
+	return start($server);
 }
 
 put($source, 'ann', 'first'), put($source, 'bob', 'kept');
 bridge_to($node, 'postgres', $source);
 wait_logged($node, 'postgres', 'first kept') && wait_published($node, 'postgres') or die 'not published';
 source_sql($source, 'owner', 'ANALYZE outbox.source_event');
+set_clock(600);
 copy_data($_) foreach $source, $node;
 
-is($node->safe_psql('postgres', q{SELECT place, remaining FROM outbox.erase('order', 'ann') WHERE place ~ '^s' ORDER BY 1}),
-	"source|0\nstream OUTBOX|0", 'the source confirms the erasure');
-ok(wait_source($source, 'kept'), 'it has only the other aggregate');
+my $SIDECAR = q{FROM pg_stat_activity WHERE usename = 'sidecar'};
+$source->safe_psql('postgres', 'ALTER ROLE sidecar NOLOGIN');
+wait_for_query($source, 'postgres', "SELECT count(pg_terminate_backend(pid)) = 0 $SIDECAR") or die 'the sidecar stays';
+put($source, 'ann', 'unread');
+my $call = IPC::Run::start(
+	[ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', q{SELECT place, remaining FROM outbox.erase('order', 'ann') WHERE place ~ '^s' ORDER BY 1} ],
+	'>', \my $result);
+wait_for_query($node, 'postgres', 'SELECT count(*) = 1 FROM outbox.erasures') or die 'no record';
+$source->safe_psql('postgres', 'ALTER ROLE sidecar LOGIN');
+$call->finish;
+is($result, "source|0\nstream OUTBOX|0\n", 'the source confirms the erasure');
+is(source_sql($source, 'owner', q{SELECT string_agg(event_type, ' ') FROM outbox.source_event}), 'kept', 'it has only the other aggregate');
 is(source_sql($source, 'owner', q{SELECT string_agg(attname, ' ') FROM pg_stats WHERE tablename = 'source_event' AND attname IN ('n', 'headers', 'payload')}),
 	'n', 'and no samples of the data');
 
 restore_data($node);
 ok(wait_for_query($node, 'postgres', $WITH_DATA, expected => 'kept'), 'a restored sidecar learns of the erasure');
 
+$node->stop;
+set_clock(-600);
 restore_data($source);
 put($source, 'ann', 'later');
+$node->start;
 ok(wait_source($source, 'kept later'), 'a restored source is erased again');
 ok(wait_logged($node, 'postgres', 'first kept later'), 'the reread adds only the later event');
 
