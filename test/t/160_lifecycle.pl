@@ -131,6 +131,13 @@ sub start_cleaner
 	return;
 }
 
+sub oid_of
+{
+	my ($name) = @_;
+
+	return $node->safe_psql('observer', "SELECT oid FROM pg_database WHERE datname = '$name'");
+}
+
 sub quickly
 {
 	my ($seconds, $name, $work) = @_;
@@ -240,6 +247,7 @@ at_work('consumer relay replay', '... sends nobody away');
 $refused->{run}->finish;
 like($refused->{err}, qr/WARNING:  processes of the extension "outbox" don't leave the database\nDETAIL:  Still there, by process number: relay $stuck\.\nHINT: .*\nERROR:  database "stuck" is being accessed/,
 	'a relay that can\'t give way: the command says so');
+my @dropped = oid_of('stuck');
 kill('CONT', $stuck);
 quickly(5, 'it can again', sub { $node->safe_psql('observer', 'DROP DATABASE stuck') });
 
@@ -250,9 +258,12 @@ at_work('consumer relay replay', 'SET TABLESPACE: they are back');
 start_cleaner();
 quickly(5, 'TEMPLATE', sub { $node->safe_psql('observer', 'CREATE DATABASE copy TEMPLATE d') });
 at_work('consumer relay replay', 'TEMPLATE: they are back');
+push(@dropped, oid_of('copy'));
 quickly(5, 'another database, WITH (FORCE)', sub { $node->safe_psql('observer', 'DROP DATABASE copy WITH (FORCE)') });
 # A worker exits if a command holds its lock for a second. The sessions here have no lock_timeout.
-quiet('commands', qr/processes of the extension "outbox" don't leave|database "stuck" is being accessed|must be owner of extension|due to lock timeout/);
+# Two databases were dropped when a worker may have been on its way to them, which PostgreSQL then refuses.
+my $too_late = join('|', map { "FATAL:  database $_ does not exist" } @dropped);
+quiet('commands', qr/processes of the extension "outbox" don't leave|database "stuck" is being accessed|must be owner of extension|due to lock timeout|$too_late/);
 
 # --------------------------------------------------------- cancelled, terminated
 
