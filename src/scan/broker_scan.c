@@ -109,13 +109,19 @@ look(BrokerScan *scan)
 	return false;
 }
 
-/* Compares with the last look, after which the stream may have got more messages than were asked for. */
+/*
+ * Compares with the last look, after which the stream may have got more messages than were asked for.
+ * Messages from before the stream's beginning don't count, or they would make up for those that a lagging replica lacks.
+ */
 static bool
 has_read_enough(BrokerScan *scan, int64_t up_to)
 {
 	int64_t later = scan->result.extent.last_sequence - (scan->sequence > up_to ? scan->sequence : up_to);
+	int64_t removed = scan->result.extent.first_sequence - scan->result.first_read;
 	int64_t read = atomic_load(&scan->messages);
 
+	if (removed > 0)
+		read = read > removed ? read - removed : 0;
 	if (scan->sequence >= up_to || read >= scan->result.facts.messages - later)
 		return true;
 	broker_text(scan->result.text, "stream \"%s\" counts %lld messages, but has delivered only %lld", scan->settings->config.stream,

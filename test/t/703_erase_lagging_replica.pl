@@ -1,0 +1,70 @@
+# outbox.erase() calls a stream read only if it has seen what the stream's leader counts. A scan's consumer may sit on a
+# replica that lags: it lacks the newest messages, and still has old ones that the stream's limit has removed.
+# No real cluster lags on demand, so a single server is that replica, and the test answers for the leader.
+
+use strict;
+use warnings;
+
+use IO::Select;
+use IO::Socket::INET;
+use IPC::Run;
+use JSON::PP;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+
+$nats->tool('create', 'OUTBOX', 'outbox.>');
+$nats->tool('publish', 'outbox.other', $_) foreach 1 .. 4;
+$nats->write_config(config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "leader" }');
+$nats->restart;
+
+my $leader = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
+my $received = '';
+
+print {$leader} "CONNECT {\"verbose\":false}\r\nSUB leader 1\r\n";
+my $node = new_cluster('main', nats => $nats);
+
+sub answer
+{
+	my ($state) = @_;
+	my $json = encode_json({
+		config => { name => 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3 },
+		cluster => { name => 'c', leader => 'n1', replicas => [ { name => 'n2' } ] },
+		state => $state });
+
+	return if !IO::Select->new($leader)->can_read(0.05);
+	sysread($leader, $received, 65536, length($received)) or die 'the connection was closed';
+	while ($received =~ s/^(.*)\n//)
+	{
+		my $line = $1;
+
+		print {$leader} "PONG\r\n" if $line =~ /^PING/;
+		printf {$leader} "PUB %s %d\r\n%s\r\n", $1, length($json), $json if $line =~ /^MSG \S+ 1 (\S+)/;
+	}
+	return;
+}
+
+# The leader's stream ends at sequence 6. The replica has 1 to 4.
+sub erase
+{
+	my ($first, $messages) = @_;
+	my $sql = q{SELECT remaining, detail FROM outbox.erase('customer', 'ann') WHERE place = 'stream OUTBOX'};
+	my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', $sql ], '>', \my $result);
+
+	while ($call->pumpable)
+	{
+		answer({ first_seq => $first, last_seq => 6, messages => $messages });
+		$call->pump_nb;
+	}
+	$call->finish;
+	return $result;
+}
+
+like(erase(1, 6), qr/^\|.*counts 6 messages, but has delivered only 4$/, 'the replica lacks two messages: what remains is unknown');
+like(erase(3, 4), qr/^\|.*counts 4 messages, but has delivered only 2$/, 'two that the leader has removed do not make up for them');
+is(erase(1, 4), "0|\n", 'the last two were deleted: the stream is read');
+is(erase(3, 2), "0|\n", '... also if the first two are removed');
+
+check_no_crash($node);
+done_testing();
