@@ -4516,6 +4516,8 @@ CREATE TABLE outbox.erasures (
     erased_at      timestamptz NOT NULL,
     erased_by      name        NOT NULL,
     at_source      boolean     NOT NULL DEFAULT false,
+    call           uuid        NOT NULL,
+    source_cut     jsonb,
     PRIMARY KEY (aggregate_type, aggregate_id)
 );
 CREATE INDEX erasures_unsent ON outbox.erasures (erased_at) WHERE NOT at_source;
@@ -4528,6 +4530,8 @@ COMMENT ON COLUMN outbox.erasures.position IS 'the events up to this position ar
 COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
+COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
+COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source has erased, in case it is restored';
 CREATE FUNCTION outbox.erased_from(source text)
 RETURNS TABLE (aggregate_type text, aggregate_id text, "position" bigint, unix_us bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -4704,11 +4708,11 @@ COMMENT ON FUNCTION outbox.erase_parked(jsonb) IS
 'part of outbox.erase(): the messages that subscriptions have set aside, and that may be the aggregate''s';
 CREATE FUNCTION outbox.erase_record(step jsonb) RETURNS void
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO outbox.erasures AS e (aggregate_type, aggregate_id, position, erased_at, erased_by)
-    VALUES ($1->>'type', $1->>'id', ($1->>'position')::bigint, ($1->>'at')::timestamptz, $1->>'by')
+    INSERT INTO outbox.erasures AS e (aggregate_type, aggregate_id, position, erased_at, erased_by, call)
+    VALUES ($1->>'type', $1->>'id', ($1->>'position')::bigint, ($1->>'at')::timestamptz, $1->>'by', ($1->>'call')::uuid)
     ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
     SET position = greatest(e.position, excluded.position), erased_at = greatest(e.erased_at, excluded.erased_at),
-        erased_by = excluded.erased_by, at_source = e.at_source AND e.erased_at = excluded.erased_at;
+        erased_by = excluded.erased_by;
     INSERT INTO outbox.request (kind, agg_hash, position, reason, requested_by)
     SELECT 'x', outbox.aggregate_hash($1->>'type', $1->>'id'), e.position, 'erased', $1->>'by'
     FROM (SELECT o.position FROM outbox.erase_events($1) o WHERE o.is_open
@@ -4759,9 +4763,26 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
     PERFORM outbox.erase_record(step);
-    RETURN CASE WHEN step ? 'data' THEN outbox.erase_data(step) ELSE '{}' END;
+    IF step ? 'data' THEN
+        RETURN outbox.erase_data(step);
+    END IF;
+    UPDATE outbox.erasures e SET call = (step->>'call')::uuid, at_source = false, source_cut = NULL
+    WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
+    RETURN '{}';
 END $$;
 COMMENT ON FUNCTION outbox.erase_step(jsonb) IS 'part of outbox.erase(): one transaction of its worker';
+CREATE FUNCTION outbox.erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT hashtextextended(ARRAY['outbox.erase', $1, $2]::text COLLATE "C", 0)
+$$;
+COMMENT ON FUNCTION outbox.erase_lock_key(text, text) IS
+'the advisory lock that a call of outbox.erase() shares while it waits for the source';
+CREATE FUNCTION outbox.erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN pg_try_advisory_lock(k) THEN NOT pg_advisory_unlock(k) ELSE true END
+    FROM outbox.erase_lock_key($1, $2) k
+$$;
+COMMENT ON FUNCTION outbox.erase_is_awaited(text, text) IS 'whether a call of outbox.erase() waits for the source';
 CREATE FUNCTION outbox.bridge_erasures() RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -4772,12 +4793,13 @@ BEGIN
         SELECT jsonb_build_object(
             'type', encode(convert_to(e.aggregate_type, 'UTF8'), 'hex'),
             'id', encode(convert_to(e.aggregate_id, 'UTF8'), 'hex'),
-            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'position', e.position, 'at', e.erased_at,
-            'sent', clock_timestamp(),
-            'ids', ARRAY(SELECT l.event_id FROM outbox.erase_events(jsonb_build_object(
-                             'type', e.aggregate_type, 'id', e.aggregate_id, 'position', e.position)) l
-                         ORDER BY l.position DESC LIMIT 10))
-        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
+            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'cut', e.source_cut,
+            'at', e.erased_at, 'sent', clock_timestamp(), 'is_awaited', e.is_awaited,
+            'position', greatest(e.position, (
+                SELECT max(l.position) FROM outbox.erase_events(jsonb_build_object(
+                    'type', e.aggregate_type, 'id', e.aggregate_id, 'position', 9e18::bigint)) l WHERE e.is_awaited)))
+        FROM (SELECT *, u.source_cut IS NULL AND outbox.erase_is_awaited(u.aggregate_type, u.aggregate_id) AS is_awaited
+              FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
 'for the bridge''s worker: the erasures that the source has not confirmed';
@@ -4785,27 +4807,24 @@ CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     e record;
-    step jsonb;
 BEGIN
     UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
     FOR e IN
         SELECT convert_from(decode(x.type, 'hex'), 'UTF8') AS type, convert_from(decode(x.id, 'hex'), 'UTF8') AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.ids,
+               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut,
                least(x.position, coalesce(pg_sequence_last_value('outbox.position'), 0)) AS position
         FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, ids uuid[], position bigint)
+            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, position bigint)
     LOOP
-        e.position := greatest(e.position, (
-            SELECT max(f.position) FROM (SELECT l.position FROM outbox.log l WHERE l.event_id = ANY (e.ids)
-                                         AND l.aggregate_type = e.type AND l.aggregate_id = e.id OFFSET 0) f));
         IF NOT EXISTS (SELECT FROM outbox.erasures r WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id
                        AND r.position >= e.position AND r.erased_at >= e.at) THEN
-            step := to_jsonb(e);
-            PERFORM outbox.erase_record(step);
-            PERFORM outbox.erase_data(step);
+            PERFORM outbox.erase_record(to_jsonb(e));
+            -- A caller does this itself, and counts the events.
+            PERFORM outbox.erase_data(to_jsonb(e)) WHERE NOT outbox.erase_is_awaited(e.type, e.id);
         END IF;
-        UPDATE outbox.erasures r SET at_source = true
-        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at <= e.at AND NOT r.at_source;
+        -- The answer to one call does not confirm another.
+        UPDATE outbox.erasures r SET at_source = true, call = e.call, source_cut = e.cut
+        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND (r.at_source OR r.call = e.call);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS 'for the bridge''s worker: takes the erasures of a source''s answer';
@@ -4941,11 +4960,17 @@ BEGIN
     step := step || jsonb_build_object('writers', ARRAY(SELECT w.transaction FROM outbox.log_writers() w));
     step := step - 'writers' || jsonb_build_object('open', outbox.erase_wait(
         'SELECT count(*) FROM outbox.log_writers() w WHERE $1->''writers'' ? w.transaction', step, '5 s'));
-    PERFORM outbox.erase_commit(step);
-    -- A quiet bridge makes a new request every 10 seconds.
-    step := step || jsonb_build_object('at_source', 0 = outbox.erase_wait(
-        'SELECT count(*) FROM outbox.erasures e, outbox.bridge_source
-         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s'));
+    BEGIN
+        PERFORM pg_advisory_xact_lock_shared(outbox.erase_lock_key(step->>'type', step->>'id'));
+        PERFORM outbox.erase_commit(step);
+        -- A quiet bridge makes a new request every 10 seconds.
+        step := step || jsonb_build_object('at_source', EXISTS (SELECT FROM outbox.bridge_source) AND 0 = outbox.erase_wait(
+            'SELECT count(*) FROM outbox.erasures e, outbox.bridge_source
+             WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s'));
+        RAISE SQLSTATE 'OBXUL';
+    EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+        NULL;  -- The rollback releases the lock, as that of a cancel does.
+    END;
     step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
                      WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id');
     PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.erase_events($1) e WHERE e.is_open', step, '10 s');
@@ -4966,7 +4991,7 @@ CREATE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_r
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
-        'commit', current_setting('synchronous_commit'),
+        'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
         'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
         -- A database that was promoted or restored may have forgotten events, and does not know when.
         'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
@@ -5036,7 +5061,7 @@ BEGIN
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
             ('source', EXISTS (SELECT FROM outbox.bridge_source), NULL, CASE WHEN step->'at_source' = 'true' THEN 0 END,
              CASE WHEN dry_run THEN 'a dry run does not ask the source'
-                  ELSE 'it has not answered, and is erased when the bridge reaches it' || again END)
+                  ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
         ) r (place, applies, erased, remaining, detail)
         WHERE r.applies
         UNION ALL
@@ -5049,8 +5074,7 @@ published, and deletes their messages from the streams. A rollback does not undo
 It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try
 to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
 
-It waits 5 seconds for transactions that have enqueued, and reports any that stay open. On the source of a bridge, the
-events of a transaction that is still open count as later ones.
+It waits 5 seconds for transactions that have enqueued, and reports any that stay open.
 
 A message is proven to be this database''s in these cases:
 
@@ -5067,7 +5091,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
     percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
     bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
-    erase_elsewhere, erase_stop_senders, erase_start}'::name[]), '1.2.0';
+    erase_elsewhere, erase_stop_senders, erase_start, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
 
 -- ---- sql/install/69-handled-by.sql
 

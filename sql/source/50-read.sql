@@ -27,9 +27,9 @@ BEGIN
 
     CREATE TABLE outbox.source_erasure (
         n       bigint PRIMARY KEY,
-        erasure jsonb  NOT NULL  -- as the sidecar has first sent it
+        call    uuid   NOT NULL UNIQUE,
+        erasure jsonb  NOT NULL  -- as the sidecar has first sent it, with its cut
     );
-    CREATE UNIQUE INDEX source_erasure_call ON outbox.source_erasure ((erasure - 'position'));
 END $$;
 COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for a new or restored one';
 COMMENT ON TABLE outbox.source_receipt IS
@@ -219,50 +219,50 @@ COMMENT ON FUNCTION outbox.source_trim(outbox.source_receipt, interval, bigint[]
 'part of outbox.source_read(): removes finished events, old receipts, unused locks and expired entries of the inbox';
 
 -- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
--- Returns the ids of the last removed events that the sidecar has read. Some may have reached it after its call.
-CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb, c outbox.source_receipt) RETURNS jsonb
-LANGUAGE plpgsql AS $$
+-- Returns the record. Its cut is the last number and time that were erased, both of this database. A restored copy
+-- needs both, because it draws the numbers again.
+CREATE OR REPLACE FUNCTION outbox.source_erase(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
+    recorded jsonb := (SELECT s.erasure FROM outbox.source_erasure s WHERE s.call = (request->>'call')::uuid);
+    called_at timestamptz := request->>'at';
+    sent_at timestamptz := request->>'sent';
+    last_n bigint := coalesce((request->'cut'->>'n')::bigint, (SELECT s.last_value FROM outbox.source_number s));
+    last_at timestamptz := request->'cut'->>'at';
     of_type text;
     of_id text;
-    called_at timestamptz;
-    known bigint;
-    ids jsonb;
 BEGIN
-    INSERT INTO outbox.source_erasure SELECT coalesce(max(s.n), 0) + 1, $1 - 'ids' - 'sent' FROM outbox.source_erasure s
-    ON CONFLICT DO NOTHING;
-    -- The clocks may differ, so the time of the call is converted to ours. That makes it late by the way of the
-    -- request, so an erasure that is repeated must not go by the time again.
-    IF FOUND THEN
-        called_at := (erasure->>'at')::timestamptz + (statement_timestamp() - (erasure->>'sent')::timestamptz);
+    IF recorded IS NOT NULL THEN
+        RETURN recorded;
+    END IF;
+    -- CUT: without a caller who waits, an event must be older than the call whether or not the clocks agree.
+    IF last_at IS NULL AND NOT request @> '{"is_awaited": true}' THEN
+        last_at := CASE WHEN called_at > sent_at THEN '-infinity'
+                        ELSE called_at + least(statement_timestamp() - sent_at, '0') END;
     END IF;
     BEGIN
-        of_type := convert_from(decode(erasure->>'type', 'hex'), 'UTF8');
-        of_id := convert_from(decode(erasure->>'id', 'hex'), 'UTF8');
+        of_type := convert_from(decode(request->>'type', 'hex'), 'UTF8');
+        of_id := convert_from(decode(request->>'id', 'hex'), 'UTF8');
     EXCEPTION WHEN untranslatable_character THEN
-        RETURN '[]';
+        NULL;  -- No event has that name.
     END;
-    -- A clock may have been set, but all events before one that the sidecar has erased are older than its call (TURN).
-    known := (SELECT max(e.n) FROM outbox.source_event e
-              WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
-                AND e.aggregate_type = of_type AND e.aggregate_id = of_id);
     WITH gone AS (
         DELETE FROM outbox.source_event e
         WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
           AND e.aggregate_type = of_type AND e.aggregate_id = of_id
-          AND (e.created_at <= called_at OR e.n <= known)
-        RETURNING e.n, e.xid, e.event_id)
-    SELECT coalesce(jsonb_agg(r.event_id), '[]') INTO ids
-    FROM (SELECT g.event_id FROM gone g
-          WHERE pg_visible_in_snapshot(g.xid, c.seen) OR g.n <= c.after AND pg_visible_in_snapshot(g.xid, c.upto)
-          ORDER BY g.n DESC LIMIT 10) r;
-    RETURN ids;
+          AND e.n <= last_n AND e.created_at <= coalesce(last_at, 'infinity')
+        RETURNING e.created_at)
+    SELECT coalesce(last_at, greatest(max(g.created_at), clock_timestamp())) INTO last_at FROM gone g;
+    recorded := request - 'sent' - 'is_awaited'
+        || jsonb_build_object('cut', jsonb_build_object('n', last_n, 'at', last_at));
+    INSERT INTO outbox.source_erasure
+    SELECT coalesce(max(s.n), 0) + 1, (request->>'call')::uuid, recorded FROM outbox.source_erasure s;
+    RETURN recorded;
 END $$;
-COMMENT ON FUNCTION outbox.source_erase(jsonb, outbox.source_receipt) IS
-'part of outbox.source_read(): removes the events of an erased aggregate';
+COMMENT ON FUNCTION outbox.source_erase(jsonb) IS
+'part of outbox.source_read(): removes the events of an erased aggregate, once for each call';
 
 -- ERASE: the answer has the request's erasures, or else those on record that the sidecar has not seen.
-CREATE OR REPLACE FUNCTION outbox.source_erasures(request jsonb, c outbox.source_receipt, is_valid boolean)
+CREATE OR REPLACE FUNCTION outbox.source_erasures(request jsonb, is_valid boolean)
 RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     seen bigint := CASE WHEN is_valid THEN coalesce((request->>'erased')::bigint, 0) ELSE 0 END;
@@ -271,15 +271,14 @@ BEGIN
     IF NOT is_valid AND request->'erase' IS NOT NULL THEN
         RETURN '{"erase_again": true}';
     ELSIF request->'erase' <> '[]' THEN
-        SELECT jsonb_agg(e || jsonb_build_object('ids', outbox.source_erase(e, c))) INTO erasures
-        FROM jsonb_array_elements(request->'erase') e;
+        SELECT jsonb_agg(outbox.source_erase(e)) INTO erasures FROM jsonb_array_elements(request->'erase') e;
     ELSE
         SELECT jsonb_agg(s.erasure), coalesce(max(s.n), seen) INTO erasures, seen
         FROM (SELECT * FROM outbox.source_erasure r WHERE r.n > seen ORDER BY r.n LIMIT 100) s;
     END IF;
     RETURN jsonb_strip_nulls(jsonb_build_object('erasures', erasures, 'erased', nullif(seen, 0)));
 END $$;
-COMMENT ON FUNCTION outbox.source_erasures(jsonb, outbox.source_receipt, boolean) IS
+COMMENT ON FUNCTION outbox.source_erasures(jsonb, boolean) IS
 'part of outbox.source_read(): exchanges erasures with the sidecar';
 
 -- The settings keep the plans independent of the statistics. A call that trims returns no events, so that it holds
@@ -329,7 +328,7 @@ BEGIN
         c := outbox.source_rewind(c);
         sweep := NULL;
     END IF;
-    said := said || jsonb_build_object('rereads', c.seen IS NULL) || outbox.source_erasures(request, c, is_valid);
+    said := said || jsonb_build_object('rereads', c.seen IS NULL) || outbox.source_erasures(request, is_valid);
     -- No event is read until both sides have the same erasures.
     IF coalesce(said->'erasures', said->'erase_again') IS NOT NULL THEN
         max_rows := 0;

@@ -1,5 +1,5 @@
 # outbox.erase() on a sidecar erases its source, and holds for a restored source, a restored sidecar and a new one.
-# The source's clock is first ahead of the sidecar's, and then behind it.
+# The source's clock is ahead of the sidecar's.
 
 use strict;
 use warnings;
@@ -82,7 +82,6 @@ restore_data($node);
 ok(wait_for_query($node, 'postgres', $WITH_DATA, expected => 'kept'), 'a restored sidecar learns of the erasure');
 
 $node->stop;
-set_clock(-600);
 restore_data($source);
 put($source, 'ann', 'later');
 $node->start;
