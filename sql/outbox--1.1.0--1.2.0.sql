@@ -4531,7 +4531,7 @@ COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
-COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source has erased, in case it is restored';
+COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
 CREATE FUNCTION outbox.erased_from(source text)
 RETURNS TABLE (aggregate_type text, aggregate_id text, "position" bigint, unix_us bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -4553,7 +4553,7 @@ COMMENT ON FUNCTION outbox.erased_from(text) IS
 'for a replay from this kind of source: the position and the time up to which it leaves an aggregate''s events out';
 CREATE FUNCTION outbox.erase_events(step jsonb)
 RETURNS TABLE ("position" bigint, event_id uuid, aggregate_type text, aggregate_id text, event_type text, subject text,
-               has_data boolean, is_open boolean)
+               created_at timestamptz, has_data boolean, is_open boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     keys bigint[];
@@ -4562,7 +4562,7 @@ BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     keys := outbox.aggregate_keys(step->>'type', step->>'id');
     RETURN QUERY
-        SELECT l.position, l.event_id, l.aggregate_type, l.aggregate_id, l.event_type, l.subject,
+        SELECT l.position, l.event_id, l.aggregate_type, l.aggregate_id, l.event_type, l.subject, l.created_at,
                l.refusal IS DISTINCT FROM 'erased',
                coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL)
         FROM outbox.log l LEFT JOIN LATERAL (SELECT * FROM outbox.delivery d WHERE d.position = l.position LIMIT 1) d
@@ -4766,7 +4766,12 @@ BEGIN
     IF step ? 'data' THEN
         RETURN outbox.erase_data(step);
     END IF;
-    UPDATE outbox.erasures e SET call = (step->>'call')::uuid, at_source = false, source_cut = NULL
+    -- CUT: until the source offers a better one, it is a time that its clock has shown before the call. Without
+    -- a cursor, it is when the last event arrived here.
+    UPDATE outbox.erasures e
+    SET call = (step->>'call')::uuid, at_source = false, source_cut = jsonb_build_object('at', coalesce(
+        (SELECT (b.progress->'cursor'->>'at')::timestamptz FROM outbox.bridge_source b),
+        (SELECT max(v.created_at) FROM outbox.erase_events(step) v), '-infinity'))
     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
     RETURN '{}';
 END $$;
@@ -4793,12 +4798,12 @@ BEGIN
         SELECT jsonb_build_object(
             'type', encode(convert_to(e.aggregate_type, 'UTF8'), 'hex'),
             'id', encode(convert_to(e.aggregate_id, 'UTF8'), 'hex'),
-            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'cut', e.source_cut,
-            'at', e.erased_at, 'sent', clock_timestamp(), 'is_awaited', e.is_awaited,
+            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
+            'sent', clock_timestamp(), 'cut', CASE WHEN NOT e.asks THEN e.source_cut END,
             'position', greatest(e.position, (
                 SELECT max(l.position) FROM outbox.erase_events(jsonb_build_object(
-                    'type', e.aggregate_type, 'id', e.aggregate_id, 'position', 9e18::bigint)) l WHERE e.is_awaited)))
-        FROM (SELECT *, u.source_cut IS NULL AND outbox.erase_is_awaited(u.aggregate_type, u.aggregate_id) AS is_awaited
+                    'type', e.aggregate_type, 'id', e.aggregate_id, 'position', 9e18::bigint)) l WHERE e.asks)))
+        FROM (SELECT *, NOT u.source_cut ? 'n' AND outbox.erase_is_awaited(u.aggregate_type, u.aggregate_id) AS asks
               FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
@@ -4811,11 +4816,20 @@ BEGIN
     UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
     FOR e IN
         SELECT convert_from(decode(x.type, 'hex'), 'UTF8') AS type, convert_from(decode(x.id, 'hex'), 'UTF8') AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut,
+               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.sent, x.call, x.cut, x.is_offer,
                least(x.position, coalesce(pg_sequence_last_value('outbox.position'), 0)) AS position
         FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, position bigint)
+            x (type text, id text, by text, at timestamptz, sent timestamptz, call uuid, cut jsonb, is_offer boolean,
+               position bigint)
     LOOP
+        IF e.is_offer THEN
+            -- CUT: if the caller still waits, the source has made its offer during the call.
+            CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
+        ELSE
+            -- The position may be another sidecar's, and this one may have used it for a later event of its own.
+            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
+                                             WHERE v.created_at > e.sent));
+        END IF;
         IF NOT EXISTS (SELECT FROM outbox.erasures r WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id
                        AND r.position >= e.position AND r.erased_at >= e.at) THEN
             PERFORM outbox.erase_record(to_jsonb(e));
@@ -4823,7 +4837,7 @@ BEGIN
             PERFORM outbox.erase_data(to_jsonb(e)) WHERE NOT outbox.erase_is_awaited(e.type, e.id);
         END IF;
         -- The answer to one call does not confirm another.
-        UPDATE outbox.erasures r SET at_source = true, call = e.call, source_cut = e.cut
+        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, call = e.call, source_cut = e.cut
         WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND (r.at_source OR r.call = e.call);
     END LOOP;
 END $$;
@@ -4964,9 +4978,12 @@ BEGIN
         PERFORM pg_advisory_xact_lock_shared(outbox.erase_lock_key(step->>'type', step->>'id'));
         PERFORM outbox.erase_commit(step);
         -- A quiet bridge makes a new request every 10 seconds.
-        step := step || jsonb_build_object('at_source', EXISTS (SELECT FROM outbox.bridge_source) AND 0 = outbox.erase_wait(
-            'SELECT count(*) FROM outbox.erasures e, outbox.bridge_source
-             WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s'));
+        IF EXISTS (SELECT FROM outbox.bridge_source) THEN
+            step := step || jsonb_build_object('at_source', 0 = outbox.erase_wait(
+                'SELECT count(*) FROM outbox.erasures e
+                 WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
+                step, '30 s'));
+        END IF;
         RAISE SQLSTATE 'OBXUL';
     EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
         NULL;  -- The rollback releases the lock, as that of a cancel does.
@@ -4993,14 +5010,16 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
         'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
         'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
-        -- A database that was promoted or restored may have forgotten events, and does not know when.
+        -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
+        -- have had a predecessor.
         'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
                           FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
                                 UNION ALL SELECT r.at FROM outbox.resets r
                                 -- The copies from such a replay may never have been in the log.
                                 UNION ALL SELECT 'epoch' FROM outbox.replay_job j
                                           WHERE j.source NOT IN ('log', 'verify')
-                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1) removals (t)))
+                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1
+                                          OR EXISTS (SELECT FROM outbox.bridge_source)) removals (t)))
 $$;
 COMMENT ON FUNCTION outbox.erase_start IS 'part of outbox.erase(): describes the call to its other parts';
 CREATE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
@@ -5059,7 +5078,8 @@ BEGIN
             ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
-            ('source', EXISTS (SELECT FROM outbox.bridge_source), NULL, CASE WHEN step->'at_source' = 'true' THEN 0 END,
+            ('source', step ? 'at_source' OR EXISTS (SELECT FROM outbox.bridge_source), NULL,
+             CASE WHEN step->'at_source' = 'true' THEN 0 END,
              CASE WHEN dry_run THEN 'a dry run does not ask the source'
                   ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
         ) r (place, applies, erased, remaining, detail)
@@ -5074,7 +5094,7 @@ published, and deletes their messages from the streams. A rollback does not undo
 It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try
 to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
 
-It waits 5 seconds for transactions that have enqueued, and reports any that stay open.
+It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
 A message is proven to be this database''s in these cases:
 

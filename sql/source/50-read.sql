@@ -219,13 +219,11 @@ COMMENT ON FUNCTION outbox.source_trim(outbox.source_receipt, interval, bigint[]
 'part of outbox.source_read(): removes finished events, old receipts, unused locks and expired entries of the inbox';
 
 -- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
--- Returns the record. Its cut is the last number and time that were erased, both of this database. A restored copy
--- needs both, because it draws the numbers again.
+-- A cut is the last number and time to erase, both of this database. A restored copy needs both, because it draws
+-- the numbers again. CUT: a request without one gets an offer and changes nothing, for its caller may be gone by now.
 CREATE OR REPLACE FUNCTION outbox.source_erase(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     recorded jsonb := (SELECT s.erasure FROM outbox.source_erasure s WHERE s.call = (request->>'call')::uuid);
-    called_at timestamptz := request->>'at';
-    sent_at timestamptz := request->>'sent';
     last_n bigint := coalesce((request->'cut'->>'n')::bigint, (SELECT s.last_value FROM outbox.source_number s));
     last_at timestamptz := request->'cut'->>'at';
     of_type text;
@@ -234,32 +232,28 @@ BEGIN
     IF recorded IS NOT NULL THEN
         RETURN recorded;
     END IF;
-    -- CUT: without a caller who waits, an event must be older than the call whether or not the clocks agree.
-    IF last_at IS NULL AND NOT request @> '{"is_awaited": true}' THEN
-        last_at := CASE WHEN called_at > sent_at THEN '-infinity'
-                        ELSE called_at + least(statement_timestamp() - sent_at, '0') END;
-    END IF;
     BEGIN
         of_type := convert_from(decode(request->>'type', 'hex'), 'UTF8');
         of_id := convert_from(decode(request->>'id', 'hex'), 'UTF8');
     EXCEPTION WHEN untranslatable_character THEN
         NULL;  -- No event has that name.
     END;
-    WITH gone AS (
-        DELETE FROM outbox.source_event e
+    IF last_at IS NULL THEN
+        SELECT greatest(max(e.created_at), clock_timestamp()) INTO last_at FROM outbox.source_event e
         WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
-          AND e.aggregate_type = of_type AND e.aggregate_id = of_id
-          AND e.n <= last_n AND e.created_at <= coalesce(last_at, 'infinity')
-        RETURNING e.created_at)
-    SELECT coalesce(last_at, greatest(max(g.created_at), clock_timestamp())) INTO last_at FROM gone g;
-    recorded := request - 'sent' - 'is_awaited'
-        || jsonb_build_object('cut', jsonb_build_object('n', last_n, 'at', last_at));
+          AND e.aggregate_type = of_type AND e.aggregate_id = of_id;
+        RETURN request || jsonb_build_object('is_offer', true, 'cut', jsonb_build_object('n', last_n, 'at', last_at));
+    END IF;
+    DELETE FROM outbox.source_event e
+    WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
+      AND e.aggregate_type = of_type AND e.aggregate_id = of_id AND e.n <= last_n AND e.created_at <= last_at;
+    recorded := request || jsonb_build_object('cut', jsonb_build_object('n', last_n, 'at', last_at));
     INSERT INTO outbox.source_erasure
     SELECT coalesce(max(s.n), 0) + 1, (request->>'call')::uuid, recorded FROM outbox.source_erasure s;
     RETURN recorded;
 END $$;
 COMMENT ON FUNCTION outbox.source_erase(jsonb) IS
-'part of outbox.source_read(): removes the events of an erased aggregate, once for each call';
+'part of outbox.source_read(): offers a cut, or removes an aggregate''s events up to one, once for each call';
 
 -- ERASE: the answer has the request's erasures, or else those on record that the sidecar has not seen.
 CREATE OR REPLACE FUNCTION outbox.source_erasures(request jsonb, is_valid boolean)

@@ -90,11 +90,25 @@ ok(wait_logged($node, 'postgres', 'first kept later'), 'the reread adds only the
 
 $node->safe_psql('postgres', 'SELECT outbox.unbridge(); CREATE DATABASE next');
 $node->safe_psql('next', 'CREATE EXTENSION outbox');
+$node->safe_psql('next', q{SELECT outbox.enqueue('order', 'ann', 'own', '{}')});
 wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
 end_lease($source);
 bridge_to($node, 'next', $source);
-ok(wait_logged($node, 'next', 'kept later'), 'a new sidecar gets no erased event');
+ok(wait_logged($node, 'next', 'own kept later'), 'a new sidecar gets no erased event');
 is($node->safe_psql('next', 'SELECT aggregate_id, at_source FROM outbox.erasures'), 'ann|t', 'and has the record');
+is($node->safe_psql('next', $WITH_DATA), 'own kept later', 'which leaves a later event of its own alone');
+
+$node->append_conf('postgresql.conf', "outbox.envelope = 'bare'\noutbox.subject_template = 'outbox.{aggregate_type}.{event_path}'");
+$node->restart;
+put($source, 'eve', 'trimmed');
+bridge_to($node, 'next', $source, '0');
+wait_source($source, '') or die 'not trimmed';
+$node->safe_psql('next', 'SELECT outbox.unbridge()');
+wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
+end_lease($source);
+bridge_to($node, 'postgres', $source);
+like($node->safe_psql('postgres', q{SELECT remaining, detail FROM outbox.erase('order', 'eve') WHERE place = 'stream OUTBOX'}),
+	qr/^\|messages that name no aggregate/, 'a bare message of another sidecar is reported');
 
 check_no_crash($node);
 done_testing();

@@ -55,6 +55,12 @@ sub begin_erase
 	return $call;
 }
 
+sub cancel
+{
+	sql(q{SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query ~ '^SELECT place'});
+	return $_[0]->finish;
+}
+
 sub erase_while_shut_out
 {
 	my $call = begin_erase(@_);
@@ -100,7 +106,7 @@ sub wait_for_lock
 	  || die "nobody waits for $_[0]";
 }
 
-put($source, $_, 'first') foreach qw(late lost open step twice restored);
+put($source, $_, 'first') foreach qw(late lost open gone stale unbridged step twice restored);
 $source->stop;
 system('cp', '-a', $source->data_dir, $source->data_dir . '.copy') == 0 or die 'cp';
 $source->start;
@@ -134,15 +140,35 @@ is(kept('open'), 'open|open', 'the event of a transaction that outlasts the call
 # The caller has given up when the source hears of it, and the request is three seconds on its way.
 shut_out();
 put($source, 'gone', 'unread');
-my $call = begin_erase('gone');
-sql(q{SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query ~ '^SELECT place'});
-$call->finish;
+cancel(begin_erase('gone'));
 put($source, 'gone', 'later');
 $source->safe_psql('postgres', 'ALTER SYSTEM SET post_auth_delay = 3');
-$source->restart;
+$source->stop;
+$source->start;
 let_in();
-is(kept('gone'), 'later|later', 'a cancelled call takes the events from before it, and no later one');
+is(kept('gone'), 'unread later|first unread later', 'a cancelled call erases the source only as far as its last contact');
 $source->safe_psql('postgres', 'ALTER SYSTEM RESET post_auth_delay');
+$source->reload;
+
+# The request was made while the caller waited, and the source runs it afterwards.
+my $release = hold('LOCK outbox.source_receipt');
+wait_for_lock('source_receipt');
+my $call = begin_erase('stale');
+$source->safe_psql('postgres', q{SELECT pg_terminate_backend(pid, 2000) FROM pg_stat_activity WHERE usename = 'sidecar'});
+wait_for_lock('source_receipt');
+cancel($call);
+put($source, 'stale', 'later');
+$release->();
+is(kept('stale'), 'later|first later', 'a request that outlives its caller takes no later event');
+
+shut_out();
+$call = begin_erase('unbridged');
+sql('SELECT outbox.unbridge()');
+$call->finish;
+is($result, "log|1|0\nsource||\n", 'a bridge that is removed during the call has confirmed nothing');
+let_in();
+bridge_to($node, 'postgres', $source);
+is(kept('unbridged'), '|', '... and the next one erases the source');
 
 shut_out();
 $source->stop;
@@ -172,7 +198,7 @@ is(kept('twice'), '|', 'the sidecar\'s clock was set back: a second call erases 
 sql('SELECT outbox.unbridge()');
 bridge_to($node, 'postgres', $source);
 catch_up();
-is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_erasure'), 8, 'the source records a call once, in whichever time zone');
+is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_erasure'), 10, 'the source records a call once, in whichever time zone');
 
 $_->stop foreach $node, $source;
 my $data = $source->data_dir;
