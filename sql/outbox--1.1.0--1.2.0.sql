@@ -4767,11 +4767,11 @@ BEGIN
         RETURN outbox.erase_data(step);
     END IF;
     -- CUT: until the source offers a better one, it is a time that its clock has shown before the call. Without
-    -- a cursor, it is when the last event arrived here.
+    -- a cursor, it is when the last event arrived here. An earlier call's cut still holds.
     UPDATE outbox.erasures e
-    SET call = (step->>'call')::uuid, at_source = false, source_cut = jsonb_build_object('at', coalesce(
+    SET call = (step->>'call')::uuid, at_source = false, source_cut = jsonb_build_object('at', greatest(coalesce(
         (SELECT (b.progress->'cursor'->>'at')::timestamptz FROM outbox.bridge_source b),
-        (SELECT max(v.created_at) FROM outbox.erase_events(step) v), '-infinity'))
+        (SELECT max(v.created_at) FROM outbox.erase_events(step) v), '-infinity'), (e.source_cut->>'at')::timestamptz))
     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
     RETURN '{}';
 END $$;
@@ -4799,12 +4799,9 @@ BEGIN
             'type', encode(convert_to(e.aggregate_type, 'UTF8'), 'hex'),
             'id', encode(convert_to(e.aggregate_id, 'UTF8'), 'hex'),
             'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
-            'sent', clock_timestamp(), 'cut', CASE WHEN NOT e.asks THEN e.source_cut END,
-            'position', greatest(e.position, (
-                SELECT max(l.position) FROM outbox.erase_events(jsonb_build_object(
-                    'type', e.aggregate_type, 'id', e.aggregate_id, 'position', 9e18::bigint)) l WHERE e.asks)))
-        FROM (SELECT *, NOT u.source_cut ? 'n' AND outbox.erase_is_awaited(u.aggregate_type, u.aggregate_id) AS asks
-              FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
+            'cut', CASE WHEN e.source_cut ? 'n' OR NOT outbox.erase_is_awaited(e.aggregate_type, e.aggregate_id)
+                        THEN e.source_cut END)
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
 'for the bridge''s worker: the erasures that the source has not confirmed';
@@ -4816,29 +4813,34 @@ BEGIN
     UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
     FOR e IN
         SELECT convert_from(decode(x.type, 'hex'), 'UTF8') AS type, convert_from(decode(x.id, 'hex'), 'UTF8') AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.sent, x.call, x.cut, x.is_offer,
-               least(x.position, coalesce(pg_sequence_last_value('outbox.position'), 0)) AS position
+               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
+               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position
         FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, sent timestamptz, call uuid, cut jsonb, is_offer boolean,
-               position bigint)
+            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
     LOOP
         IF e.is_offer THEN
-            -- CUT: if the caller still waits, the source has made its offer during the call.
+            -- CUT: if the caller still waits, the source has made its offer during the call. The erasure includes
+            -- the events that have arrived meanwhile. No more arrive until the source has confirmed it.
             CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
-        ELSE
-            -- The position may be another sidecar's, and this one may have used it for a later event of its own.
-            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
-                                             WHERE v.created_at > e.sent));
-        END IF;
-        IF NOT EXISTS (SELECT FROM outbox.erasures r WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id
-                       AND r.position >= e.position AND r.erased_at >= e.at) THEN
             PERFORM outbox.erase_record(to_jsonb(e));
-            -- A caller does this itself, and counts the events.
-            PERFORM outbox.erase_data(to_jsonb(e)) WHERE NOT outbox.erase_is_awaited(e.type, e.id);
+            e.cut := e.cut || jsonb_build_object('arrived', clock_timestamp());
+        ELSIF NOT EXISTS (SELECT FROM outbox.erasures r
+                          WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at >= e.at) THEN
+            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
+                                             WHERE v.created_at > greatest(e.at, (e.cut->>'arrived')::timestamptz)));
+            PERFORM outbox.erase_record(to_jsonb(e));
+            UPDATE outbox.erasures r SET at_source = false, call = e.call
+            WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.at_source;
         END IF;
         -- The answer to one call does not confirm another.
-        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, call = e.call, source_cut = e.cut
-        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND (r.at_source OR r.call = e.call);
+        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, source_cut = e.cut
+        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.call = e.call AND NOT r.at_source
+        RETURNING r.position INTO e.position;
+        -- A caller removes the data itself, and counts the events.
+        IF FOUND AND NOT outbox.erase_is_awaited(e.type, e.id)
+            AND EXISTS (SELECT FROM outbox.erase_events(to_jsonb(e)) v WHERE v.has_data) THEN
+            PERFORM outbox.erase_data(to_jsonb(e));
+        END IF;
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS 'for the bridge''s worker: takes the erasures of a source''s answer';

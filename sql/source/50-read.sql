@@ -247,7 +247,7 @@ BEGIN
     DELETE FROM outbox.source_event e
     WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
       AND e.aggregate_type = of_type AND e.aggregate_id = of_id AND e.n <= last_n AND e.created_at <= last_at;
-    recorded := request || jsonb_build_object('cut', jsonb_build_object('n', last_n, 'at', last_at));
+    recorded := jsonb_set(request, '{cut, n}', to_jsonb(last_n));
     INSERT INTO outbox.source_erasure
     SELECT coalesce(max(s.n), 0) + 1, (request->>'call')::uuid, recorded FROM outbox.source_erasure s;
     RETURN recorded;

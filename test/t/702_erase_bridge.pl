@@ -98,15 +98,33 @@ ok(wait_logged($node, 'next', 'own kept later'), 'a new sidecar gets no erased e
 is($node->safe_psql('next', 'SELECT aggregate_id, at_source FROM outbox.erasures'), 'ann|t', 'and has the record');
 is($node->safe_psql('next', $WITH_DATA), 'own kept later', 'which leaves a later event of its own alone');
 
+# The sidecars take turns, and the one that erases has the lower positions.
+sub hand_over
+{
+	my ($from, $to) = @_;
+
+	$node->safe_psql($from, 'SELECT outbox.unbridge()');
+	wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
+	end_lease($source);
+	return bridge_to($node, $to, $source);
+}
+
+put($source, 'dan', 'ahead');
+wait_logged($node, 'next', 'own kept later ahead') or die 'not read';
+$node->safe_psql('postgres', q{SELECT outbox.erase('order', 'dan')});
+put($source, 'dan', 'after');
+wait_logged($node, 'next', 'own kept later ahead after') or die 'not read';
+hand_over('next', 'postgres');
+wait_for_query($node, 'postgres', 'SELECT bool_and(at_source) FROM outbox.erasures') or die 'not confirmed';
+hand_over('postgres', 'next');
+ok(wait_for_query($node, 'next', $WITH_DATA, expected => 'own kept later after'), 'another sidecar erases what it had read before the call');
+
 $node->append_conf('postgresql.conf', "outbox.envelope = 'bare'\noutbox.subject_template = 'outbox.{aggregate_type}.{event_path}'");
 $node->restart;
 put($source, 'eve', 'trimmed');
 bridge_to($node, 'next', $source, '0');
 wait_source($source, '') or die 'not trimmed';
-$node->safe_psql('next', 'SELECT outbox.unbridge()');
-wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
-end_lease($source);
-bridge_to($node, 'postgres', $source);
+hand_over('next', 'postgres');
 like($node->safe_psql('postgres', q{SELECT remaining, detail FROM outbox.erase('order', 'eve') WHERE place = 'stream OUTBOX'}),
 	qr/^\|messages that name no aggregate/, 'a bare message of another sidecar is reported');
 

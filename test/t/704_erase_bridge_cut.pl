@@ -107,10 +107,13 @@ sub wait_for_lock
 }
 
 put($source, $_, 'first') foreach qw(late lost open gone stale unbridged step twice restored);
+put($source, 'again', 'unread');
 $source->stop;
 system('cp', '-a', $source->data_dir, $source->data_dir . '.copy') == 0 or die 'cp';
 $source->start;
+shut_out();
 bridge_to($node, 'postgres', $source);
+erase_while_shut_out('again');
 catch_up();
 
 # An event from before the call reaches the log after the record. With "lost", the source's answer reaches nobody.
@@ -146,7 +149,7 @@ $source->safe_psql('postgres', 'ALTER SYSTEM SET post_auth_delay = 3');
 $source->stop;
 $source->start;
 let_in();
-is(kept('gone'), 'unread later|first unread later', 'a cancelled call erases the source only as far as its last contact');
+is(kept('gone'), 'unread later|unread later', 'a cancelled call erases the source only as far as its last contact');
 $source->safe_psql('postgres', 'ALTER SYSTEM RESET post_auth_delay');
 $source->reload;
 
@@ -159,7 +162,7 @@ wait_for_lock('source_receipt');
 cancel($call);
 put($source, 'stale', 'later');
 $release->();
-is(kept('stale'), 'later|first later', 'a request that outlives its caller takes no later event');
+is(kept('stale'), 'later|later', 'a request that outlives its caller takes no later event');
 
 shut_out();
 $call = begin_erase('unbridged');
@@ -198,14 +201,19 @@ is(kept('twice'), '|', 'the sidecar\'s clock was set back: a second call erases 
 sql('SELECT outbox.unbridge()');
 bridge_to($node, 'postgres', $source);
 catch_up();
-is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_erasure'), 10, 'the source records a call once, in whichever time zone');
+is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_erasure'), 11, 'the source records a call once, in whichever time zone');
 
+# Without a cursor, a second call knows only of events that have arrived.
+sql('SELECT outbox.unbridge()');
+sql(q{SELECT outbox.erase('order', 'again')});
 $_->stop foreach $node, $source;
 my $data = $source->data_dir;
 rename($data, "$data.old") and rename("$data.copy", $data) or die "rename: $!";
 $source->start;
 put($source, 'restored', 'later');
 $node->start;
+bridge_to($node, 'postgres', $source);
+is(kept('again'), '|', 'a second call without a bridge does not undo the first one');
 is(kept('restored'), 'later|later', 'a restored source is erased as far as before, although it uses the numbers again');
 
 check_no_crash($node);
