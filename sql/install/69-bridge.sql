@@ -20,6 +20,13 @@ COMMENT ON TABLE outbox.bridge_source IS
 'the source of outbox.bridge() and the cursor there, which commits with the events; see outbox.bridge_status';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_source', '');
 
+CREATE TABLE outbox.removed_bridge (
+    removed_at timestamptz NOT NULL,
+    cursor_at  timestamptz  -- by the source's clock
+);
+COMMENT ON TABLE outbox.removed_bridge IS 'the calls of outbox.unbridge(), which tell outbox.erase() of a source';
+SELECT pg_catalog.pg_extension_config_dump('outbox.removed_bridge', '');
+
 CREATE FUNCTION outbox.check_conninfo(conninfo text) RETURNS void
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_check_conninfo';
 COMMENT ON FUNCTION outbox.check_conninfo(text) IS
@@ -71,7 +78,8 @@ A second call changes these two, and keeps the cursor';
 
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    DELETE FROM outbox.bridge_source;
+    WITH removed AS (DELETE FROM outbox.bridge_source b RETURNING b.progress)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp(), (r.progress->'cursor'->>'at')::timestamptz FROM removed r;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
@@ -267,4 +275,4 @@ VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_request,
     bridge_answer, bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance,
-    bridge_findings}'::name[]), '1.2.0';
+    bridge_findings, removed_bridge}'::name[]), '1.2.0';

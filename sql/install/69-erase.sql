@@ -298,12 +298,13 @@ BEGIN
     IF step ? 'data' THEN
         RETURN outbox.erase_data(step);
     END IF;
-    -- CUT: until the source offers a better one, it is a time that its clock has shown before the call. Without
-    -- a cursor, it is when the last event arrived here. An earlier call's cut still holds.
+    -- CUT: until the source offers a better one, it is a time that its clock has shown before the call.
+    -- An earlier call's cut still holds.
     UPDATE outbox.erasures e
     SET call = (step->>'call')::uuid, at_source = false, source_cut = jsonb_build_object('at', greatest(coalesce(
         (SELECT (b.progress->'cursor'->>'at')::timestamptz FROM outbox.bridge_source b),
-        (SELECT max(v.created_at) FROM outbox.erase_events(step) v), '-infinity'), (e.source_cut->>'at')::timestamptz))
+        (SELECT r.cursor_at FROM outbox.removed_bridge r WHERE r.cursor_at IS NOT NULL ORDER BY r.removed_at DESC LIMIT 1),
+        '-infinity'), (e.source_cut->>'at')::timestamptz))
     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
     RETURN '{}';
 END $$;
@@ -574,6 +575,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
                           FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
                                 UNION ALL SELECT r.at FROM outbox.resets r
+                                UNION ALL SELECT b.removed_at FROM outbox.removed_bridge b
                                 -- The copies from such a replay may never have been in the log.
                                 UNION ALL SELECT 'epoch' FROM outbox.replay_job j
                                           WHERE j.source NOT IN ('log', 'verify')
@@ -592,6 +594,7 @@ DECLARE
     done jsonb;
     late jsonb := '{"events": 0, "parked": 0}';
     unproven bigint;
+    is_bridged boolean;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
     -- Retention removes no range until the transaction ends.
@@ -621,6 +624,7 @@ BEGIN
                                  WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
         unproven := NULL;
     END IF;
+    is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
     RETURN QUERY
         SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
@@ -638,9 +642,10 @@ BEGIN
             ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
-            ('source', step ? 'at_source' OR EXISTS (SELECT FROM outbox.bridge_source), NULL,
+            ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
              CASE WHEN step->'at_source' = 'true' THEN 0 END,
-             CASE WHEN dry_run THEN 'a dry run does not ask the source'
+             CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
+                  WHEN dry_run THEN 'a dry run does not ask the source'
                   ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
         ) r (place, applies, erased, remaining, detail)
         WHERE r.applies

@@ -128,5 +128,22 @@ hand_over('next', 'postgres');
 like($node->safe_psql('postgres', q{SELECT remaining, detail FROM outbox.erase('order', 'eve') WHERE place = 'stream OUTBOX'}),
 	qr/^\|messages that name no aggregate/, 'a bare message of another sidecar is reported');
 
+# The sidecar's clock is ahead of the source's.
+$source->stop;
+set_clock(-600);
+start($source);
+put($source, 'fay', 'read');
+wait_for_query($node, 'postgres', q{SELECT count(*) = 1 FROM outbox.events WHERE aggregate_id = 'fay'}) or die 'not read';
+$node->safe_psql('postgres', 'SELECT outbox.unbridge()');
+like(
+	$node->safe_psql('postgres', q{SELECT place, remaining, detail FROM outbox.erase('order', 'fay') WHERE place ~ '^s'}),
+	qr/^stream OUTBOX\|\|messages that name no aggregate.*\nsource\|\|the bridge is removed/,
+	'without its bridge, a sidecar still reports that message, and the source');
+put($source, 'fay', 'then');
+bridge_to($node, 'postgres', $source);
+wait_for_query($node, 'postgres', 'SELECT bool_and(at_source) FROM outbox.erasures') or die 'not confirmed';
+is(source_sql($source, 'owner', q{SELECT event_type FROM outbox.source_event WHERE aggregate_id = 'fay'}),
+	'then', 'the next bridge erases the source as far as the last one had read');
+
 check_no_crash($node);
 done_testing();

@@ -203,7 +203,6 @@ bridge_to($node, 'postgres', $source);
 catch_up();
 is(source_sql($source, 'owner', 'SELECT count(*) FROM outbox.source_erasure'), 11, 'the source records a call once, in whichever time zone');
 
-# Without a cursor, a second call knows only of events that have arrived.
 sql('SELECT outbox.unbridge()');
 sql(q{SELECT outbox.erase('order', 'again')});
 $_->stop foreach $node, $source;
