@@ -4224,7 +4224,8 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge(text, interval) IS
 'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
 `conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
-A second call changes these two, and keeps the cursor';
+A second call changes these two, and keeps the cursor.
+Give another source a new sidecar, because the calls of outbox.erase() that this one has recorded would apply to it too';
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     WITH removed AS (DELETE FROM outbox.bridge_source b RETURNING b.progress)
@@ -4814,13 +4815,15 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
 'for the bridge''s worker: the erasures that the source has not confirmed';
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     e record;
 BEGIN
     UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
     FOR e IN
-        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') AS type, convert_from(decode(x.id, 'hex'), 'UTF8') AS id,
+        -- convert_from() gives the collation "C", with which the primary key is of no use.
+        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
+               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
                convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
                coalesce(pg_sequence_last_value('outbox.position'), 0) AS position
         FROM jsonb_to_recordset(answer->'erasures')
@@ -5110,11 +5113,16 @@ to erase. `remaining` is null if it is unknown, and `detail` says why it is not 
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
+The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+
+A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
+recognizes them by `created_at`, or else by `occurred_at`.
+
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and outbox.verify() would count it as a copy.
 - This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
-- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must be a sidecar or have the
+- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must have a bridge or the
   setting outbox.cloudevents_source.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of

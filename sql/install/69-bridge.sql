@@ -74,7 +74,8 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge(text, interval) IS
 'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
 `conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
-A second call changes these two, and keeps the cursor';
+A second call changes these two, and keeps the cursor.
+Give another source a new sidecar, because the calls of outbox.erase() that this one has recorded would apply to it too';
 
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

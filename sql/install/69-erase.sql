@@ -349,13 +349,15 @@ COMMENT ON FUNCTION outbox.bridge_erasures() IS
 -- An erasure is new if another sidecar has made it, or this one before it was restored. Positions mean nothing then,
 -- so it takes the events that had arrived by the time of its offer.
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     e record;
 BEGIN
     UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
     FOR e IN
-        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') AS type, convert_from(decode(x.id, 'hex'), 'UTF8') AS id,
+        -- convert_from() gives the collation "C", with which the primary key is of no use.
+        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
+               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
                convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
                coalesce(pg_sequence_last_value('outbox.position'), 0) AS position
         FROM jsonb_to_recordset(answer->'erasures')
@@ -661,11 +663,16 @@ to erase. `remaining` is null if it is unknown, and `detail` says why it is not 
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
+The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+
+A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
+recognizes them by `created_at`, or else by `occurred_at`.
+
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and outbox.verify() would count it as a copy.
 - This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
-- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must be a sidecar or have the
+- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must have a bridge or the
   setting outbox.cloudevents_source.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of

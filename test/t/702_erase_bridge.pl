@@ -145,5 +145,16 @@ wait_for_query($node, 'postgres', 'SELECT bool_and(at_source) FROM outbox.erasur
 is(source_sql($source, 'owner', q{SELECT event_type FROM outbox.source_event WHERE aggregate_id = 'fay'}),
 	'then', 'the next bridge erases the source as far as the last one had read');
 
+my $rows_read = $node->safe_psql(
+	'next', q{
+	BEGIN;
+	SELECT FROM outbox.bridge_erased((
+		SELECT jsonb_build_object('erasures', jsonb_agg(jsonb_build_object(
+			'type', '61', 'id', encode(i::text::bytea, 'hex'), 'by', '61', 'at', now(), 'call', gen_random_uuid())))
+		FROM generate_series(1, 200) i));
+	SELECT sum(pg_stat_get_xact_tuples_returned(c.oid)) FROM pg_class c WHERE c.relname ~ '^erasures';
+	ROLLBACK});
+cmp_ok($rows_read =~ s/\s//gr, '<', 2000, 'a sidecar finds each erasure by its key, and does not read all others');
+
 check_no_crash($node);
 done_testing();
