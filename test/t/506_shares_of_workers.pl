@@ -52,22 +52,28 @@ kill('CONT', @frozen);
 ok(wait_published($node, 'postgres', 2), 'publishing goes on when they end');
 
 # --- Two workers are left for us, and a long call has one of them.
-$node->append_conf('postgresql.conf', "max_worker_processes = 4\n");
+$node->append_conf('postgresql.conf', "max_worker_processes = 4\nlog_min_messages = debug1\n");
 alter_system($node, q{outbox.lease_ttl = '10s'});
-$node->restart;
+$node->stop;
+my $restarted_at = -s $node->logfile;
+$node->start;
 create_test_points($node, 'postgres');
 wait_relay($node, 'postgres') or die 'no relay';
-foreach my $call (q{outbox.verify()}, q{outbox.purge('1 d')})
+
+# A worker looks for replays after a start, and after a verify. It must not be the one that stops at the test point.
+$node->wait_for_log(qr/"outbox replay" \(PID \d+\) exited/, $restarted_at);
+foreach my $case ([ q{outbox.purge('1 d')}, 'worker-connected' ], [ q{outbox.verify()}, 'verify-read-log' ])
 {
+	my ($call, $point) = @$case;
 	my $first = $node->background_psql('postgres');
 
 	$first->query_safe("SELECT $call");
-	arm($node, 'postgres', 'worker-connected');
+	arm($node, 'postgres', $point);
 	$first->query_until(qr/begins/, "\\echo begins\nSELECT $call;\n");
-	wait_at_point($node, 'postgres', 'worker-connected') or die 'no worker starts';
+	wait_at_point($node, 'postgres', $point) or die 'no worker starts';
 	like(($node->psql('postgres', 'SET statement_timeout = ' . 1000 * slack(8) . "; SELECT $call", extra_params => [ '-v', 'VERBOSITY=sqlstate' ]))[2],
 		qr/53000/, "a second $call does not get the last worker of the relays");
-	release($node, 'postgres', 'worker-connected');
+	release($node, 'postgres', $point);
 	$first->quit;
 }
 
