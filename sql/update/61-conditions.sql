@@ -1,4 +1,4 @@
--- Conditions of 1.0.0 run as the table's owner from now on. The update to 1.1.0 skips this step under a later library.
+-- Conditions of 1.0.0 run as the table's owner from now on. Earlier updates skip this step under a later library.
 -- Under an older library, outbox.lint() reports them instead.
 DO $$
 BEGIN

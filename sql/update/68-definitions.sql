@@ -14,13 +14,3 @@ BEGIN
         END;
     END LOOP;
 END $$;
-
--- Under the locale C, an adoption takes the units of every currency for cents.
-DO $$
-DECLARE
-    forwarder pg_catalog.regprocedure;
-BEGIN
-    FOR forwarder IN SELECT DISTINCT a.function FROM outbox.adoptions a WHERE outbox.money_locale() <> 'C' LOOP
-        EXECUTE pg_catalog.format('ALTER FUNCTION %s SET lc_monetary = %L', forwarder, outbox.money_locale());
-    END LOOP;
-END $$;

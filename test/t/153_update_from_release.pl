@@ -17,8 +17,8 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-# 154_update_from_first_release.pl runs this file for another release.
-my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.1.0';
+# The two files that follow run this one for the earlier releases.
+my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.2.0';
 my $install = release_install($release);
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);

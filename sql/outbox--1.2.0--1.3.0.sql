@@ -1,0 +1,1060 @@
+-- Written by scripts/update-script from sql/install and sql/update: change those.
+\echo Use "ALTER EXTENSION outbox UPDATE TO '1.3.0'" to load this file. \quit
+
+-- ---- sql/install/01-schema.sql
+
+DO $$
+-- The update runs this again.
+DECLARE
+    script_path pg_catalog.text := pg_catalog.current_setting('search_path');
+    finding pg_catalog.text;
+BEGIN
+    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+    IF to_regclass('outbox.source_version') IS NOT NULL THEN
+        RAISE duplicate_schema USING MESSAGE = 'schema "outbox" holds the kit, outbox-source.sql',
+            HINT = 'A database has either the kit or the extension. '
+                   'Do not drop the kit while it has unpublished events. See docs/managed.md.';
+    END IF;
+    WITH home AS (SELECT n.oid, n.nspowner, n.nspacl FROM pg_namespace n WHERE n.nspname = 'outbox'),
+    superusers AS (SELECT r.oid FROM pg_roles r WHERE r.rolsuper),
+    objects (class, oid, owner) AS (
+        SELECT o.tableoid, o.oid, o.proowner FROM pg_proc o JOIN home ON home.oid = o.pronamespace
+        UNION ALL SELECT o.tableoid, o.oid, o.oprowner FROM pg_operator o JOIN home ON home.oid = o.oprnamespace
+        UNION ALL SELECT o.tableoid, o.oid, o.relowner FROM pg_class o JOIN home ON home.oid = o.relnamespace WHERE o.relkind <> 'i'
+        UNION ALL SELECT o.tableoid, o.oid, o.collowner FROM pg_collation o JOIN home ON home.oid = o.collnamespace
+        UNION ALL SELECT o.tableoid, o.oid, o.typowner FROM pg_type o JOIN home ON home.oid = o.typnamespace WHERE o.typrelid = 0 AND o.typelem = 0
+        UNION ALL SELECT t.tableoid, t.oid, p.proowner
+        FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid JOIN pg_class c ON c.oid = t.tgrelid JOIN home ON home.oid = c.relnamespace),
+    findings (rank, words) AS (
+        SELECT 1, format('Role %s owns the schema.', nspowner::regrole) FROM home WHERE nspowner NOT IN (TABLE superusers)
+        UNION ALL
+        SELECT 2, CASE a.grantee WHEN 0 THEN 'Every role' ELSE format('Role %s', a.grantee::regrole) END || ' may create objects in it.'
+        FROM home, aclexplode(nspacl) a WHERE a.privilege_type = 'CREATE' AND a.grantee <> nspowner AND a.grantee NOT IN (TABLE superusers)
+        UNION ALL
+        SELECT 3, format('Role %s owns %s%s.', o.owner::regrole, CASE WHEN o.class = 'pg_trigger'::regclass THEN 'the function of ' END,
+                         pg_describe_object(o.class, o.oid, 0))
+        FROM objects o WHERE o.owner NOT IN (TABLE superusers)
+        UNION ALL
+        -- A planted function belongs to a superuser after REASSIGN OWNED. Before the installation, no function has a reason to be there.
+        SELECT 4, format('The %s is there already.', pg_describe_object(o.class, o.oid, 0))
+        FROM objects o WHERE o.class IN ('pg_proc'::regclass, 'pg_operator'::regclass) AND o.owner IN (TABLE superusers)
+          AND NOT EXISTS (SELECT FROM pg_depend d JOIN pg_extension e ON d.refclassid = e.tableoid AND d.refobjid = e.oid
+                          WHERE e.extname = 'outbox' AND d.deptype = 'e'))
+    SELECT string_agg(f.words, ' ' ORDER BY f.rank, f.words) INTO finding FROM (SELECT * FROM findings ORDER BY 1, 2 LIMIT 10) f;
+    IF finding IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = 'schema "outbox" is not under the sole control of superusers', DETAIL = finding,
+            HINT = 'Code in that schema could run as a superuser. Drop such objects or move them to another schema, '
+                   'make a superuser the owner of the schema, and revoke CREATE on it from all other roles.';
+    END IF;
+    PERFORM set_config('search_path', script_path, true);
+END $$;
+
+-- ---- sql/update/02-begin.sql
+
+-- The parts that follow name all privileges again.
+ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept, REPLICA IDENTITY FULL;
+DELETE FROM outbox.privileges;
+ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
+-- Functions that aren't in this list at the end are new.
+SELECT pg_catalog.set_config('outbox_update.functions', pg_catalog.array_agg(oid)::text, true)
+FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace;
+
+-- ---- sql/update/03-column-comments.sql
+
+-- A column may have a new comment, and 98-columns.sql describes only those that have none.
+DO $$
+DECLARE
+    c record;
+BEGIN
+    FOR c IN
+        SELECT k.relname, a.attname
+        FROM pg_catalog.pg_class k JOIN pg_catalog.pg_attribute a ON a.attrelid = k.oid AND a.attnum > 0
+        WHERE k.relnamespace = 'outbox'::pg_catalog.regnamespace AND pg_catalog.col_description(k.oid, a.attnum) IS NOT NULL
+    LOOP
+        EXECUTE pg_catalog.format('COMMENT ON COLUMN outbox.%I.%I IS NULL', c.relname, c.attname);
+    END LOOP;
+END $$;
+
+-- ---- sql/install/10-tables.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0';
+DO $$
+BEGIN
+    -- The update runs this again.
+    ALTER TABLE ONLY outbox.log REPLICA IDENTITY FULL;
+    FOR i IN 0..7 LOOP
+        EXECUTE pg_catalog.format('ALTER TABLE outbox.log_%1$s REPLICA IDENTITY USING INDEX log_%1$s_position', i);
+    END LOOP;
+END $$;
+
+-- ---- sql/update/14-identity.sql
+
+-- The row of an older dump keeps its version, so that outbox.arm() still grants what has been added since.
+UPDATE outbox.identity SET version = '1.3.0' WHERE version = '1.2.0';
+
+-- ---- sql/install/15-identity.sql
+
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
+
+-- ---- sql/install/16-origin.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);
+
+-- ---- sql/install/18-snapshots.sql
+
+DO $$
+BEGIN
+    -- The update runs this again.
+    FOR i IN 0..7 LOOP
+        PERFORM pg_catalog.pg_extension_config_dump(('outbox.log_' || i)::pg_catalog.regclass, pg_catalog.format('WHERE outbox.require_complete(%s)', i));
+    END LOOP;
+END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 'EXECUTE', unnest('{require_complete, snapshot_is_complete}'::name[]), '1.1.0';
+
+-- ---- sql/install/19-own-rows.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT unnest('{producer, consumer}'::text[]), 'EXECUTE', 'own_rows_only', '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]), '1.2.0';
+
+-- ---- sql/install/20-events.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes, enqueue_many}'::name[]);
+INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
+INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'status'), ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'events',
+    '{position, event_id, aggregate_type, aggregate_id, event_type, subject, occurred_at, created_at, priority, not_before, content_type,
+      dataschema, aggregate_version, publish_state, published_at, attempts, next_attempt_at, last_error, agg_key}');
+INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{in_flight_positions, settled_at, aggregate_hash, aggregate_keys}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse, positions_in}'::name[]);
+
+-- ---- sql/install/21-overloads.sql
+
+DO $$
+DECLARE
+    options CONSTANT text := 'headers jsonb DEFAULT NULL, subject text DEFAULT NULL, event_id uuid DEFAULT NULL,
+        occurred_at timestamptz DEFAULT NULL, priority integer DEFAULT 0, not_before timestamptz DEFAULT NULL,
+        content_type text DEFAULT NULL, dataschema text DEFAULT NULL, aggregate_version bigint DEFAULT NULL,
+        on_conflict text DEFAULT ''error''';
+    passed CONSTANT text := '$5, $6, $7, $8, $9, $10, $11, $12, $13, $14';
+    item record;
+    signature text;
+BEGIN
+    -- The update runs this again.
+    FOR item IN
+        SELECT f.name, id, f.payload, pg_catalog.format('RETURN outbox.%s($1, $2::text, $3, $4, %s)', f.name, passed) AS body,
+               'the same with an aggregate_id of type ' || id AS comment
+        FROM (VALUES ('enqueue', 'jsonb'), ('enqueue_text', 'text'), ('enqueue_bytes', 'bytea')) f (name, payload),
+             pg_catalog.unnest('{smallint, integer, bigint, numeric, uuid}'::text[]) id
+        UNION ALL
+        -- A polymorphic id loses against each of the others, so an untyped payload never means json.
+        SELECT f.name, 'anycompatible', 'json',
+               pg_catalog.format('AS %L', pg_catalog.format('SELECT outbox.%s($1, $2, $3, $4::pg_catalog.%s, %s)', f.name, f.payload, passed)),
+               'the same with a json payload, which is cast to ' || f.payload
+        FROM (VALUES ('enqueue', 'jsonb'), ('enqueue_text', 'text')) f (name, payload)
+    LOOP
+        signature := pg_catalog.format('outbox.%s(aggregate_type text, aggregate_id %s, event_type text, payload %s, %s)',
+                                       item.name, item.id, item.payload, options);
+        EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION %s RETURNS uuid LANGUAGE sql VOLATILE PARALLEL UNSAFE %s', signature, item.body);
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION %s IS %L', pg_catalog.regexp_replace(signature, ' DEFAULT [^,)]+', '', 'g'), item.comment);
+    END LOOP;
+END $$;
+
+-- ---- sql/install/22-inserted-events.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
+
+-- ---- sql/install/23-pending.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+
+-- ---- sql/install/30-operators.sql
+
+COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
+'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard, pause, resume, flush}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chosen_dead_letters}'::name[]);
+
+-- ---- sql/install/32-routes.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
+    ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
+    ('reader', 'SELECT', 'route_partitions', '1.1.0'), ('reader', 'EXECUTE', 'template_subjects', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{routing, route_complaint, check_route, check_route_fits, subjects_collide, warn_of_old_streams}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'warn_of_overtaking', '1.2.0');
+
+-- ---- sql/install/35-status.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
+    unnest('{library_version, relay_counters, group_counters, code_counters, latency_figures, latency_buckets, minute_counts, stats_reset_at}'::name[]);
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{stat_relays, stat_streams, stat_aggregate_types, stat_errors, latency, throughput}'::name[]);
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
+
+-- ---- sql/install/36-audit.sql
+
+DO $$
+DECLARE
+    target text;
+BEGIN
+    -- The update runs this again.
+    FOREACH target IN ARRAY ARRAY['ledger', 'delivery', 'ring'] || ARRAY(SELECT 'ledger_' || i FROM pg_catalog.generate_series(0, 7) i) LOOP
+        EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_removed AFTER DELETE OR TRUNCATE ON outbox.%I
+            FOR EACH STATEMENT EXECUTE FUNCTION outbox.records_changed()', target);
+    END LOOP;
+END $$;
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
+
+-- ---- sql/install/37-stream-status.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
+    ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
+
+-- ---- sql/install/38-stream-losses.sql
+
+COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
+COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
+COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
+COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
+COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
+COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
+COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
+COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
+COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
+COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last time';
+COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
+COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
+COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
+                                removed_before_loss}'::name[]), '1.2.0';
+
+-- ---- sql/install/40-outside-relays.sql
+
+INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
+
+-- ---- sql/install/48-clock.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
+
+-- ---- sql/install/49-dumps.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
+
+-- ---- sql/install/50-retention.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges'), ('operator', 'EXECUTE', 'purge');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey, retention_cutoffs, run_cleaner}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
+
+-- ---- sql/install/55-archive.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
+    '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
+
+-- ---- sql/install/56-replay.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay, replay_cancel, replay_resume}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{replay_job, subject_matches, subject_of, tell_replayers, replay_query, replay_survey, check_replay, is_nats_url, is_clickhouse_url,
+             positions_between, report_removed, require_replay, replay_for}'::name[]);
+
+-- ---- sql/install/57-filters.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
+
+-- ---- sql/install/58-verify.sql
+
+COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
+COMMENT ON COLUMN outbox.verify_runs.stream IS 'the stream that acknowledged the events';
+COMMENT ON COLUMN outbox.verify_runs.started_at IS 'when the run began; it covers the events that were published by then';
+COMMENT ON COLUMN outbox.verify_runs.finished_at IS 'when it reached its end, repair included; null if it is running, has failed or was cancelled';
+COMMENT ON COLUMN outbox.verify_runs.from_time IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.to_time IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.from_position IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.to_position IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.repair IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.last_position IS 'the highest position that the run covers';
+COMMENT ON COLUMN outbox.verify_runs.stream_created IS 'when the stream was created, as NATS writes it; null if it was not read or did not exist';
+COMMENT ON COLUMN outbox.verify_runs.last_sequence IS 'the stream''s last sequence after it was read, and before the repair';
+COMMENT ON COLUMN outbox.verify_runs.checked IS 'published events that were looked for; all counts are null until the comparison is done';
+COMMENT ON COLUMN outbox.verify_runs.missing IS 'events that the stream did not have, although its limits would have kept them';
+COMMENT ON COLUMN outbox.verify_runs.expired IS 'events that the stream''s own limits have removed';
+COMMENT ON COLUMN outbox.verify_runs.unverifiable IS 'events that were not seen, and of which it is unknown whether they should be there';
+COMMENT ON COLUMN outbox.verify_runs.duplicated IS 'events that are stored more than once, not counting replays';
+COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored after a later event of their aggregate, not counting replays';
+COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
+COMMENT ON COLUMN outbox.verify_runs.replayed IS 'events that were found only as a copy from a replay or an earlier repair';
+COMMENT ON COLUMN outbox.verify_runs.unpublished IS 'pending, dead and discarded events of the range, which are not checked';
+COMMENT ON COLUMN outbox.verify_findings.finding IS 'missing, expired, unverifiable, duplicated or out_of_order';
+COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of the message that is out of order';
+COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
+COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
+COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
+
+-- ---- sql/install/60-capture.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
+    unnest('{capture, uncapture, rule_save, rule_check, rule_primary_key, rule_trigger_prefix, capture_projection, capture_check,
+             capture_has_truncate_event}'::name[]);
+INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state'), ('monitor', 'EXECUTE', 'rule_trigger_prefix');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL, '1.2.0'),
+    ('producer', 'SELECT', 'captures',
+     '{captured, name, aggregate_type, aggregate_id, insert_event, update_event, delete_event, truncate_event,
+       condition, changed, columns, except_columns, projection, old_values, unchanged_updates, subject_column,
+       header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{rule_definition, money_locale}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables, rule_enable,
+             rule_write, rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove,
+             rule_save_for, rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
+             confine_conditions}'::name[]);
+
+-- ---- sql/update/61-conditions.sql
+
+-- Conditions of 1.0.0 run as the table's owner from now on. Earlier updates skip this step under a later library.
+-- Under an older library, outbox.lint() reports them instead.
+DO $$
+BEGIN
+    IF outbox.library_fits() THEN
+        PERFORM outbox.confine_conditions();
+    END IF;
+END $$;
+
+-- ---- sql/install/61-guard.sql
+
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
+    '{guarded, aggregate_type, aggregate_id, event, on_missing, exempt_roles, state, id}', '1.2.0');
+
+-- ---- sql/install/61-streams.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
+
+-- ---- sql/install/62-lint.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
+
+-- ---- sql/install/63-backfill.sql
+
+COMMENT ON COLUMN outbox.backfills.captured IS 'the table';
+COMMENT ON COLUMN outbox.backfills.name IS 'the name of the capture';
+COMMENT ON COLUMN outbox.backfills.event_type IS 'the type of the events';
+COMMENT ON COLUMN outbox.backfills.condition IS 'the condition that selects rows, or null';
+COMMENT ON COLUMN outbox.backfills.state IS 'running, waiting for backlog, waiting for locks, interrupted or done';
+COMMENT ON COLUMN outbox.backfills.rows_read IS 'the rows read so far, including those that the condition rejects';
+COMMENT ON COLUMN outbox.backfills.rows_skipped IS 'the rows that other transactions were changing; they come later';
+COMMENT ON COLUMN outbox.backfills.events IS 'the events enqueued so far';
+COMMENT ON COLUMN outbox.backfills.percent IS 'the share of the table that has been read, by the planner''s estimate';
+COMMENT ON COLUMN outbox.backfills.time_left IS 'an estimate from the speed of the current call; null if there is none';
+COMMENT ON COLUMN outbox.backfills.started_at IS 'when the backfill began';
+COMMENT ON COLUMN outbox.backfills.updated_at IS 'when its progress was last stored';
+COMMENT ON COLUMN outbox.backfills.pid IS 'the process that runs it, or null';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest(
+    '{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture, backfill_check, backfill_enqueue,
+      backfill_is_running, backfill_key, backfill_lock, backfill_measure, backfill_query, backfill_queue, backfill_read,
+      backfill_report, backfill_require_owner, backfill_room, backfill_row, backfill_save, backfill_source,
+      backfill_start}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES
+    ('producer', 'SELECT', 'backfills', '{captured, name, event_type, condition, state, rows_read, rows_skipped, events,
+                                          percent, time_left, started_at, updated_at, pid}', '1.2.0'),
+    ('monitor', 'SELECT', 'backfills', NULL, '1.2.0'), ('monitor', 'EXECUTE', 'backfill_is_running', NULL, '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{backfill_job, backfill_lock_for, backfill_save_for}'::name[]), '1.2.0';
+
+-- ---- sql/install/65-inbox.sql
+
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
+    unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{inbox_configure, inbox_forget}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments, inbox_sweep, inbox_sweep_plan}'::name[]);
+
+-- ---- sql/install/66-subscribe.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
+    unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
+INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
+INSERT INTO outbox.privileges VALUES
+    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
+    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
+    ('consumer', 'SELECT', 'subscriptions',
+     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
+       poison_policy, inbox, skip_markers, lag, waiting, rate}',
+     '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
+                                       discard_parked, forget_missed}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
+    '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
+      last_error, parked_at, retry}');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
+             check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
+             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
+             retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
+             consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+
+-- ---- sql/install/67-adopt.sql
+
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
+    unnest('{adopt, unadopt, adoption_column, adoption_preset, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
+
+-- ---- sql/update/68-definitions.sql
+
+-- Definitions move into their triggers. A writer of such a table may be waiting for this update, so waiting for the
+-- table could be a deadlock. outbox.lint() reports the tables that are left out.
+DO $$
+DECLARE
+    target pg_catalog.regclass;
+BEGIN
+    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r WHERE outbox.library_fits() LOOP
+        BEGIN
+            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
+            PERFORM outbox.rule_carry(target);
+        EXCEPTION WHEN lock_not_available THEN
+            RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
+                USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
+        END;
+    END LOOP;
+END $$;
+
+-- ---- sql/install/68-rights.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
+
+-- ---- sql/install/68-subscribe-alter.sql
+
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
+INSERT INTO outbox.privileges
+SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
+
+-- ---- sql/install/68-subscribe-partitions.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
+
+-- ---- sql/install/68-subscribe-policies.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
+             consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
+             consumer_retry_message}'::name[]);
+
+-- ---- sql/install/69-bridge.sql
+
+COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
+COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
+COMMENT ON COLUMN outbox.bridge_status.state IS
+'starting, active, waiting (another sidecar works), unreachable (an error, or no answer for 30 seconds), or not armed';
+COMMENT ON COLUMN outbox.bridge_status.last_contact_at IS
+'when the source last gave a cursor, which a quiet source does every 10 seconds';
+COMMENT ON COLUMN outbox.bridge_status.lag IS 'how far the reading was behind at that time; 0 if nothing waited';
+COMMENT ON COLUMN outbox.bridge_status.trim_lag IS
+'how far the removal of old events on the source is behind; events that must stay do not count';
+COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge has added to the log';
+COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
+COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
+COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
+'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
+COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
+'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_request,
+    bridge_answer, bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance,
+    bridge_findings, removed_bridge}'::name[]), '1.2.0';
+
+-- ---- sql/install/69-citus.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);
+
+-- ---- sql/install/69-erase.sql
+
+DO $$
+BEGIN
+    -- The update runs this again.
+    ALTER TABLE outbox.log ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0;
+    ALTER TABLE outbox.delivery ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.replay_job ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.subscription_failure ALTER last_error SET STATISTICS 0;
+    ALTER TABLE outbox.parked_message ALTER message SET STATISTICS 0, ALTER last_error SET STATISTICS 0;
+END $$;
+COMMENT ON COLUMN outbox.erasures.aggregate_type IS 'as given';
+COMMENT ON COLUMN outbox.erasures.aggregate_id IS 'as given';
+COMMENT ON COLUMN outbox.erasures.position IS 'the events up to this position are erased';
+COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
+COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
+COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
+COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
+COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+    percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
+    bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
+    erase_elsewhere, erase_stop_senders, erase_start, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+
+-- ---- sql/install/69-handled-by.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
+
+-- ---- sql/install/70-reset.sql
+
+DO $$
+DECLARE
+    target text;
+BEGIN
+    -- The update runs this again.
+    FOREACH target IN ARRAY '{privileges, identity, id_key, clock_spans, capture_settings, guard_settings, inbox_consumer, subscription, subscription_position, routing, bridge_source}'::text[] LOOP
+        -- The extension's own functions delete from outbox.identity, and they have this search_path.
+        EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_kept BEFORE TRUNCATE %s ON outbox.%I FOR EACH STATEMENT
+            WHEN (pg_catalog.current_setting(''search_path'') OPERATOR(pg_catalog.<>) ''pg_catalog, pg_temp'') EXECUTE FUNCTION outbox.refuse_emptying()',
+            CASE WHEN target IN ('privileges', 'identity') THEN 'OR DELETE' END, target);
+        -- Clean-ups often set session_replication_role to get past foreign keys.
+        EXECUTE pg_catalog.format('ALTER TABLE outbox.%I ENABLE ALWAYS TRIGGER outbox_kept', target);
+    END LOOP;
+END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
+
+-- ---- sql/install/71-typed-ids.sql
+
+DO $$
+DECLARE
+    f record;
+BEGIN
+    -- The update runs this again.
+    FOR f IN
+        SELECT p.proname, id, pg_catalog.pg_get_function_result(p.oid) AS result,
+               -- The session may have quote_all_identifiers on.
+               pg_catalog.regexp_replace(pg_catalog.pg_get_function_arguments(p.oid), '"*aggregate_id"* "*text"*',
+                                         'aggregate_id ' || id) AS arguments,
+               CASE p.provolatile WHEN 's' THEN 'STABLE' ELSE 'VOLATILE' END AS volatility,
+               CASE p.proparallel WHEN 's' THEN 'SAFE' ELSE 'UNSAFE' END AS parallel,
+               (SELECT pg_catalog.string_agg('$' || n || CASE n WHEN a.place THEN '::text' ELSE '' END, ', ' ORDER BY n)
+                FROM pg_catalog.generate_series(1, p.pronargs) n) AS passed
+        FROM pg_catalog.pg_proc p, pg_catalog.array_position(p.proargnames, 'aggregate_id') a (place),
+             pg_catalog.unnest('{numeric, uuid}'::text[]) id
+        WHERE p.pronamespace = 'outbox'::pg_catalog.regnamespace AND p.proargtypes[a.place - 1] = 'text'::pg_catalog.regtype
+          AND p.proname IN ('history', 'erase', 'partition_of', 'inbox_accept_version', 'inbox_set_version')
+        ORDER BY p.proname, id
+    LOOP
+        EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.%1$I(%2$s) RETURNS %3$s LANGUAGE sql %4$s PARALLEL %5$s
+                                   BEGIN ATOMIC SELECT * FROM outbox.%1$I(%6$s); END',
+                                  f.proname, f.arguments, f.result, f.volatility, f.parallel, f.passed);
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%I(%s) IS %L', f.proname,
+                                  pg_catalog.regexp_replace(f.arguments, ' DEFAULT [^,]+', '', 'g'),
+                                  'the same with an aggregate_id of type ' || f.id);
+    END LOOP;
+END $$;
+
+-- ---- sql/install/89-duplicates.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
+
+-- ---- sql/install/89-invalid-settings.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, setting_findings}'::name[]);
+
+-- ---- sql/install/89-workers.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
+
+-- ---- sql/install/90-health.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'EXECUTE', 'trouble'), ('monitor', 'SELECT', 'health_reasons');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_limit, remedy_text, event_findings, failure_findings, relay_findings, rule_findings, transaction_findings}'::name[]);
+
+-- ---- sql/install/91-report.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, report_subject}'::name[]);
+
+-- ---- sql/install/92-report-html.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
+
+-- ---- sql/install/93-report-page.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table, html_section, html_name, html_error, html_health, html_tile,
+             html_tiles, html_scale, html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked, html_relays, html_setting,
+             html_settings, html_style, html_script, html_header}'::name[]);
+
+-- ---- sql/install/95-privileges.sql
+
+DO $$ BEGIN
+    -- The update runs this again.
+    EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+END $$;
+DO $$
+DECLARE
+    kind record;
+BEGIN
+    -- The update runs this again.
+    FOR kind IN SELECT * FROM (VALUES
+        ('producer', 'to enqueue events, and to capture, guard or adopt its own tables'),
+        ('consumer', 'to use the inbox and subscriptions'),
+        ('relay', 'to act as an outside relay, which claims and settles events'),
+        ('reader', 'to read all events with their payloads'),
+        ('tenant', 'to read its own events in outbox.own_events, as the policies of outbox.log define them'),
+        ('monitor', 'to read states, counters and errors, but no payloads or headers'),
+        ('operator', 'to monitor, redrive, discard, pause, purge, arm, route, verify, erase, replay and manage subscriptions')) AS k(name, meaning) LOOP
+        EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.grant_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+            BEGIN ATOMIC SELECT outbox.grant_kind($1, %1$L); END', kind.name);
+        EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+            BEGIN ATOMIC SELECT outbox.revoke_kind($1, %1$L); END', kind.name);
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.grant_%1$s(name) IS %2$L', kind.name,
+            'permits a role ' || kind.meaning || '. The owner of the extension calls it');
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
+            'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
+        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);
+    END LOOP;
+END $$;
+INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'grants'), ('monitor', 'EXECUTE', 'role_holds');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{privileges_of, check_grantee, grant_kind, grant_new, revoke_kind}'::name[]);
+
+-- ---- sql/install/97-fixed-settings.sql
+
+DO $$
+-- The update runs this again.
+DECLARE
+    routine pg_catalog.regprocedure;
+BEGIN
+    FOR routine IN
+        SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
+        AND proname = ANY ('{adopt, adoption_install, adoption_marking, capture, guard, health, inbox_configure, inbox_warning, lint,
+                             not_armed_because, purge, ranges, replay_for, replay_query, report_html, rule_check, subscribe_for,
+                             subscribe_partitions_for, trigger_definition, unadopt, verify_archive,
+                             backfill_basis, backfill_batch, backfill_capture, backfill_key, backfill_measure,
+                             backfill_require_owner, backfill_source, backfill_start}')
+    LOOP
+        EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
+    END LOOP;
+END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{fixed_settings, lint_adoptions}'::name[]), '1.1.0';
+
+-- ---- sql/install/98-columns.sql
+
+DO $$
+DECLARE
+    c record;
+BEGIN
+    -- The update runs this again.
+    FOR c IN
+        WITH meanings (name, meaning) AS (VALUES
+            -- the event
+            ('position', 'the event''s number in the log, sent as ce-sequence; it rises within an aggregate'),
+            ('event_id', 'the event''s id, sent as ce-id and Nats-Msg-Id'),
+            ('aggregate_type', 'the type of the aggregate'),
+            ('aggregate_id', 'the id of the aggregate'),
+            ('event_type', 'the type of the event, sent as ce-type'),
+            ('subject', 'the subject that was given at enqueue; null if a template supplies it'),
+            ('payload', 'the payload if it is jsonb, otherwise null'),
+            ('payload_text', 'the payload if it is text, otherwise null'),
+            ('payload_bytes', 'the payload if it is bytea, otherwise null'),
+            ('headers', 'the event''s own headers as an object of strings, or null'),
+            ('occurred_at', 'when the event happened, sent as ce-time; by default when it was enqueued'),
+            ('created_at', 'when the event was enqueued'),
+            ('priority', '-100 to 100; one step is worth one second of waiting'),
+            ('not_before', 'the earliest time at which the event is published'),
+            ('content_type', 'the payload''s media type; null means application/json, or application/octet-stream for bytea'),
+            ('dataschema', 'the URI of the payload''s schema'),
+            ('aggregate_version', 'the aggregate''s version, if the producer gave one'),
+            ('publish_state', 'pending, processing (sent to NATS), published, or failed (a dead letter, or discarded)'),
+            ('published_at', 'when the acknowledgement was recorded'),
+            ('attempts', 'how often the event itself was refused, plus one if it was published'),
+            ('next_attempt_at', 'the earliest time at which a failed event is tried again'),
+            ('last_error', 'the source, code and text of the last failure'),
+            ('agg_key', 'the key of the index on aggregates; outbox.history() uses it'),
+            ('agg_hash', 'the hash by which relays identify the aggregate'),
+            -- dead letters
+            ('error_code', 'the error code of JetStream, or 0 if the error has none'),
+            ('failed_at', 'when the event became a dead letter'),
+            ('dead_letters.state', 'the effect on the aggregate''s later events: skipped (they go on), blocks its aggregate (they wait), or parked (they become dead letters too)'),
+            ('discarded_at', 'when the event was discarded'),
+            ('discarded_by', 'the session user who discarded it'),
+            ('discard_reason', 'the reason that was given'),
+            ('head_position', 'the position of the event that the aggregate waits for'),
+            ('head_event_id', 'the id of that event'),
+            ('blocked_aggregates.reason', 'retrying, which ends by itself; or blocked or parked, which need an operator'),
+            ('age', 'the time since that event was enqueued'),
+            ('depth', 'the number of later events of the aggregate'),
+            ('routes.aggregate_type', 'the type whose events take this route'),
+            ('routes.stream', 'as given to outbox.route()'),
+            ('routes.subject_template', 'subject of the events that were enqueued without one'),
+            ('routes.partitions', 'over how many streams the aggregates are spread'),
+            ('routes.streams', 'the names of those streams'),
+            ('routes.stream_config', 'fields that replace those of outbox.stream_config when a stream is created'),
+            ('routes.routed_by', 'who called outbox.route()'),
+            ('routes.routed_at', 'when the route was made or last changed'),
+            ('route_partitions.partition', 'the partition''s number, from 0'),
+            ('route_partitions.partitions', 'the number of partitions of the route'),
+            ('route_partitions.stream', 'the stream of this partition'),
+            ('route_partitions.subject_template', 'the template, with the number in place of {partition}'),
+            ('route_partitions.subjects', 'the subjects that the stream takes if the relay creates it'),
+            ('route_partitions.stream_config', 'the stream_config of any route to this stream that has one'),
+            ('pauses.aggregate_type', 'the paused aggregate type; null for all types'),
+            ('pauses.subject', 'the filter of the paused subjects; null for all subjects'),
+            ('pauses.reason', 'as given to outbox.pause()'),
+            ('paused_by', 'the session user who called outbox.pause()'),
+            ('paused_at', 'when the pause began'),
+            -- retention and archive
+            ('at', 'when the range was removed'),
+            ('run', 'a number that is the same for all ranges that were removed together'),
+            ('child', 'the number of the table outbox.log_N that held the range'),
+            ('generation', 'the range''s number, which grows by one with each range'),
+            ('range', 'the range''s number, which grows by one with each range'),
+            ('first_position', 'the lowest position in the range'),
+            ('last_position', 'the highest position in the range'),
+            ('events', 'the number of events'),
+            ('bytes', 'the range''s size on disk'),
+            ('carried_over', 'the number of events that had to be kept, and moved to the current range'),
+            ('oldest', 'when the first event was enqueued'),
+            ('newest', 'when the last event was published'),
+            ('directory', 'the directory to which the file was written'),
+            ('file', 'the file''s name'),
+            ('first_time', 'lowest created_at'),
+            ('last_time', 'highest created_at'),
+            ('text_bytes', 'the size before compression'),
+            ('file_bytes', 'the size after compression'),
+            ('sha256', 'the checksum of the compressed file'),
+            ('archived_at', 'when the file was safely on disk'),
+            ('removed_at', 'when the events were removed from the log'),
+            -- replay
+            ('batch_id', 'the id that outbox.replay() returned, sent as x-replay-batch-id'),
+            ('replays.state', 'queued, running, done, stopped (see last_error), cancelled'),
+            ('replay_progress.state', 'queued, running, done, stopped (see last_error), cancelled'),
+            ('requested_by', 'the session user who requested the replay'),
+            ('requested_at', 'when the replay was requested'),
+            ('replays.source', 'log, query, archive, clickhouse, verify'),
+            ('source_text', 'the query, the directory, or the URL without its password'),
+            ('replays.subject', 'the subject filter'),
+            ('replays.event_type', 'the event type to replay; null for all'),
+            ('replays.aggregate_type', 'the aggregate type to replay; null for all'),
+            ('replays.aggregate_id', 'the aggregate id to replay; null for all'),
+            ('from_time', 'the earliest created_at to replay'),
+            ('to_time', 'the latest created_at to replay'),
+            ('from_position', 'the lowest position to replay'),
+            ('to_position', 'the highest position to replay; events that were enqueued after the call are left out'),
+            ('target_url', 'other NATS servers, without passwords; null: outbox.nats_url'),
+            ('target_stream', 'the stream that must acknowledge; null: that of each event''s route'),
+            ('target_prefix', 'the prefix of each subject'),
+            ('replays.rate', 'the maximum number of events per second'),
+            ('replay_progress.rate', 'events per second of the current run'),
+            ('total', 'the number of events to send; null while they are being counted'),
+            ('done', 'events sent and acknowledged'),
+            ('eta', 'time left at that rate'),
+            ('repeated', 'messages that were sent twice because an earlier run was interrupted'),
+            ('runs', 'how often the job has started'),
+            ('position_reached', 'the position up to which all events are acknowledged'),
+            ('time_reached', 'created_at of that event'),
+            ('started_at', 'when the current run began'),
+            ('updated_at', 'when these figures were recorded'),
+            ('finished_at', 'when the job ended'),
+            -- capture and guard
+            ('captured', 'the captured table'),
+            ('guarded', 'the guarded table'),
+            ('captures.name', 'name of the capture: a table may have several'),
+            ('captures.aggregate_type', 'the aggregate type of the events'),
+            ('captures.aggregate_id', 'the columns that form the aggregate id'),
+            ('guards.aggregate_type', 'the aggregate type of the expected events'),
+            ('guards.aggregate_id', 'the columns that form the aggregate id'),
+            ('insert_event', 'event type for INSERT; null: not captured'),
+            ('update_event', 'event type for UPDATE; null: not captured'),
+            ('delete_event', 'event type for DELETE; null: not captured'),
+            ('truncate_event', 'event type for TRUNCATE; null: TRUNCATE is refused'),
+            ('condition', 'the condition that a change must meet; null for all changes'),
+            ('changed', 'an update is an event only if one of these columns differs'),
+            ('captures.columns', 'columns of the payload; null: all'),
+            ('except_columns', 'columns that are not in the payload'),
+            ('projection', 'the function that computes the events'),
+            ('old_values', 'whether the payload has both the old and the new row'),
+            ('unchanged_updates', 'whether an update that changes nothing is an event'),
+            ('subject_column', 'column that has the subject'),
+            ('header_columns', 'headers and the columns that have their values'),
+            ('version_column', 'column that has aggregate_version'),
+            ('captures.dataschema', 'the URI of the payload''s schema'),
+            ('on_key_change', 'what an update of the aggregate id creates: split (a delete and an insert event) or update'),
+            ('on_truncate', 'what TRUNCATE causes: error or event'),
+            ('on_drift', 'what a write raises after a named column was dropped: warning or error'),
+            ('replicated', 'whether rows that come by logical replication make events'),
+            ('captures.state', 'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing'),
+            ('guards.state', 'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing'),
+            ('event', 'which event satisfies the guard: aggregate (one of the row''s aggregate) or any'),
+            ('on_missing', 'what a change without an event raises: error or warning'),
+            ('exempt_roles', 'roles whose changes need no event'),
+            ('captures.id', 'the number by which the triggers refer to the capture; a copy has the same'),
+            ('guards.id', 'the number by which the triggers refer to the guard; a copy has the same'),
+            ('rule_triggers.oid', 'the trigger''s OID'),
+            ('rule_triggers.target', 'the table that has the trigger'),
+            ('rule_triggers.kind', 'capture or guard'),
+            ('rule_triggers.id', 'the id of the capture or guard'),
+            ('rule_triggers.for_each_row', 'whether it is a row trigger'),
+            ('rule_triggers.arguments', 'its arguments, if they include a definition'),
+            ('rules.kind', 'capture or guard'),
+            ('rules.id', 'the number by which the triggers refer to it'),
+            ('rules.target', 'the captured or guarded table'),
+            ('rules.name', 'its name'),
+            ('rules.definition', 'what outbox.capture() or outbox.guard() was told'),
+            ('rules.carrier', 'the trigger that has the definition; null if it is still in a table'),
+            ('lint_functions.oid', 'the function''s OID'),
+            ('lint_functions.name', 'its signature'),
+            ('lint_functions.source', 'its text without comments'),
+            -- inbox and subscriptions
+            ('consumer', 'the consumer''s name'),
+            ('retention', 'how long the inbox remembers its events'),
+            ('stream_age', 'how long its stream keeps messages, as configured'),
+            ('retry_cap', 'the longest delay before the producer sends an event again, as configured'),
+            ('replay_range', 'how far back the producer can replay, as configured'),
+            ('warning', 'why the retention is too short'),
+            ('stream', 'the JetStream stream'),
+            ('durable', 'name of the durable consumer'),
+            ('subscriptions.subject', 'the subject filter; null for all subjects'),
+            ('handler', 'the function that is called for each message'),
+            ('run_as', 'the role that runs the handler'),
+            ('ordered', 'whether an aggregate''s messages are handled one after the other'),
+            ('max_attempts', 'failures after which a message is parked'),
+            ('poison_policy', 'what a failing message does to the later ones of its aggregate: skip, park or block'),
+            ('inbox', 'the subscription''s name in the inbox'),
+            ('skip_markers', 'whether the markers that NATS leaves for removed messages are skipped'),
+            ('ack_wait', 'the acknowledgement timeout of the durable consumer'),
+            ('batch_size', 'the most messages in one transaction'),
+            ('subscriptions.state', 'active, not connected, paused, not running, frozen'),
+            ('since', 'when this state began'),
+            ('pid', 'the worker''s process id; null if it is not running'),
+            ('server', 'the NATS server it is connected to, without credentials'),
+            ('subscriptions.position', 'everything up to this sequence number of the stream is done'),
+            ('pending', 'messages in the stream that have not been received yet'),
+            ('subscriptions.lag', 'the age of the oldest message that is neither handled nor parked; '
+                                  'zero if there is none, and null if that is not known'),
+            ('subscriptions.waiting', 'messages that are known to wait, in the stream, in memory or for a retry'),
+            ('subscriptions.rate', 'messages handled per second, over the last few seconds'),
+            ('held', 'messages in memory'),
+            ('applied', 'messages handled since the server started'),
+            ('duplicates', 'messages that the inbox has skipped since the server started'),
+            ('failures', 'failed attempts since the server started'),
+            ('parked', 'messages parked since the server started'),
+            ('subscriptions.missed', 'messages that the stream removed before they were handled, since outbox.forget_missed()'),
+            ('subscriptions.doubts', 'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()'),
+            ('subscriptions.route', 'the name under which all partitions were subscribed together; null without partitions'),
+            ('subscriptions.last_error', 'the last error of the connection, or of a message that is being retried. '
+                                         'Of a handler''s error, a monitor sees only the SQLSTATE and the place'),
+            ('parked_messages.id', 'the id that outbox.retry_parked() and outbox.discard_parked() take'),
+            ('parked_messages.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
+            ('stream_sequence', 'the message''s sequence number in its stream'),
+            ('parked_messages.subject', 'the message''s subject'),
+            ('message.subject', 'the message''s subject'),
+            ('parked_messages.headers', 'all headers, an object of strings'),
+            ('message.headers', 'all headers, an object of strings'),
+            ('parked_messages.payload', 'the body as jsonb; null if it is not JSON'),
+            ('message.payload', 'the body as jsonb; null if it is not JSON'),
+            ('data', 'the body, byte for byte'),
+            ('parked_messages.published_at', 'when the stream stored the message'),
+            ('message.published_at', 'when the stream stored the message'),
+            ('message.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
+            ('attempt', 'the number of this attempt, from 1'),
+            ('parked_messages.attempts', 'how often its handler failed; 0 if it was parked behind another message'),
+            ('parked_messages.error_code', 'SQLSTATE of the last failure'),
+            ('parked_messages.last_error', 'text of the last failure; a monitor sees only its SQLSTATE and place'),
+            ('parked_at', 'when the message was parked'),
+            ('retry', 'whether outbox.retry_parked() has asked for another attempt'),
+            -- adoption
+            ('table', 'the adopted table'),
+            ('preset', 'the preset that it was adopted with'),
+            ('adoptions.since', 'when it was adopted'),
+            ('backlog', 'the number of existing rows that were enqueued then'),
+            ('adopted_by', 'the role with whose rights rows are forwarded'),
+            ('function', 'the trigger''s function'),
+            ('enabled', 'whether the trigger is enabled'),
+            -- counters
+            ('relay', 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it'),
+            ('stat_relays.state', 'as in outbox.status()'),
+            ('published', 'events acknowledged'),
+            ('stat_relays.bytes', 'payload bytes published'),
+            ('stat_streams.bytes', 'payload bytes published'),
+            ('stream_status.bytes', 'payload bytes published'),
+            ('stream_status.state', 'as in outbox.status(), or refusing, or unknown'),
+            ('stream_status.backlog', 'pending events; with routes, only those that the relays have read'),
+            ('stream_status.oldest_pending_age', 'age of the oldest of them'),
+            ('stream_status.in_flight', 'events sent and not yet answered'),
+            ('stat_aggregate_types.bytes', 'payload bytes published'),
+            ('failed', 'attempts that failed'),
+            ('dead_letters', 'events that became dead letters'),
+            ('settles', 'transactions that recorded outcomes'),
+            ('batches', 'atomic batches'),
+            ('connects', 'connections opened to NATS'),
+            ('last_published', 'when the last event was published'),
+            ('stats_reset', 'when counting began'),
+            ('stat_aggregate_types.aggregate_type', 'the aggregate type, or "(others)"'),
+            ('class', 'the class of the error; see docs/delivery.md'),
+            ('stat_errors.source', 'who reported the error: JetStream, NATS server, NATS client or outbox relay'),
+            ('code', 'the error code of JetStream, or 0 if the error has none'),
+            ('count', 'how often the error occurred'),
+            ('last_at', 'when it last occurred'),
+            ('stage', 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement is recorded)'),
+            ('samples', 'the number of measurements'),
+            ('mean_ms', 'the mean, in milliseconds'),
+            ('p50_ms', 'the median, in milliseconds'),
+            ('p95_ms', 'the 95th percentile, in milliseconds'),
+            ('p99_ms', 'the 99th percentile, in milliseconds'),
+            ('max_ms', 'the maximum, in milliseconds'),
+            ('minute', 'the start of the minute'),
+            ('enqueued', 'events committed, without those of prepared transactions'),
+            -- health
+            ('reason', 'the reason''s name'),
+            ('verdict', 'critical if events are stuck or lost, otherwise warning'),
+            ('meaning', 'what the reason means'),
+            ('remedy', 'what to do'),
+            ('section', 'the section of docs/failures.md that explains it'),
+            -- rights
+            ('role', 'the role'),
+            ('kind', 'producer, consumer, relay, reader, tenant, monitor, operator'),
+            ('missing', 'the privileges of this kind that the role lacks; null if it has all'))
+        SELECT k.relname, a.attname,
+               coalesce((SELECT m.meaning FROM meanings m WHERE m.name = pg_catalog.regexp_replace(k.relname, '^own_', '') || '.' || a.attname),
+                        (SELECT m.meaning FROM meanings m WHERE m.name = a.attname)) AS meaning
+        FROM pg_catalog.pg_class k JOIN pg_catalog.pg_attribute a ON a.attrelid = k.oid AND a.attnum > 0 AND NOT a.attisdropped
+        WHERE k.relnamespace = 'outbox'::pg_catalog.regnamespace AND (k.relkind IN ('v', 'c') OR k.relname IN ('purges', 'pauses'))
+          AND pg_catalog.col_description(k.oid, a.attnum) IS NULL
+    LOOP
+        EXECUTE pg_catalog.format('COMMENT ON COLUMN outbox.%I.%I IS %L', c.relname, c.attname, c.meaning);
+    END LOOP;
+END $$;
+
+-- ---- sql/update/99-functions.sql
+
+-- New functions are not for PUBLIC. Those of the release keep the grants that they have.
+DO $$
+DECLARE
+    added pg_catalog.regprocedure;
+BEGIN
+    FOR added IN SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
+        AND oid <> ALL (pg_catalog.current_setting('outbox_update.functions')::pg_catalog.oid[])
+    LOOP
+        EXECUTE pg_catalog.format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', added);
+    END LOOP;
+END $$;
+
+-- ---- sql/install/99-privileges.sql
+
+DO $$
+DECLARE
+    privilege text;
+BEGIN
+    -- The update runs this again.
+    FOR privilege IN SELECT outbox.privileges_of('public') LOOP
+        EXECUTE pg_catalog.format('GRANT %s TO PUBLIC', privilege);
+    END LOOP;
+END $$;
+
+-- ---- sql/update/99-roles.sql
+
+SELECT outbox.grant_new('1.2.0');
+
+-- A GRANT in this script records the object's whole list of privileges as the extension's own, and pg_dump leaves
+-- those out. Only what CREATE EXTENSION grants may stay on that record, or a restore would lose the grants of users.
+WITH ours AS (
+    SELECT 'pg_catalog.pg_class'::pg_catalog.regclass AS class, oid, relname AS name, relowner AS owner, pg_catalog.acldefault('r', relowner) AS usual
+    FROM pg_catalog.pg_class WHERE relnamespace = 'outbox'::pg_catalog.regnamespace
+    UNION ALL
+    SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, oid, proname, proowner, pg_catalog.acldefault('f', proowner)
+    FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
+    UNION ALL
+    SELECT 'pg_catalog.pg_namespace'::pg_catalog.regclass, oid, nspname, nspowner, pg_catalog.acldefault('n', nspowner)
+    FROM pg_catalog.pg_namespace WHERE nspname = 'outbox'
+), kept AS (
+    SELECT i.classoid, i.objoid, i.objsubid, o.usual, ARRAY(
+        SELECT item FROM pg_catalog.unnest(i.initprivs) item
+        WHERE EXISTS (
+            SELECT FROM pg_catalog.aclexplode(ARRAY[item]) a
+            WHERE a.grantee = o.owner
+            OR o.name = 'outbox' AND a.grantee::pg_catalog.regrole::text IN ('pg_monitor', 'pg_database_owner')
+            OR EXISTS (
+                SELECT FROM outbox.privileges p
+                WHERE p.object = o.name AND a.grantee = CASE p.kind WHEN 'public' THEN 0 WHEN 'monitor' THEN 'pg_monitor'::pg_catalog.regrole::oid END))) AS items
+    FROM pg_catalog.pg_init_privs i JOIN ours o ON o.class = i.classoid AND o.oid = i.objoid
+), emptied AS (
+    DELETE FROM pg_catalog.pg_init_privs i USING kept k
+    WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AND k.items IN ('{}', k.usual)
+), released AS (
+    -- From PostgreSQL 17 on, that record also keeps a role from being dropped.
+    DELETE FROM pg_catalog.pg_shdepend d USING kept k
+    WHERE d.deptype = 'i' AND d.dbid = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())
+      AND (d.classid, d.objid, d.objsubid) = (k.classoid, k.objoid, k.objsubid)
+      AND NOT EXISTS (SELECT FROM pg_catalog.unnest(k.items) item, pg_catalog.aclexplode(ARRAY[item]) a WHERE d.refobjid IN (a.grantee, a.grantor))
+)
+UPDATE pg_catalog.pg_init_privs i SET initprivs = k.items FROM kept k
+WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AND k.items NOT IN ('{}', k.usual) AND i.initprivs <> k.items;

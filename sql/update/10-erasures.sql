@@ -1,1 +1,0 @@
-ALTER TABLE outbox.ring ADD erasures bigint;

@@ -1,1 +1,0 @@
-ALTER TABLE outbox.log ADD inserted_by_oid oid;

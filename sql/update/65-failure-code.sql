@@ -1,1 +1,0 @@
-ALTER TABLE outbox.subscription_failure ADD error_code text;
