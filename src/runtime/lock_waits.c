@@ -12,6 +12,7 @@
  */
 #include "runtime/lock_waits.h"
 
+#include "catalog/pg_authid.h"
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "storage/ipc.h"
@@ -84,7 +85,9 @@ outbox_lock_waits_begin(Oid dboid, bool cancellable)
 void
 outbox_lock_waits_limit(bool limit)
 {
-	SetConfigOption("lock_timeout", limit ? WORKER_LOCK_TIMEOUT : NULL, PGC_SUSET, PGC_S_SESSION);
+	/* SetConfigOption() would ask for the current user, and a worker has none before it connects. */
+	(void) set_config_option_ext("lock_timeout", limit ? WORKER_LOCK_TIMEOUT : NULL, PGC_SUSET, PGC_S_SESSION,
+								 BOOTSTRAP_SUPERUSERID, GUC_ACTION_SET, true, 0, false);
 	is_limited = limit;
 }
 
