@@ -113,7 +113,6 @@ prepare_transfer(ArchiveHttp *http, const char *columns)
 		curl_easy_setopt(easy, CURLOPT_READDATA, http) == CURLE_OK &&
 		curl_easy_setopt(easy, CURLOPT_WRITEFUNCTION, take_answer) == CURLE_OK &&
 		curl_easy_setopt(easy, CURLOPT_WRITEDATA, http) == CURLE_OK &&
-		curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
 		curl_easy_setopt(easy, CURLOPT_UPLOAD_BUFFERSIZE, 256 * 1024L) == CURLE_OK &&
 		curl_multi_add_handle(http->multi, easy) == CURLM_OK;
 }
@@ -163,17 +162,6 @@ outbox_archive_http_give(ArchiveHttp *http, const char *rows, size_t length)
 	http->rows_end = length == 0;
 }
 
-/* A server may repeat what it was sent. */
-static void
-hide_password(const ArchiveHttp *http, char *text)
-{
-	size_t		length = http->server.password == NULL ? 0 : strlen(http->server.password);
-	char	   *at = text;
-
-	while (length > 0 && (at = strstr(at, http->server.password)) != NULL)
-		memset(at, '*', length);
-}
-
 /* The transfer has ended, in one way or another. */
 static ArchiveHttpState
 judge(ArchiveHttp *http, CURLcode result, ArchiveError *error)
@@ -184,8 +172,8 @@ judge(ArchiveHttp *http, CURLcode result, ArchiveError *error)
 	(void) curl_easy_getinfo(http->server.curl, CURLINFO_RESPONSE_CODE, &status);
 	if (http->is_query && http->rows_end && status == 200 && result == CURLE_OK && strncmp(http->answer, ARCHIVE_ANSWER, strlen(ARCHIVE_ANSWER)) == 0)
 		return ARCHIVE_HTTP_DONE;
-	hide_password(http, http->answer);
-	hide_password(http, http->server.error);
+	outbox_clickhouse_hide_password(&http->server, http->answer);
+	outbox_clickhouse_hide_password(&http->server, http->server.error);
 	/* An answer that came before all was sent says more than that the connection is closed. */
 	if (!http->is_query && http->answer_length > 0)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers with status %ld: error %ld for the INSERT, whose text is in PostgreSQL's log",

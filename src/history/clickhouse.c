@@ -44,6 +44,7 @@ outbox_clickhouse_open(OutboxClickhouse *server, const char *url, long silence_s
 	return curl != NULL && server->url != NULL && read_url(server, url) &&
 		curl_easy_setopt(curl, CURLOPT_CURLU, server->url) == CURLE_OK &&
 		curl_easy_setopt(curl, CURLOPT_PROTOCOLS_STR, "http,https") == CURLE_OK &&
+		curl_easy_setopt(curl, CURLOPT_PROXY, "") == CURLE_OK &&
 		curl_easy_setopt(curl, CURLOPT_POST, 1L) == CURLE_OK &&
 		curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, server->error) == CURLE_OK &&
 		curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L) == CURLE_OK &&
@@ -59,6 +60,15 @@ outbox_clickhouse_close(OutboxClickhouse *server)
 	curl_easy_cleanup(server->curl);
 	curl_url_cleanup(server->url);
 	curl_free(server->password);
+}
+
+void
+outbox_clickhouse_hide_password(const OutboxClickhouse *server, char *text)
+{
+	size_t length = server->password == NULL ? 0 : strlen(server->password);
+
+	for (char *at = text; length > 0 && (at = strstr(at, server->password)) != NULL; at += length)
+		memset(at, '*', length);
 }
 
 /* A column with a default is one that the user has added for another purpose. */

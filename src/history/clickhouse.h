@@ -22,6 +22,9 @@ typedef struct OutboxClickhouse
 extern bool outbox_clickhouse_open(OutboxClickhouse *server, const char *url, long silence_seconds);
 extern void outbox_clickhouse_close(OutboxClickhouse *server);
 
+/* Replaces the URL's password by asterisks, because a server's error may repeat what it was sent. */
+extern void outbox_clickhouse_hide_password(const OutboxClickhouse *server, char *text);
+
 #define OUTBOX_CLICKHOUSE_QUESTION_SIZE (OUTBOX_TABLE_SIZE + 512)
 
 /* Writes a query whose answer is a short prefix, followed by 1 if the table has the column "stream" as documented, and by 0 otherwise. */

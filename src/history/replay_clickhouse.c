@@ -111,6 +111,7 @@ static bool
 complain(ClickhouseSource *source, const char *what, const char *text, size_t len)
 {
 	snprintf(source->base.error, sizeof(source->base.error), "could not read from ClickHouse: %s%.*s", what, (int) (len > 900 ? 900 : len), text);
+	outbox_clickhouse_hide_password(&source->server, source->base.error);
 	for (char *c = source->base.error; *c != '\0'; c++)
 	{
 		if (*c < ' ' && *c > '\0')
