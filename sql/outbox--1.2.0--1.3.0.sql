@@ -476,6 +476,11 @@ BEGIN
     END LOOP;
 END $$;
 
+-- ---- sql/update/68-erase-stream.sql
+
+-- It has a new result column.
+DROP FUNCTION outbox.erase_stream;
+
 -- ---- sql/install/68-rights.sql
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
@@ -550,6 +555,101 @@ COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
 COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+CREATE OR REPLACE FUNCTION outbox.erase_stream(
+    step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    r record;
+BEGIN
+    SELECT n[1] AS found, n[2] AS deleted, n[3] AS unproven, n[4] AS unnamed, n[5] = 1 AS is_read,
+           n[6] = 1 AS is_absent, n[7] = 1 AS consumes, n[8] = 1 AS keeps_bytes,
+           split_part(result, chr(10), 2) AS error
+    INTO r FROM outbox.erase_in_worker(step::text, stream) result,
+                CAST(string_to_array(split_part(result, chr(10), 1), ' ') AS bigint[]) n;
+    erased := CASE WHEN step @> '{"dry_run": true}' THEN r.found ELSE r.deleted END;
+    remaining := CASE WHEN r.is_absent OR r.is_read AND r.unnamed = 0 THEN r.found - erased + r.unproven END;
+    keeps_bytes := r.keeps_bytes AND NOT r.is_absent;
+    detail := nullif(concat_ws('; ',
+        CASE WHEN r.is_absent THEN 'the stream does not exist'
+             WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
+             WHEN NOT r.is_read OR erased < r.found THEN r.error END,
+        'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
+        'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
+END $$;
+CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
+RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    again CONSTANT text := '; call outbox.erase() again';
+    step jsonb;
+    before record;
+    done jsonb;
+    late jsonb := '{"events": 0, "parked": 0}';
+    unproven bigint;
+    is_bridged boolean;
+BEGIN
+    PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
+    -- Retention removes no range until the transaction ends.
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
+    SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
+           coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
+    INTO before FROM outbox.erase_events(step) e;
+    IF dry_run THEN
+        done := jsonb_build_object('events', before.events,
+                                   'parked', (SELECT count(*) FROM outbox.erase_parked(step) p WHERE p.is_proven));
+    ELSE
+        step := outbox.erase_stop_senders(step) || '{"data": true}';
+        done := outbox.erase_commit(step);
+    END IF;
+    RETURN QUERY
+        WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
+        SELECT 'stream ' || s.name, s.erased, s.remaining, s.detail FROM streams s
+        UNION ALL
+        SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
+                                      'remain in the files of these streams: ' || string_agg(s.name, ', ')
+        FROM streams s WHERE s.keeps_bytes HAVING count(*) > 0;
+    -- A subscription may have parked a message before that left its stream.
+    IF NOT dry_run THEN
+        late := outbox.erase_commit(step);
+    END IF;
+    unproven := (SELECT count(*) FROM outbox.erase_parked(step) p WHERE NOT p.is_proven OR p.is_proven AND NOT dry_run);
+    -- A bare message that has outlived its event may be anybody's.
+    IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+               WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
+                 AND outbox.position_of(m.event_id) IS NULL
+                 AND NOT EXISTS (SELECT FROM outbox.erase_subjects(step) s
+                                 WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
+        unproven := NULL;
+    END IF;
+    is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
+    RETURN QUERY
+        SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
+            ('log', true, (done->'events')::bigint + (late->'events')::bigint,
+             (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
+             'they were committed during the call' || again),
+            ('unpublished events', true,
+             CASE WHEN dry_run THEN before.open
+                  ELSE (SELECT count(*) FROM outbox.delivery d
+                        WHERE d.position = ANY (before.positions) AND d.state = 'x') END,
+             coalesce((step->'unfinished')::bigint, 0),
+             'no relay had discarded them when the streams were read, so one may still send them' || again),
+            ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
+             'they name no aggregate, are not proven to be this database''s, or were just parked; '
+             || 'see outbox.parked_messages'),
+            ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
+             'a transaction that had enqueued before the call did not end in time' || again),
+            ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
+            ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
+             CASE WHEN step->'at_source' = 'true' THEN 0 END,
+             CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
+                  WHEN dry_run THEN 'a dry run does not ask the source'
+                  ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
+        ) r (place, applies, erased, remaining, detail)
+        WHERE r.applies
+        UNION ALL
+        SELECT e.place, 0, NULL, e.detail FROM outbox.erase_elsewhere(step) e;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

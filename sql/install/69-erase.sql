@@ -470,17 +470,20 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.check_erase IS 'part of outbox.erase(): refuses invalid arguments and transactions';
 
-CREATE FUNCTION outbox.erase_stream(step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text)
+CREATE FUNCTION outbox.erase_stream(
+    step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     r record;
 BEGIN
     SELECT n[1] AS found, n[2] AS deleted, n[3] AS unproven, n[4] AS unnamed, n[5] = 1 AS is_read,
-           n[6] = 1 AS is_absent, n[7] = 1 AS consumes, split_part(result, chr(10), 2) AS error
+           n[6] = 1 AS is_absent, n[7] = 1 AS consumes, n[8] = 1 AS keeps_bytes,
+           split_part(result, chr(10), 2) AS error
     INTO r FROM outbox.erase_in_worker(step::text, stream) result,
                 CAST(string_to_array(split_part(result, chr(10), 1), ' ') AS bigint[]) n;
     erased := CASE WHEN step @> '{"dry_run": true}' THEN r.found ELSE r.deleted END;
     remaining := CASE WHEN r.is_absent OR r.is_read AND r.unnamed = 0 THEN r.found - erased + r.unproven END;
+    keeps_bytes := r.keeps_bytes AND NOT r.is_absent;
     detail := nullif(concat_ws('; ',
         CASE WHEN r.is_absent THEN 'the stream does not exist'
              WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
@@ -612,7 +615,13 @@ BEGIN
         step := outbox.erase_stop_senders(step) || '{"data": true}';
         done := outbox.erase_commit(step);
     END IF;
-    RETURN QUERY SELECT 'stream ' || s, r.* FROM outbox.erase_streams(step) s, outbox.erase_stream(step, s) r;
+    RETURN QUERY
+        WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
+        SELECT 'stream ' || s.name, s.erased, s.remaining, s.detail FROM streams s
+        UNION ALL
+        SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
+                                      'remain in the files of these streams: ' || string_agg(s.name, ', ')
+        FROM streams s WHERE s.keeps_bytes HAVING count(*) > 0;
     -- A subscription may have parked a message before that left its stream.
     IF NOT dry_run THEN
         late := outbox.erase_commit(step);

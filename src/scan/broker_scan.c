@@ -170,7 +170,7 @@ read_to_end(BrokerScan *scan)
 }
 
 /*
- * The server overwrites the message in its file. One that has gone meanwhile counts as deleted,
+ * The server overwrites the message in its file where that is safe. One that has gone meanwhile counts as deleted,
  * unless the stream has schedules: there it may have fallen due, and have a new sequence.
  */
 static bool
@@ -179,10 +179,11 @@ delete_message(BrokerScan *scan, int64_t sequence)
 	const BrokerConfig *config = &scan->settings->config;
 	natsMsg *answer = NULL;
 	AckReply refusal;
-	char json[40];
+	char json[64];
 	bool gone;
 
-	snprintf(json, sizeof(json), "{\"seq\":%lld}", (long long) sequence);
+	snprintf(json, sizeof(json), "{\"seq\":%lld,\"no_erase\":%s}", (long long) sequence,
+			 scan->result.extent.unsafe_to_overwrite ? "true" : "false");
 	(void) broker_side_ask(&scan->side, "STREAM.MSG.DELETE.", config->stream, json, config->connect_timeout_ms, &answer);
 	if (broker_side_read_refusal(&scan->side, answer, &refusal))
 		gone = !scan->result.facts.allows_schedules && (refusal.error_code == SEQUENCE_NOT_FOUND || strstr(refusal.description, "no message found") != NULL);

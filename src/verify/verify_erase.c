@@ -134,9 +134,10 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	if (!dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ)
 		outbox_verify_look(verify, &stream, &deletion);
 	/* outbox.erase_stream() reads this. */
-	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d\n%s", (long long) erasure.count,
+	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d %d\n%s", (long long) erasure.count,
 			 (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,
-			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD, deletion.text[0] != '\0' ? deletion.text : stream.scan.text);
+			 stream.scan.end == BROKER_SCAN_NO_STREAM, stream.scan.end == BROKER_SCAN_UNREAD,
+			 stream.scan.extent.unsafe_to_overwrite || deletion.extent.unsafe_to_overwrite, deletion.text[0] != '\0' ? deletion.text : stream.scan.text);
 }
 
 /* The counters of errors keep the last text of an outside relay, which may quote any event. */

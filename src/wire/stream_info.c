@@ -6,7 +6,7 @@
  * of the servers of its time.
  */
 #ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* memmem */
+#define _GNU_SOURCE				/* memmem, strverscmp */
 #endif
 
 #include "wire/stream_info.h"
@@ -220,6 +220,24 @@ highest(OutboxJson array)
 	return result;
 }
 
+/*
+ * From 2.10.0 to 2.11.6, nats-server overwrites a deleted message at its uncompressed offset, which corrupts a compressed
+ * block. Blocks stay compressed after the option was turned off, so the configuration proves nothing. Servers from 2.11
+ * on have "allow_msg_ttl" and tell their version, but only the leader's: a follower may not be upgraded yet.
+ */
+static bool
+is_unsafe_to_overwrite(OutboxJson config)
+{
+	OutboxJson value = member(member(config, "metadata"), "_nats.ver");
+	char version[WORD_SIZE];
+
+	if (member(config, "compression").failed || is_word(config, "storage", "memory"))
+		return false;
+	if (member(config, "allow_msg_ttl").failed || !outbox_json_copy_string(&value, version, sizeof(version)))
+		return true;
+	return strverscmp(version, "2.11.7") < 0 || (number(config, "num_replicas") > 1 && !is_word(config, "compression", "none"));
+}
+
 bool
 outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *extent)
 {
@@ -241,6 +259,7 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	extent->is_mirror = is_object(member(config, "mirror"));
 	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
 	extent->forgets_unwanted = is_word(config, "retention", "interest") && number(config, "num_replicas") <= 1 && member(answer, "ts").failed;
+	extent->unsafe_to_overwrite = is_unsafe_to_overwrite(config);
 	extent->leaderless = !is_from_leader(member(answer, "cluster"), number(config, "num_replicas"));
 	return true;
 }

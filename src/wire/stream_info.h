@@ -50,6 +50,7 @@ typedef struct OutboxStreamExtent
 	char last_time[40];
 	bool is_mirror;
 	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
+	bool unsafe_to_overwrite; /* overwriting a deleted message may destroy others */
 	bool leaderless; /* another replica than the leader has answered, however far behind it is */
 } OutboxStreamExtent;
 

@@ -29,7 +29,7 @@ sub erase
 
 	return sql(
 		"SET ROLE op; SELECT string_agg(format('%s %s/%s', place, erased, coalesce(remaining::text, '?')), ', ' ORDER BY place COLLATE \"C\")
-		FROM outbox.erase($arguments) WHERE place ~ '$places'");
+		FROM outbox.erase($arguments) WHERE place ~ '$places' AND place <> 'NATS files'");
 }
 
 sub stored

@@ -110,9 +110,38 @@ test_extents(void)
 	ok(extent_of(1, "").forgets_unwanted && !extent_of(1, ",\"ts\":\"2026-01-01T00:00:00Z\"").forgets_unwanted, "only nats-server 2.9 forgets sequences");
 }
 
+static bool
+is_unsafe(const char *config)
+{
+	OutboxStreamExtent extent = {0};
+	char text[512];
+
+	snprintf(text, sizeof(text), "{\"config\":{%s},\"state\":{}}", config);
+	ok(outbox_stream_extent_read(text, strlen(text), &extent), "an answer is read");
+	return extent.unsafe_to_overwrite;
+}
+
+#define COMPRESSION(kind) "\"compression\":\"" kind "\""
+#define VERSION(number) ",\"metadata\":{\"_nats.ver\":\"" number "\"}"
+#define SERVER(number) ",\"allow_msg_ttl\":false" VERSION(number)
+
+static void
+test_overwriting(void)
+{
+	ok(!is_unsafe("\"storage\":\"file\""), "2.9 compresses nothing");
+	ok(is_unsafe(COMPRESSION("none")), "2.10 may have compressed earlier blocks");
+	ok(is_unsafe(COMPRESSION("s2") VERSION("2.12.0")), "it keeps the metadata of a configuration that was copied from a later server");
+	ok(!is_unsafe(COMPRESSION("s2") ",\"storage\":\"memory\""), "a stream in memory has no blocks");
+	ok(is_unsafe(COMPRESSION("s2") SERVER("2.11.6")), "2.11.6 still corrupts them");
+	ok(!is_unsafe(COMPRESSION("s2") SERVER("2.11.7")) && !is_unsafe(COMPRESSION("s2") SERVER("2.11.10")), "later versions do not");
+	ok(is_unsafe(COMPRESSION("s2") SERVER("2.12.0") ",\"num_replicas\":3"), "a follower may be older than its leader");
+	ok(!is_unsafe(COMPRESSION("none") SERVER("2.12.0") ",\"num_replicas\":3"), "which does not matter without compression");
+}
+
 int
 main(void)
 {
+	test_overwriting();
 	test_extents();
 	test_times();
 	test_stored_messages();

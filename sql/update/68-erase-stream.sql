@@ -1,0 +1,2 @@
+-- It has a new result column.
+DROP FUNCTION outbox.erase_stream;
