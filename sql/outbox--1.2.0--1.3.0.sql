@@ -97,6 +97,62 @@ UPDATE outbox.identity SET version = '1.3.0' WHERE version = '1.2.0';
 
 -- ---- sql/install/15-identity.sql
 
+CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    reason text;
+    writer name;
+    item record;
+    highest bigint;
+    keys bigint[];
+BEGIN
+    -- Waits for those who are just loading something.
+    LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
+    reason := outbox.not_armed_because();
+    IF reason IS NULL THEN
+        RETURN false;
+    END IF;
+    SELECT s.subname INTO writer FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid JOIN pg_class c ON c.oid = r.srrelid
+    WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
+            DETAIL = 'What comes by it would be published by both sides, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other side publishes no more.', writer);
+    END IF;
+    -- Numbers that are in use: sequences aren't replicated.
+    FOR item IN
+        SELECT s.oid::regclass AS sequence, t.oid::regclass AS "table", a.attname AS "column"
+        FROM pg_class s JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'
+        JOIN pg_class t ON t.oid = d.refobjid JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
+        WHERE s.relkind = 'S' AND s.relnamespace = 'outbox'::regnamespace
+        UNION ALL SELECT 'outbox.position'::regclass, 'outbox.log'::regclass, 'position'
+    LOOP
+        EXECUTE format('SELECT max(%I) FROM %s', item."column", item."table") INTO highest;
+        CONTINUE WHEN highest <= coalesce(pg_sequence_last_value(item.sequence), 0) IS NOT FALSE;
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', item."table");
+        PERFORM setval(item.sequence, greatest(highest, pg_sequence_last_value(item.sequence)));
+    END LOOP;
+    -- A data-only restore disables all triggers, and then enables them in another way.
+    FOR item IN SELECT g.tgrelid::regclass AS "table", g.tgname FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE c.relnamespace = 'outbox'::regnamespace AND g.tgname IN ('outbox_loaded', 'outbox_replicated', 'outbox_changed', 'outbox_kept') AND g.tgenabled <> 'A'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', item."table", item.tgname);
+    END LOOP;
+    -- A dump of an earlier version has no grants on what is new.
+    PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
+    WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
+    WHERE state IN ('queued', 'running');
+    -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
+    WITH inherited AS (DELETE FROM outbox.id_key RETURNING key) SELECT array_agg(i.key) INTO keys FROM inherited i;
+    INSERT INTO outbox.id_key
+    SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.identify(), outbox.tell_armed();
+    RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
+        DETAIL = format('It was not, because %s.', reason);
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
@@ -555,6 +611,114 @@ COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
 COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+CREATE FUNCTION outbox.id_time(event_id uuid) RETURNS timestamptz
+LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_timestamp(('x' || left(hex, 12))::bit(48)::bigint / 1000.0)
+    FROM replace($1::text, '-', '') hex WHERE substr(hex, 13, 1) = '7'
+$$;
+COMMENT ON FUNCTION outbox.id_time(uuid) IS 'the time in a version 7 UUID';
+CREATE OR REPLACE FUNCTION outbox.id_was_made_here(event_id uuid, "position" bigint) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM unnest(outbox.positions_in($1)) WITH ORDINALITY k (p, key), (VALUES ((1::bigint << 46) - 1)) m (mask)
+        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask)
+          AND (key = 1 OR outbox.id_time($1) <= (SELECT max(i.armed_at) FROM outbox.identity i))
+          AND (key = 1 AND $2 <> 0 OR EXISTS (
+            SELECT FROM outbox.purges g, LATERAL (VALUES (g.first_position & mask, g.last_position & mask)) r (lo, hi)
+            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask)))
+$$;
+CREATE FUNCTION outbox.has_own_source() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH databases AS (
+        SELECT d.datname, (SELECT c FROM pg_db_role_setting s, unnest(s.setconfig) c
+                           WHERE s.setdatabase = d.oid AND s.setrole = 0
+                             AND starts_with(c, 'outbox.cloudevents_source=')) AS setting
+        FROM pg_database d)
+    SELECT current_setting('outbox.cloudevents_source') COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND NOT EXISTS (
+        SELECT FROM databases own JOIN databases other ON other.setting IS NOT DISTINCT FROM own.setting
+        WHERE own.datname = current_database() AND other.datname <> own.datname
+          AND other.datname IN (SELECT s.database FROM outbox.status() s))
+$$;
+COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
+CREATE OR REPLACE FUNCTION outbox.erase_proof(
+    step jsonb, event_id uuid, "position" bigint, stored_at timestamptz, has_source boolean, has_batch boolean,
+    has_attributes boolean, has_subject boolean)
+RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    e record;
+BEGIN
+    SELECT l.position, l.id_given, l.created_at, l.not_before, outbox.settled_at(l.position) AS settled_at,
+           l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id' AS is_own
+    INTO e FROM outbox.log l WHERE l.event_id = event_id AND position IN (0, l.position);
+    IF FOUND AND (e.is_own OR NOT has_attributes) THEN
+        IF NOT e.is_own OR e.position > (step->>'position')::bigint THEN
+            RETURN NULL;
+        END IF;
+        -- These are the rules of src/verify/verify_identity.c, with a minute for the clocks.
+        IF NOT e.id_given OR has_batch OR has_subject
+            AND extract(epoch FROM stored_at) BETWEEN extract(epoch FROM coalesce(e.settled_at, e.created_at)) - 120
+                AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60 THEN
+            RETURN true;
+        END IF;
+    ELSIF has_batch OR (has_source OR position = 0 OR NOT has_attributes)
+                       AND outbox.id_was_made_here(event_id, position) THEN
+        RETURN true;
+    ELSIF EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
+        RETURN false;
+    END IF;
+    -- Only the source is left. One that others may have too counts with a random id that the log has, as it does when
+    -- an earlier sidecar has sent the same event. The time tells such an id from a hash that looks like one.
+    RETURN has_source AND (step @> '{"own_source": true}' OR EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+          AND l.position <= (step->>'position')::bigint
+          AND outbox.id_time(event_id) - interval '1 day' <= stored_at
+          AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    e record;
+BEGIN
+    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
+    FOR e IN
+        -- convert_from() gives the collation "C", with which the primary key is of no use.
+        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
+               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
+               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
+               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position,
+               (SELECT outbox.has_own_source()) AS own_source
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
+    LOOP
+        IF e.is_offer THEN
+            -- CUT: if the caller still waits, the source has made its offer during the call. The erasure includes
+            -- the events that have arrived meanwhile. No more arrive until the source has confirmed it.
+            CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
+            PERFORM outbox.erase_record(to_jsonb(e));
+            e.cut := e.cut || jsonb_build_object('arrived', clock_timestamp());
+        ELSIF NOT EXISTS (SELECT FROM outbox.erasures r
+                          WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at >= e.at) THEN
+            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
+                                             WHERE v.created_at > greatest(e.at, (e.cut->>'arrived')::timestamptz)));
+            PERFORM outbox.erase_record(to_jsonb(e));
+            UPDATE outbox.erasures r SET at_source = false, call = e.call
+            WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.at_source;
+        END IF;
+        -- The answer to one call does not confirm another.
+        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, source_cut = e.cut
+        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.call = e.call AND NOT r.at_source
+        RETURNING r.position INTO e.position;
+        -- A caller removes the data itself, and counts the events.
+        IF FOUND AND NOT outbox.erase_is_awaited(e.type, e.id)
+            AND EXISTS (SELECT FROM outbox.erase_events(to_jsonb(e)) v WHERE v.has_data) THEN
+            PERFORM outbox.erase_data(to_jsonb(e));
+        END IF;
+    END LOOP;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.erase_stream(
     step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -576,6 +740,25 @@ BEGIN
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
         'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
+CREATE OR REPLACE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
+        'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
+        'own_source', outbox.has_own_source(),
+        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
+        -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
+        -- have had a predecessor.
+        'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
+                          FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
+                                UNION ALL SELECT r.at FROM outbox.resets r
+                                UNION ALL SELECT b.removed_at FROM outbox.removed_bridge b
+                                -- The copies from such a replay may never have been in the log.
+                                UNION ALL SELECT 'epoch' FROM outbox.replay_job j
+                                          WHERE j.source NOT IN ('log', 'verify')
+                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1
+                                          OR EXISTS (SELECT FROM outbox.bridge_source)) removals (t)))
+$$;
 CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
 RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -650,6 +833,29 @@ BEGIN
         UNION ALL
         SELECT e.place, 0, NULL, e.detail FROM outbox.erase_elsewhere(step) e;
 END $$;
+COMMENT ON FUNCTION outbox.erase(text, text, boolean) IS
+'erases the payloads, headers and error texts of an aggregate''s events up to now, discards those that are not
+published, and deletes their messages from the streams. A rollback does not undo it.
+
+It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try
+to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
+
+It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
+
+The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+
+A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
+recognizes them by `created_at`, or else by `occurred_at`.
+
+A message is proven to be this database''s in these cases:
+
+- The log has its event, and its id was generated, or its subject and time are those of the event.
+- This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
+- It has this database''s `ce-source`, which outbox.cloudevents_source sets for this database alone. A value of the
+  default form `/outbox/NAME` counts only if the log has the event''s id, and that is a version 7 UUID.
+
+If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
+a current template. A template without {aggregate_type} counts only if no other type shares its stream';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -657,6 +863,8 @@ SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_wa
     percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
     bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
     erase_elsewhere, erase_stop_senders, erase_start, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
 
 -- ---- sql/install/69-handled-by.sql
 

@@ -22,7 +22,7 @@ SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0'
 CREATE SEQUENCE outbox.position AS bigint CACHE 1;
 COMMENT ON SEQUENCE outbox.position IS 'places of events in the log; numbers of rolled-back transactions are never used';
 
--- Any row is as good as another. A dump and a subscription bring their own beside the one that is made here.
+-- The first row generates the ids. A dump and a subscription bring their own beside the one that is made here.
 CREATE TABLE outbox.id_key (
     key bigint PRIMARY KEY                   -- see src/enqueue/event_id.c
 );

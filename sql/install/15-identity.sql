@@ -60,6 +60,7 @@ DECLARE
     writer name;
     item record;
     highest bigint;
+    keys bigint[];
 BEGIN
     -- Waits for those who are just loading something.
     LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
@@ -98,6 +99,10 @@ BEGIN
     WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
     UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
     WHERE state IN ('queued', 'running');
+    -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
+    WITH inherited AS (DELETE FROM outbox.id_key RETURNING key) SELECT array_agg(i.key) INTO keys FROM inherited i;
+    INSERT INTO outbox.id_key
+    SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
     -- The next event lets the sequence of positions jump.
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.identify(), outbox.tell_armed();

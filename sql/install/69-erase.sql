@@ -118,18 +118,44 @@ $$;
 COMMENT ON FUNCTION outbox.erase_subjects(jsonb) IS
 'part of outbox.erase(): the subjects that name any aggregate, and those that name its own';
 
--- A generated id holds 46 bits of its position, under this database's key. Any other id yields a random number, which
--- hardly ever is the message's position, or that of a removed event. A range may span a jump, so only its ends count.
+-- This is null for other versions than 7.
+CREATE FUNCTION outbox.id_time(event_id uuid) RETURNS timestamptz
+LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_timestamp(('x' || left(hex, 12))::bit(48)::bigint / 1000.0)
+    FROM replace($1::text, '-', '') hex WHERE substr(hex, 13, 1) = '7'
+$$;
+COMMENT ON FUNCTION outbox.id_time(uuid) IS 'the time in a version 7 UUID';
+
+-- A generated id holds 46 bits of its position, under one of this database's keys. Any other id yields a random number,
+-- which hardly ever is the message's position, or that of a removed event. A range may span a jump, so only its ends
+-- count. Only the first key is this database's alone: its original and other copies may still use the others.
 CREATE FUNCTION outbox.id_was_made_here(event_id uuid, "position" bigint) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (
-        SELECT FROM unnest(outbox.positions_in($1)) p, (VALUES ((1::bigint << 46) - 1)) m (mask)
-        WHERE p <> 0 AND CASE WHEN $2 <> 0 THEN p = $2 & mask ELSE EXISTS (
+        SELECT FROM unnest(outbox.positions_in($1)) WITH ORDINALITY k (p, key), (VALUES ((1::bigint << 46) - 1)) m (mask)
+        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask)
+          AND (key = 1 OR outbox.id_time($1) <= (SELECT max(i.armed_at) FROM outbox.identity i))
+          AND (key = 1 AND $2 <> 0 OR EXISTS (
             SELECT FROM outbox.purges g, LATERAL (VALUES (g.first_position & mask, g.last_position & mask)) r (lo, hi)
-            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask) END)
+            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask)))
 $$;
 COMMENT ON FUNCTION outbox.id_was_made_here(uuid, bigint) IS
 'whether this database has generated the id of an event that the log no longer has; a position of 0 is unknown';
+
+-- The default is only a database's name, and is the same for all sidecars. A server's setting holds for all its databases.
+CREATE FUNCTION outbox.has_own_source() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH databases AS (
+        SELECT d.datname, (SELECT c FROM pg_db_role_setting s, unnest(s.setconfig) c
+                           WHERE s.setdatabase = d.oid AND s.setrole = 0
+                             AND starts_with(c, 'outbox.cloudevents_source=')) AS setting
+        FROM pg_database d)
+    SELECT current_setting('outbox.cloudevents_source') COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND NOT EXISTS (
+        SELECT FROM databases own JOIN databases other ON other.setting IS NOT DISTINCT FROM own.setting
+        WHERE own.datname = current_database() AND other.datname <> own.datname
+          AND other.datname IN (SELECT s.database FROM outbox.status() s))
+$$;
+COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 
 -- An event that is later than the call is in the log, because the call keeps retention from removing any.
 CREATE FUNCTION outbox.erase_proof(
@@ -150,17 +176,25 @@ BEGIN
             RETURN NULL;
         END IF;
         -- These are the rules of src/verify/verify_identity.c, with a minute for the clocks.
-        RETURN NOT e.id_given OR has_batch OR position <> 0 AND has_source OR has_subject
+        IF NOT e.id_given OR has_batch OR has_subject
             AND extract(epoch FROM stored_at) BETWEEN extract(epoch FROM coalesce(e.settled_at, e.created_at)) - 120
-                AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60;
+                AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60 THEN
+            RETURN true;
+        END IF;
+    ELSIF has_batch OR (has_source OR position = 0 OR NOT has_attributes)
+                       AND outbox.id_was_made_here(event_id, position) THEN
+        RETURN true;
+    ELSIF EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
+        RETURN false;
     END IF;
-    -- Copies of one template have the same key, so another source outweighs the id.
-    -- The default source is only the database's name. An id of our form that we have not made may be a namesake's.
-    RETURN has_batch
-        OR (has_source OR position = 0 OR NOT has_attributes) AND outbox.id_was_made_here(event_id, position)
-        OR has_source AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = position)
-           AND (substr(event_id::text, 15, 1) <> '7' OR current_setting('outbox.cloudevents_source') <> ''
-                OR EXISTS (SELECT FROM outbox.bridge_source));
+    -- Only the source is left. One that others may have too counts with a random id that the log has, as it does when
+    -- an earlier sidecar has sent the same event. The time tells such an id from a hash that looks like one.
+    RETURN has_source AND (step @> '{"own_source": true}' OR EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+          AND l.position <= (step->>'position')::bigint
+          AND outbox.id_time(event_id) - interval '1 day' <= stored_at
+          AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
 END $$;
 COMMENT ON FUNCTION outbox.erase_proof IS
 'part of outbox.erase(), for a message with the aggregate''s name or the id of one of its events:
@@ -359,7 +393,8 @@ BEGIN
         SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
                convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
                convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
-               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position
+               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position,
+               (SELECT outbox.has_own_source()) AS own_source
         FROM jsonb_to_recordset(answer->'erasures')
             x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
     LOOP
@@ -574,6 +609,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
         'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
+        'own_source', outbox.has_own_source(),
         'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
         -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
         -- have had a predecessor.
@@ -679,10 +715,10 @@ recognizes them by `created_at`, or else by `occurred_at`.
 
 A message is proven to be this database''s in these cases:
 
-- The log has its event, and outbox.verify() would count it as a copy.
+- The log has its event, and its id was generated, or its subject and time are those of the event.
 - This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
-- It has this database''s `ce-source`. If its id is a version 7 UUID, the database must have a bridge or the
-  setting outbox.cloudevents_source.
+- It has this database''s `ce-source`, which outbox.cloudevents_source sets for this database alone. A value of the
+  default form `/outbox/NAME` counts only if the log has the event''s id, and that is a version 7 UUID.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
 a current template. A template without {aggregate_type} counts only if no other type shares its stream';
@@ -694,3 +730,5 @@ SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_wa
     percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
     bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
     erase_elsewhere, erase_stop_senders, erase_start, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';

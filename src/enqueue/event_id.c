@@ -7,7 +7,7 @@
  * 28 bits are random: two databases make the same id as seldom as with a UUID of random bits alone.
  *
  * These numbers are the rows of outbox.id_key, which go wherever the events go: into a dump, by logical replication. So a
- * database that has got events of another one has several; it makes ids by any, and takes an id to be made by any of them.
+ * database that has got events of another one has several; it makes ids by the first, and takes an id to be made by any of them.
  */
 #include "postgres.h"
 

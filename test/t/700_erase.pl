@@ -225,7 +225,7 @@ put('twin', 'ann', 'twin-1', ', event_id => gen_random_uuid()', 'twin.1');
 wait_for_query($node, 'twin.1', 'SELECT count(*) = 3 FROM outbox.parked_messages') && wait_published($node, 'twin.1') or die 'not parked';
 purge_all($node, 'twin.1');
 is(sql(q{SELECT erased FROM outbox.erase('twin', 'ann') WHERE place ~ 'OUTBOX|parked'}, 'twin.1') . ' ' . stored('twin-2'),
-	"2\n2 1", 'a copy of a template erases its own messages, and not those of another copy');
+	"1\n1 1", 'a copy of a template erases the messages whose ids it has generated, and not those of another copy');
 
 is_deeply(
 	[
