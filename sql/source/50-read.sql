@@ -286,7 +286,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enab
 SET enable_bitmapscan = off SET jit = off SET max_parallel_workers_per_gather = 0
 SET plan_cache_mode = force_generic_plan SET work_mem = '16MB' SET lock_timeout = '5s' AS $$
 DECLARE
-    latest outbox.source_receipt := outbox.source_admit(request);
+    latest outbox.source_receipt;
     given outbox.source_receipt := jsonb_populate_record(NULL::outbox.source_receipt, request->'cursor');
     c outbox.source_receipt := given;
     keep interval := make_interval(secs => (request->>'keep')::float8);
@@ -298,6 +298,7 @@ DECLARE
     said jsonb := '{}';
     step record;
 BEGIN
+    latest := outbox.source_admit(request);
     -- REWIND: a failover loses the receipt, and a dump gives it another xmin.
     is_valid := EXISTS (SELECT FROM outbox.source_receipt r
                         WHERE r.id = given.id AND r.xid = given.xid AND r.at = given.at AND r.xmin = r.xid::xid);

@@ -10,6 +10,10 @@ BEGIN
     PERFORM outbox.check_grantee(role);
     -- Two at once would change the same rows of the catalog.
     LOCK TABLE outbox.privileges IN SHARE ROW EXCLUSIVE MODE;
+    -- A restore without privileges has left the functions open.
+    IF has_function_privilege('public', 'outbox.source_check_caller'::regproc, 'EXECUTE') THEN
+        REVOKE ALL ON ALL ROUTINES IN SCHEMA outbox FROM PUBLIC;
+    END IF;
     EXECUTE format('GRANT USAGE ON SCHEMA outbox TO %I', role);
     FOR privilege IN SELECT outbox.privileges_of(kind) LOOP
         EXECUTE format('GRANT %s TO %I', privilege, role);
