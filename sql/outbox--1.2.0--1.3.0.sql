@@ -994,6 +994,26 @@ INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, lo
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'grants'), ('monitor', 'EXECUTE', 'role_holds');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{privileges_of, check_grantee, grant_kind, grant_new, revoke_kind}'::name[]);
 
+-- ---- sql/install/96-tenants.sql
+
+CREATE FUNCTION outbox.follow_grants() RETURNS event_trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_class c, aclexplode(c.relacl) a
+        WHERE c.oid = 'outbox.delivery'::regclass AND NOT c.relrowsecurity AND a.privilege_type = 'SELECT'
+          AND has_table_privilege(a.grantee, 'outbox.own_events', 'SELECT')
+          AND NOT has_table_privilege(a.grantee, 'outbox.log_0', 'SELECT'))
+    THEN
+        ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.follow_grants() IS 'event trigger: restored tenants see nothing until their policies are back';
+CREATE EVENT TRIGGER outbox_follow_grants ON ddl_command_end WHEN TAG IN ('GRANT') EXECUTE FUNCTION outbox.follow_grants();
+ALTER EVENT TRIGGER outbox_follow_grants ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_follow_grants IS 'enables row-level security when a restore brings tenants';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
+
 -- ---- sql/install/97-fixed-settings.sql
 
 DO $$
