@@ -324,6 +324,7 @@ build_releases() {
 		mkdir -p "$folder"
 		git -C "$ROOT" archive "$commit" | tar -C "$folder" --no-same-owner -xf -
 		quietly make -C "$folder" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no COPT='-O0 -g0' outbox.so "sql/outbox--$version.sql" || return 1
+		[ ! -d "$folder/sql/source" ] || quietly make -C "$folder" PG_CONFIG="$PG_CONFIG" outbox-source.sql outbox-sidecar || return 1
 	done <"$ROOT/sql/update/RELEASED"
 	chmod -R a+rX "$WORK/releases"
 	export OUTBOX_RELEASES=$WORK/releases

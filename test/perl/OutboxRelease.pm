@@ -16,6 +16,7 @@ use Carp;
 use Exporter 'import';
 use File::Copy qw(copy);
 use OutboxCopies;
+use PostgreSQL::Test::Utils ();
 use Test::More;
 
 our @EXPORT = qw(release_install install_current update_node);
@@ -30,12 +31,18 @@ sub _replace
 	return;
 }
 
+sub _has_assertions
+{
+	return PostgreSQL::Test::Utils::check_pg_config('#define USE_ASSERT_CHECKING 1');
+}
+
 # Like private_install(), but with a release that scripts/test has built in OUTBOX_RELEASES. Call it before the first check.
 sub release_install
 {
 	my ($version) = @_;
 
 	plan skip_all => 'no build of the releases: that needs the history' if !$ENV{OUTBOX_RELEASES};
+	plan skip_all => "the library of $version crashes a server with assertions" if $version eq '1.2.0' && _has_assertions();
 	my $release = "$ENV{OUTBOX_RELEASES}/$version";
 	my $install = private_install() or plan skip_all => 'this build of PostgreSQL finds its files only where it was installed';
 	my %files = ('outbox.so' => $install->{library}, 'outbox.control' => "$install->{scripts}/outbox.control");
