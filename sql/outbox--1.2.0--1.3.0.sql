@@ -49,6 +49,18 @@ BEGIN
     PERFORM set_config('search_path', script_path, true);
 END $$;
 
+-- ---- sql/update/01-timeouts.sql
+
+-- This library has taken the locks on the extension's relations by now, but an earlier one has only locked out the
+-- writers. If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
+DO $$
+BEGIN
+    PERFORM pg_catalog.set_config(pg_catalog.concat('outbox_update.', name), pg_catalog.current_setting(name), true)
+    FROM pg_catalog.unnest('{deadlock_timeout, lock_timeout}'::pg_catalog.text[]) name;
+    SET LOCAL deadlock_timeout = '1ms';
+    SET LOCAL lock_timeout = '500ms';
+END $$;
+
 -- ---- sql/update/02-begin.sql
 
 -- The parts that follow name all privileges again.
@@ -81,14 +93,6 @@ INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, p
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0';
-DO $$
-BEGIN
-    -- The update runs this again.
-    ALTER TABLE ONLY outbox.log REPLICA IDENTITY FULL;
-    FOR i IN 0..7 LOOP
-        EXECUTE pg_catalog.format('ALTER TABLE outbox.log_%1$s REPLICA IDENTITY USING INDEX log_%1$s_position', i);
-    END LOOP;
-END $$;
 
 -- ---- sql/update/14-identity.sql
 
@@ -260,16 +264,6 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 
 -- ---- sql/install/36-audit.sql
 
-DO $$
-DECLARE
-    target text;
-BEGIN
-    -- The update runs this again.
-    FOREACH target IN ARRAY ARRAY['ledger', 'delivery', 'ring'] || ARRAY(SELECT 'ledger_' || i FROM pg_catalog.generate_series(0, 7) i) LOOP
-        EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_removed AFTER DELETE OR TRUNCATE ON outbox.%I
-            FOR EACH STATEMENT EXECUTE FUNCTION outbox.records_changed()', target);
-    END LOOP;
-END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
 
 -- ---- sql/install/37-stream-status.sql
@@ -348,6 +342,32 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
 
+-- ---- sql/install/57-locks.sql
+
+CREATE FUNCTION outbox.lock_table_tree(target regclass, mode integer) RETURNS void
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_lock_table'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'lock_table_tree' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.lock_table_tree(regclass, integer) IS
+'part of outbox.lock_table(): what it does if the library has the version of the SQL objects';
+CREATE FUNCTION outbox.lock_table(target regclass, mode text) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    number integer := array_position('{SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE}'::text[], mode) + 5;
+BEGIN
+    IF number IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a lock mode that keeps writers out', mode);
+    ELSIF outbox.library_fits() THEN
+        PERFORM outbox.lock_table_tree(target, number);
+    ELSE
+        EXECUTE format('LOCK TABLE %s IN %s MODE', target, mode);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
+'locks a table of the caller and its partitions, in a way that makes no other transaction the victim of a deadlock';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
+
 -- ---- sql/install/58-verify.sql
 
 COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
@@ -380,6 +400,94 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
+
+-- ---- sql/install/59-rules.sql
+
+CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    waiting record;
+BEGIN
+    IF NOT outbox.library_fits()
+       OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+        RETURN;
+    END IF;
+    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
+    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+    FOR waiting IN
+        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
+        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
+        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
+    LOOP
+        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
+        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
+    END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
+    END IF;
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
+
+    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    RETURN rule_id;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.confine_conditions()
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers pg_trigger[] := ARRAY(
+        SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
+BEGIN
+    PERFORM outbox.lock_table(t.tgrelid, 'SHARE ROW EXCLUSIVE') FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
+    RETURN cardinality(triggers);
+END $$;
 
 -- ---- sql/install/60-capture.sql
 
@@ -416,6 +524,9 @@ BEGIN
     IF outbox.library_fits() THEN
         PERFORM outbox.confine_conditions();
     END IF;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
+        USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
 END $$;
 
 -- ---- sql/install/61-guard.sql
@@ -509,6 +620,207 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/67-adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    key text;
+    copied_key text;
+    marking text;
+    function_name text;
+    forwarding text;
+    taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+    FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+    WHERE i.indrelid = "table" AND i.indisprimary;
+    marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
+    IF marking IS NOT NULL AND key IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+    END IF;
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", call || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
+                   format($body$DECLARE
+    outbox_table text := TG_RELID::regclass;
+BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, "table", marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taken bigint;
+    is_known boolean;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            usual_timeout text := current_setting('lock_timeout');
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
+                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                END IF;
+            END IF;
+            SET LOCAL lock_timeout = '200ms';
+            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
+            PERFORM set_config('lock_timeout', usual_timeout, true);
+            EXIT;
+        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+            IF NOT has_table OR tries_left = 0 THEN
+                RAISE;
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
+    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
+        EXECUTE outbox.adoption_marking("table", mark, backlog);
+    END IF;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    RETURN taken;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    function_name text;
+BEGIN
+    SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+    END IF;
+    -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
+    PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
+    FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
+    PERFORM outbox.lock_table("table", 'ACCESS EXCLUSIVE');
+    EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
+    -- A copy of the trigger on another table still needs the function.
+    IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN
+        EXECUTE format('DROP FUNCTION %s', function_name);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_column, adoption_preset, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
@@ -525,7 +837,7 @@ BEGIN
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);
-        EXCEPTION WHEN lock_not_available THEN
+        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
             RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
                 USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
         END;
@@ -594,15 +906,6 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/69-erase.sql
 
-DO $$
-BEGIN
-    -- The update runs this again.
-    ALTER TABLE outbox.log ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0;
-    ALTER TABLE outbox.delivery ALTER last_error SET STATISTICS 0;
-    ALTER TABLE outbox.replay_job ALTER last_error SET STATISTICS 0;
-    ALTER TABLE outbox.subscription_failure ALTER last_error SET STATISTICS 0;
-    ALTER TABLE outbox.parked_message ALTER message SET STATISTICS 0, ALTER last_error SET STATISTICS 0;
-END $$;
 COMMENT ON COLUMN outbox.erasures.aggregate_type IS 'as given';
 COMMENT ON COLUMN outbox.erasures.aggregate_id IS 'as given';
 COMMENT ON COLUMN outbox.erasures.position IS 'the events up to this position are erased';
@@ -874,20 +1177,14 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message,
 
 -- ---- sql/install/70-reset.sql
 
-DO $$
-DECLARE
-    target text;
-BEGIN
-    -- The update runs this again.
-    FOREACH target IN ARRAY '{privileges, identity, id_key, clock_spans, capture_settings, guard_settings, inbox_consumer, subscription, subscription_position, routing, bridge_source}'::text[] LOOP
-        -- The extension's own functions delete from outbox.identity, and they have this search_path.
-        EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_kept BEFORE TRUNCATE %s ON outbox.%I FOR EACH STATEMENT
-            WHEN (pg_catalog.current_setting(''search_path'') OPERATOR(pg_catalog.<>) ''pg_catalog, pg_temp'') EXECUTE FUNCTION outbox.refuse_emptying()',
-            CASE WHEN target IN ('privileges', 'identity') THEN 'OR DELETE' END, target);
-        -- Clean-ups often set session_replication_role to get past foreign keys.
-        EXECUTE pg_catalog.format('ALTER TABLE outbox.%I ENABLE ALWAYS TRIGGER outbox_kept', target);
-    END LOOP;
-END $$;
+COMMENT ON FUNCTION outbox.reset() IS
+'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
+
+- It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
+- It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
+- It waits for open transactions that have used the extension''s tables or views. New ones wait until it commits.
+- Positions continue, and do not restart at 1.
+- Afterwards, an event whose id the caller gave has the header `Nats-Msg-Id: <position>:<event_id>`, so that the stream does not drop a reused id as a duplicate. Its `ce-id` is unchanged';
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
@@ -962,9 +1259,14 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/95-privileges.sql
 
-DO $$ BEGIN
+DO $$
+DECLARE
+    query text := pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+BEGIN
     -- The update runs this again.
-    EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+    IF query IS DISTINCT FROM pg_catalog.pg_get_viewdef(pg_catalog.to_regclass('outbox.own_events')) THEN
+        EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
+    END IF;
 END $$;
 DO $$
 DECLARE
@@ -1386,3 +1688,8 @@ WITH ours AS (
 )
 UPDATE pg_catalog.pg_init_privs i SET initprivs = k.items FROM kept k
 WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AND k.items NOT IN ('{}', k.usual) AND i.initprivs <> k.items;
+
+-- ---- sql/update/99-timeouts.sql
+
+SELECT pg_catalog.set_config(name, pg_catalog.current_setting(pg_catalog.concat('outbox_update.', name)), true)
+FROM pg_catalog.unnest('{deadlock_timeout, lock_timeout}'::pg_catalog.text[]) name;

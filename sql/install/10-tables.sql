@@ -122,7 +122,6 @@ END $$;
 -- A publication of all tables allows outbox.erase() its UPDATE only with these.
 DO $$
 BEGIN
-    -- The update runs this again.
     ALTER TABLE ONLY outbox.log REPLICA IDENTITY FULL;
     FOR i IN 0..7 LOOP
         EXECUTE pg_catalog.format('ALTER TABLE outbox.log_%1$s REPLICA IDENTITY USING INDEX log_%1$s_position', i);

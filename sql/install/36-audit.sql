@@ -50,7 +50,6 @@ DO $$
 DECLARE
     target text;
 BEGIN
-    -- The update runs this again.
     FOREACH target IN ARRAY ARRAY['ledger', 'delivery', 'ring'] || ARRAY(SELECT 'ledger_' || i FROM pg_catalog.generate_series(0, 7) i) LOOP
         EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_removed AFTER DELETE OR TRUNCATE ON outbox.%I
             FOR EACH STATEMENT EXECUTE FUNCTION outbox.records_changed()', target);

@@ -213,7 +213,7 @@ BEGIN
         RETURN;
     END IF;
     -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
-    EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
+    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
     FOR waiting IN
         SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
         FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
@@ -359,7 +359,20 @@ BEGIN
 
     -- Two calls at once would not see each other's triggers.
     IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
-        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', target);
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
     END IF;
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
     SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
@@ -449,6 +462,7 @@ DECLARE
     triggers pg_trigger[] := ARRAY(
         SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
 BEGIN
+    PERFORM outbox.lock_table(t.tgrelid, 'SHARE ROW EXCLUSIVE') FROM unnest(triggers) t WHERE t.tgparentid = 0;
     PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
     PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
     RETURN cardinality(triggers);

@@ -184,6 +184,7 @@ DECLARE
     settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
                       FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
 BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
            string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
@@ -258,6 +259,7 @@ DECLARE
     missing text;
     call text;
     taken bigint;
+    is_known boolean;
 BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -309,20 +311,39 @@ BEGIN
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     condition := coalesce(condition, 'true');
-
-    -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until the commit,
-    -- readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
-    EXECUTE format('LOCK TABLE %s IN EXCLUSIVE MODE', "table");
-    IF backlog IS NULL AND NOT coalesce(known.sure, condition <> 'true') THEN
-        EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
-        IF taken > 0 THEN
-            RAISE invalid_parameter_value USING MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
-                HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
-        END IF;
-    END IF;
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
-    EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e', call, "table", backlog,
-                   coalesce(sort, 'ctid')) INTO taken;
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            usual_timeout text := current_setting('lock_timeout');
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
+                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                END IF;
+            END IF;
+            SET LOCAL lock_timeout = '200ms';
+            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
+            PERFORM set_config('lock_timeout', usual_timeout, true);
+            EXIT;
+        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+            IF NOT has_table OR tries_left = 0 THEN
+                RAISE;
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
     IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
         EXECUTE outbox.adoption_marking("table", mark, backlog);
     END IF;
@@ -360,6 +381,7 @@ BEGIN
     -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
     PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
     FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
+    PERFORM outbox.lock_table("table", 'ACCESS EXCLUSIVE');
     EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
     -- A copy of the trigger on another table still needs the function.
     IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN

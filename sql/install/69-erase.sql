@@ -5,7 +5,6 @@
 -- ANALYZE would copy samples of the data into pg_statistic, where they outlive both an erasure and retention.
 DO $$
 BEGIN
-    -- The update runs this again.
     ALTER TABLE outbox.log ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0;
     ALTER TABLE outbox.delivery ALTER last_error SET STATISTICS 0;
     ALTER TABLE outbox.replay_job ALTER last_error SET STATISTICS 0;

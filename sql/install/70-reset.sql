@@ -40,7 +40,7 @@ COMMENT ON FUNCTION outbox.reset() IS
 
 - It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
 - It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
-- It waits for open transactions that have enqueued or have read events. New ones wait until it commits.
+- It waits for open transactions that have used the extension''s tables or views. New ones wait until it commits.
 - Positions continue, and do not restart at 1.
 - Afterwards, an event whose id the caller gave has the header `Nats-Msg-Id: <position>:<event_id>`, so that the stream does not drop a reused id as a duplicate. Its `ce-id` is unchanged';
 
@@ -56,7 +56,6 @@ DO $$
 DECLARE
     target text;
 BEGIN
-    -- The update runs this again.
     FOREACH target IN ARRAY '{privileges, identity, id_key, clock_spans, capture_settings, guard_settings, inbox_consumer, subscription, subscription_position, routing, bridge_source}'::text[] LOOP
         -- The extension's own functions delete from outbox.identity, and they have this search_path.
         EXECUTE pg_catalog.format('CREATE OR REPLACE TRIGGER outbox_kept BEFORE TRUNCATE %s ON outbox.%I FOR EACH STATEMENT

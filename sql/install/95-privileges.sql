@@ -1,9 +1,14 @@
 -- ------------------------------------------------------------- who may what
 
 -- For tenants: the same with the rights of whoever reads it, so that the policies of outbox.log hold.
-DO $$ BEGIN
+DO $$
+DECLARE
+    query text := pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+BEGIN
     -- The update runs this again.
-    EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+    IF query IS DISTINCT FROM pg_catalog.pg_get_viewdef(pg_catalog.to_regclass('outbox.own_events')) THEN
+        EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
+    END IF;
 END $$;
 COMMENT ON VIEW outbox.own_events IS 'like outbox.events, for tenants: the rows that the policies of outbox.log let the role see';
 

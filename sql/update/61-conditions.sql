@@ -5,4 +5,7 @@ BEGIN
     IF outbox.library_fits() THEN
         PERFORM outbox.confine_conditions();
     END IF;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
+        USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
 END $$;

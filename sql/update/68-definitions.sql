@@ -8,7 +8,7 @@ BEGIN
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);
-        EXCEPTION WHEN lock_not_available THEN
+        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
             RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
                 USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
         END;

@@ -26,10 +26,10 @@
 #include "commands/tablespace.h"
 #include "miscadmin.h"
 #include "nodes/parsenodes.h"
-#include "storage/lmgr.h"
 #include "utils/acl.h"
 #include "utils/syscache.h"
 
+#include "control/lock_together.h"
 #include "log/catalog.h"
 #include "runtime/cleaning.h"
 #include "runtime/compat.h"
@@ -241,7 +241,7 @@ outbox_give_way_end(void)
 
 /*
  * Sends this database's processes away. Their successors and all writers wait for the end of the transaction.
- * The sequence is locked first, because a command locks our objects in another order than those who write.
+ * All locks are taken here, because a command locks our objects in another order than the application does.
  */
 void
 outbox_give_way_until_commit(void)
@@ -253,7 +253,7 @@ outbox_give_way_until_commit(void)
 		send_away(MyDatabaseId);
 		catalog = outbox_database_catalog(true);
 		if (catalog != NULL)
-			LockRelationOid(catalog->sequence, AccessExclusiveLock);
+			outbox_lock_extension(catalog->sequence);
 	}
 	PG_CATCH();
 	{

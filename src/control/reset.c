@@ -6,10 +6,10 @@
 
 #include "fmgr.h"
 #include "miscadmin.h"
-#include "storage/lmgr.h"
 #include "utils/inval.h"
 
 #include "control/give_way.h"
+#include "control/lock_together.h"
 #include "log/catalog.h"
 #include "log/database.h"
 #include "runtime/relays.h"
@@ -49,7 +49,7 @@ outbox_reset_begin(PG_FUNCTION_ARGS)
 	if (outbox_shared != NULL)
 		outbox_give_way_until_commit();
 	else
-		LockRelationOid(outbox_database_catalog(false)->sequence, AccessExclusiveLock);
+		outbox_lock_extension(outbox_database_catalog(false)->sequence);
 	/* Sessions must look at outbox.resets again. */
 	CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->id_key);
 	database = outbox_database_attach(outbox_database_catalog(false));

@@ -148,8 +148,8 @@ outbox_database_lock(void)
 
 /*
  * The same for those who write: in the mode of nextval(), before all other locks.
- * Who drops or updates the extension asks for this lock first as well
- * (give_way.c), so they wait for each other and don't deadlock. ERROR without the
+ * Who drops or updates the extension asks for this lock before the tables as well
+ * (give_way.c), so they wait for each other. ERROR without the
  * extension.
  */
 const OutboxCatalog *

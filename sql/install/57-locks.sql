@@ -1,0 +1,26 @@
+-- ------------------------------------------- locks on the application's tables
+
+CREATE FUNCTION outbox.lock_table_tree(target regclass, mode integer) RETURNS void
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_lock_table';
+COMMENT ON FUNCTION outbox.lock_table_tree(regclass, integer) IS
+'part of outbox.lock_table(): what it does if the library has the version of the SQL objects';
+
+-- Take the strongest lock that will be needed first: raising a lock deadlocks with those who read and then write.
+CREATE FUNCTION outbox.lock_table(target regclass, mode text) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    number integer := array_position('{SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE}'::text[], mode) + 5;
+BEGIN
+    IF number IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a lock mode that keeps writers out', mode);
+    ELSIF outbox.library_fits() THEN
+        PERFORM outbox.lock_table_tree(target, number);
+    ELSE
+        EXECUTE format('LOCK TABLE %s IN %s MODE', target, mode);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
+'locks a table of the caller and its partitions, in a way that makes no other transaction the victim of a deadlock';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';

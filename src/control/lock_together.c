@@ -1,0 +1,186 @@
+/*
+ * lock_together.c
+ *	  Locks several relations, and makes no other transaction the victim of a deadlock.
+ *
+ * Applications lock a table and its partitions, or our views and tables, in any
+ * order, so no order of ours is safe. PostgreSQL's victim is the first process whose
+ * deadlock_timeout passes while the cycle exists. So we check for a deadlock at once,
+ * and while we hold a lock, we stop waiting before any other waiter makes its check.
+ * We then release our locks, and begin again with the relation that we could not get.
+ */
+#include "control/lock_together.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_inherits.h"
+#include "miscadmin.h"
+#include "storage/latch.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+#include "utils/resowner.h"
+#include "utils/timestamp.h"
+
+#include "runtime/compat.h"
+
+#define PAUSE_MS 10
+
+PG_FUNCTION_INFO_V1(outbox_lock_table);
+
+static void
+set_local(const char *name, int64 value, GucAction action)
+{
+	(void) set_config_option(name, psprintf("%lld", (long long) value), PGC_SUSET, PGC_S_SESSION, action, true, 0, false);
+}
+
+/* How long we may wait, in milliseconds, or 0 for ever. Half of deadlock_timeout is left for a busy machine. */
+static int64
+safe_wait(void)
+{
+	int64 check_after = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10);
+	int64 next_check = check_after;
+	LockData *locks = GetLockStatusData();
+	TimestampTz now = GetCurrentTimestamp();
+	bool holds_any = false;
+
+	for (const LockInstanceData *lock = locks->locks; lock < locks->locks + locks->nelements; lock++)
+	{
+		int64 waited = TimestampDifferenceMilliseconds(lock->waitStart, now);
+
+		if (lock->pid == MyProcPid)
+			holds_any |= lock->locktag.locktag_type == LOCKTAG_RELATION && lock->holdMask >= LOCKBIT_ON(ShareLock);
+		else if (lock->waitLockMode != NoLock && waited < check_after + check_after / 10)
+			next_check = Min(next_check, check_after - waited);
+	}
+	pfree(locks->locks);
+	return holds_any ? Max(next_check - check_after / 2, 1) : 0;
+}
+
+/* Leaves the index of the relation that it waits for in *at. */
+static void
+lock_in_order(List *relations, LOCKMODE mode, int64 limit, volatile int *at)
+{
+	int level = NewGUCNestLevel();
+
+	set_local("deadlock_timeout", 1, GUC_ACTION_SAVE);
+	for (*at = 0; *at < list_length(relations); (*at)++)
+	{
+		int64 wait;
+
+		if (ConditionalLockRelationOid(list_nth_oid(relations, *at), mode))
+			continue;
+		wait = safe_wait();
+		set_local("lock_timeout", wait == 0 || (limit != 0 && limit < wait) ? limit : wait, GUC_ACTION_SAVE);
+		LockRelationOid(list_nth_oid(relations, *at), mode);
+		/* The timeout may have passed just as the lock was granted. */
+		CHECK_FOR_INTERRUPTS();
+	}
+	AtEOXact_GUC(true, level);
+}
+
+/* Returns the relation that is in use, or InvalidOid with all locks. deadline: that of the caller's lock_timeout, or 0. */
+static Oid
+try_to_lock(List *relations, LOCKMODE mode, TimestampTz deadline)
+{
+	MemoryContext caller = CurrentMemoryContext;
+	ResourceOwner owner = CurrentResourceOwner;
+	volatile int at = 0;
+
+	BeginInternalSubTransaction(NULL);
+	PG_TRY();
+	{
+		lock_in_order(relations, mode, deadline == 0 ? 0 : Max(TimestampDifferenceMilliseconds(GetCurrentTimestamp(), deadline), 1), &at);
+		ReleaseCurrentSubTransaction();
+	}
+	PG_CATCH();
+	{
+		ErrorData *error;
+
+		MemoryContextSwitchTo(caller);
+		error = CopyErrorData();
+		FlushErrorState();
+		RollbackAndReleaseCurrentSubTransaction();
+		MemoryContextSwitchTo(caller);
+		CurrentResourceOwner = owner;
+		/* A deadlock at the first relation is over a lock that the transaction held before. */
+		if ((error->sqlerrcode != ERRCODE_LOCK_NOT_AVAILABLE && (error->sqlerrcode != ERRCODE_T_R_DEADLOCK_DETECTED || at == 0)) ||
+			(deadline != 0 && GetCurrentTimestamp() >= deadline))
+			ReThrowError(error);
+		FreeErrorData(error);
+	}
+	PG_END_TRY();
+	MemoryContextSwitchTo(caller);
+	CurrentResourceOwner = owner;
+	return at < list_length(relations) ? list_nth_oid(relations, at) : InvalidOid;
+}
+
+void
+outbox_lock_together(List *relations, LOCKMODE mode)
+{
+	TimestampTz deadline = LockTimeout == 0 ? 0 : TimestampTzPlusMilliseconds(GetCurrentTimestamp(), LockTimeout);
+	Oid busy;
+
+	while (OidIsValid(busy = try_to_lock(relations, mode, deadline)))
+	{
+		relations = lcons_oid(busy, list_delete_oid(relations, busy));
+		/* Those who have waited for us go first. */
+		(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PAUSE_MS, PG_WAIT_EXTENSION);
+		CHECK_FOR_INTERRUPTS();
+	}
+}
+
+/* A statement locks a view before it enqueues, and enqueue locks the sequence before the tables. */
+void
+outbox_lock_extension(Oid sequence)
+{
+	Oid schema = get_rel_namespace(sequence);
+	Relation classes = table_open(RelationRelationId, AccessShareLock);
+	SysScanDesc scan = systable_beginscan(classes, InvalidOid, false, NULL, 0, NULL);
+	List *views = NIL;
+	List *tables = NIL;
+	HeapTuple tuple;
+
+	while ((tuple = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_class class = (Form_pg_class) GETSTRUCT(tuple);
+
+		if (class->relnamespace == schema && class->relkind == RELKIND_VIEW)
+			views = lappend_oid(views, class->oid);
+		else if (class->relnamespace == schema && class->relkind == RELKIND_RELATION)
+			tables = lappend_oid(tables, class->oid);
+	}
+	systable_endscan(scan);
+	table_close(classes, AccessShareLock);
+	list_sort(views, list_oid_cmp);
+	list_sort(tables, list_oid_cmp);
+	outbox_lock_together(list_concat(lappend_oid(views, sequence), tables), AccessExclusiveLock);
+}
+
+/* outbox.lock_table_tree(target regclass, mode integer), with a mode of storage/lockdefs.h */
+Datum
+outbox_lock_table(PG_FUNCTION_ARGS)
+{
+	Oid target = PG_GETARG_OID(0);
+	LOCKMODE mode = PG_GETARG_INT32(1);
+
+	PreventCommandDuringRecovery("outbox.lock_table()");
+	if (mode < AccessShareLock || mode > AccessExclusiveLock)
+		ereport(ERROR, (errcode(ERRCODE_INVALID_PARAMETER_VALUE), errmsg("there is no lock mode %d", mode)));
+	if (get_rel_relkind(target) != RELKIND_RELATION && get_rel_relkind(target) != RELKIND_PARTITIONED_TABLE)
+		ereport(ERROR,
+				(errcode(ERRCODE_WRONG_OBJECT_TYPE),
+				 errmsg("%s is not a table", DatumGetCString(DirectFunctionCall1(regclassout, ObjectIdGetDatum(target)))),
+				 errhint("Give a table or a partitioned table.")));
+	if (!outbox_owns_table(target, GetUserId()))
+		aclcheck_error(ACLCHECK_NOT_OWNER, OBJECT_TABLE, get_rel_name(target));
+	outbox_lock_together(find_all_inheritors(target, NoLock, NULL), mode);
+	/* Writers now wait for this transaction, so it must be the first to notice a deadlock with them. */
+	set_local("deadlock_timeout", 1, GUC_ACTION_LOCAL);
+	PG_RETURN_VOID();
+}

@@ -1,0 +1,19 @@
+/*
+ * lock_together.h
+ *	  Locks several relations, and makes no other transaction the victim of a deadlock.
+ */
+#ifndef OUTBOX_LOCK_TOGETHER_H
+#define OUTBOX_LOCK_TOGETHER_H
+
+#include "postgres.h"
+
+#include "nodes/pg_list.h"
+#include "storage/lockdefs.h"
+
+/* The list of OIDs is in the most likely order of other transactions. The locks last until the transaction ends. */
+extern void outbox_lock_together(List *relations, LOCKMODE mode);
+
+/* All tables and views of the extension, and the sequence of positions, exclusively. */
+extern void outbox_lock_extension(Oid sequence);
+
+#endif /* OUTBOX_LOCK_TOGETHER_H */

@@ -1,0 +1,69 @@
+# The update makes the application wait, and none of its transactions fails: from each release, before and after the
+# restart, and for the kit. CROWD_SEED chooses other orders of the application's statements.
+
+use strict;
+use warnings;
+
+use List::Util qw(shuffle);
+use OutboxCrowd;
+use OutboxRelease;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+srand($ENV{CROWD_SEED} // 1);
+
+my @reads = (@READS, 'SELECT count(*) FROM orders', 'SELECT count(*) FROM outbox.own_events');
+my @writes = (
+	@ENQUEUES,
+	'UPDATE orders SET note = random() WHERE id = #',
+	q{INSERT INTO messages VALUES (gen_random_uuid(), 'order', '#', 'placed', '{}')});
+my %installs = map { $_ => release_install($_) } qw(1.0.0 1.1.0 1.2.0);
+
+sub errors_beside
+{
+	my ($node, $command, $reads) = @_;
+	my @few = map { [ first => [ (shuffle(@$reads, @writes))[ 0 .. 2 ] ] ] } 1 .. 2;
+
+	return join('', map { beside_crowd($node, 'postgres', $command, $reads, \@writes, @$_) } [], @few);
+}
+
+foreach my $release (sort keys %installs)
+{
+	my $node = new_cluster('from_' . $release =~ tr/.//dr, install_path => $installs{$release}{path},
+		extra => "max_connections = 40\njit = off\nlog_statement = none");
+	my $update = 'ALTER EXTENSION outbox UPDATE';
+
+	$node->safe_psql(
+		'postgres', q{
+		CREATE TABLE orders (id integer PRIMARY KEY, note text);
+		CREATE TABLE messages (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb);
+		CREATE FUNCTION matters(integer) RETURNS boolean LANGUAGE sql RETURN true;
+		INSERT INTO orders SELECT generate_series(1, 100);
+		SELECT outbox.capture('orders', 'order', update_event => 'changed', condition => 'matters(NEW.id)');
+		SELECT outbox.guard('orders', 'order'), outbox.adopt('messages', 'debezium')});
+	install_current($installs{$release});
+	if ($release eq '1.2.0')
+	{
+		# The old library has locked out the writers before the script begins, so only the update itself can give way.
+		is(errors_beside($node, $update, \@reads), '', 'before the restart');
+		like(beside_crowd($node, 'postgres', $update, [], \@writes, first => ['SELECT count(*) FROM outbox.privileges']),
+			qr/\Athe command: ERROR:  (?:deadlock|.*lock timeout)(?!.*^after )/ms,
+			'... where it fails in place of a writer whose lock it needs');
+	}
+	$node->restart;
+	is(errors_beside($node, $update, \@reads), '', "from $release");
+	is($node->safe_psql('postgres', "BEGIN; SET LOCAL lock_timeout = '1min'; $update; SHOW lock_timeout; SHOW deadlock_timeout; COMMIT"),
+		"1min\n1s", '... and the transaction keeps its settings');
+	is(errors_beside($node, 'DROP EXTENSION outbox CASCADE', \@reads), '', 'DROP EXTENSION') if $release eq '1.2.0';
+	check_no_crash($node);
+	$node->stop;
+}
+
+my $source = new_source('source', kit => 0, extra => "max_connections = 40\nlog_statement = none");
+
+source_sql($source, 'owner', slurp_file("$ENV{OUTBOX_RELEASES}/1.2.0/outbox-source.sql"));
+is(beside_crowd($source, 'shop', '\\i ' . kit_file(), [], [ grep { !/outbox\.events/ } @ENQUEUES ]), '', 'the kit');
+
+done_testing();
