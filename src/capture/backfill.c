@@ -69,6 +69,16 @@ row_error_context(void *arg)
 			   ItemPointerGetOffsetNumber(row->address), RelationGetRelationName(row->table));
 }
 
+static bool
+is_unchanged(Relation table, TupleTableSlot *slot)
+{
+	Snapshot	latest = RegisterSnapshot(GetLatestSnapshot());
+	bool		is_visible = table_tuple_satisfies_snapshot(table, slot, latest);
+
+	UnregisterSnapshot(latest);
+	return is_visible;
+}
+
 /* Returns the number of events, or -1 if an aggregate is locked or the row has changed. */
 static int
 enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const char *event_type, bool only_wait)
@@ -101,7 +111,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 	}
 	if (only_wait)
 		(void) outbox_aggregate_lock_try(key, true);
-	if (only_wait || !table_tuple_satisfies_snapshot(table, slot, GetLatestSnapshot()))
+	if (only_wait || !is_unchanged(table, slot))
 		return -1;
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
