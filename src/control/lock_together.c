@@ -4,7 +4,7 @@
  *
  * Applications lock a table and its partitions, or our views and tables, in any
  * order, so no order of ours is safe. PostgreSQL's victim is the first process whose
- * deadlock_timeout passes while the cycle exists. So we check for a deadlock at once,
+ * deadlock_timeout passes while the cycle exists. So we check for a deadlock early,
  * and while we hold a lock, we stop waiting before any other waiter makes its check.
  * We then release our locks, and begin again with the relation that we could not get.
  */
@@ -39,27 +39,27 @@ set_local(const char *name, int64 value, GucAction action)
 	(void) set_config_option(name, psprintf("%lld", (long long) value), PGC_SUSET, PGC_S_SESSION, action, true, 0, false);
 }
 
-/* How long we may wait, in milliseconds, or 0 for ever. Half of deadlock_timeout is left for a busy machine. */
+/* How long we may be part of a deadlock, in milliseconds. Half of deadlock_timeout is left for a busy machine. */
 static int64
-safe_wait(void)
+safe_wait(bool *holds_any)
 {
 	int64 check_after = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10);
 	int64 next_check = check_after;
 	LockData *locks = GetLockStatusData();
 	TimestampTz now = GetCurrentTimestamp();
-	bool holds_any = false;
 
+	*holds_any = false;
 	for (const LockInstanceData *lock = locks->locks; lock < locks->locks + locks->nelements; lock++)
 	{
 		int64 waited = TimestampDifferenceMilliseconds(lock->waitStart, now);
 
 		if (lock->pid == MyProcPid)
-			holds_any |= lock->locktag.locktag_type == LOCKTAG_RELATION && lock->holdMask >= LOCKBIT_ON(ShareLock);
+			*holds_any |= lock->locktag.locktag_type == LOCKTAG_RELATION && lock->holdMask >= LOCKBIT_ON(ShareLock);
 		else if (lock->waitLockMode != NoLock && waited < check_after + check_after / 10)
 			next_check = Min(next_check, check_after - waited);
 	}
 	pfree(locks->locks);
-	return holds_any ? Max(next_check - check_after / 2, 1) : 0;
+	return Max(next_check - check_after / 2, 1);
 }
 
 /* Leaves the index of the relation that it waits for in *at. */
@@ -68,14 +68,17 @@ lock_in_order(List *relations, LOCKMODE mode, int64 limit, volatile int *at)
 {
 	int level = NewGUCNestLevel();
 
-	set_local("deadlock_timeout", 1, GUC_ACTION_SAVE);
 	for (*at = 0; *at < list_length(relations); (*at)++)
 	{
+		bool holds_any;
 		int64 wait;
 
 		if (ConditionalLockRelationOid(list_nth_oid(relations, *at), mode))
 			continue;
-		wait = safe_wait();
+		wait = safe_wait(&holds_any);
+		/* A deadlock at the first relation ends the call, so the other side gets time to give way, as a backfill does. */
+		set_local("deadlock_timeout", *at == 0 ? Max(wait / 2, 1) : 1, GUC_ACTION_SAVE);
+		wait = holds_any ? wait : 0;
 		set_local("lock_timeout", wait == 0 || (limit != 0 && limit < wait) ? limit : wait, GUC_ACTION_SAVE);
 		LockRelationOid(list_nth_oid(relations, *at), mode);
 		/* The timeout may have passed just as the lock was granted. */
