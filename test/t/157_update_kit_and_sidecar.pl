@@ -1,0 +1,140 @@
+# A kit and a sidecar's volume of 1.2.0 are updated, in both orders, while events wait at each stage.
+
+use strict;
+use warnings;
+
+use File::Copy qw(copy);
+use OutboxRelease;
+use OutboxSidecar;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my @orders = ([qw(kit sidecar)], [qw(sidecar kit)]);
+my @installs = map { release_install('1.2.0') } @orders;
+my $release = "$ENV{OUTBOX_RELEASES}/1.2.0";
+my $source = new_source('source', kit => 0);
+my ($bin) = run_command([ 'pg_config', '--bindir' ]);
+my ($nats, $db, $data, $install, @written);
+
+sub owner { return source_sql($source, 'owner', $_[0], $db) }
+sub sidecar { return sidecar_sql($data, $_[0]) }
+sub sidecar_says { my ($sql, $expected) = @_; return wait_until(60, sub { sidecar($sql) eq $expected }) }
+
+# The command uses the server that lies beside it.
+sub start_sidecar
+{
+	my ($command) = @_;
+	my $folder = "$install->{path}/bin";
+
+	unlink("$folder/outbox-sidecar");
+	copy($command, "$folder/outbox-sidecar") or die "could not copy $command: $!";
+	chmod(oct('755'), "$folder/outbox-sidecar");
+	local $ENV{PATH} = "$folder:$ENV{PATH}";
+	my $sidecar = OutboxSidecar->start('--source', source_conninfo($source, 'sidecar', $db), '--nats', $nats->url,
+		'--data', $data);
+
+	sidecar_says('SELECT 1', 1) or die 'no sidecar: ' . $sidecar->log_text;
+	return $sidecar;
+}
+
+sub write_events
+{
+	my $statement = q{SELECT outbox.enqueue(t, '1', 'changed', '{}'), t FROM unnest('{order,invoice,paused}'::text[]) t;};
+
+	push @written, map { [ split(/\|/) ] } split(/\n/, source_sql($source, 'app', $statement x 3, $db));
+	return;
+}
+
+# A stream has exactly the events of its aggregate types, each type's in the order of their commits.
+sub stream_has
+{
+	my ($stream, $name, @types) = @_;
+	my @expected = map { my $type = $_; map { $_->[0] } grep { $_->[1] eq $type } @written } @types;
+	my %type_of = map { @$_ } @written;
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+
+	wait_until(60, sub { (($nats->info($stream) // {})->{messages} // 0) >= @expected });
+	my @found = map { $_->{msg_id} } $nats->dump($stream);
+	my @by_type = map { my $type = $_; grep { $type_of{$_} eq $type } @found } @types;
+
+	return is_deeply([ scalar @found, @by_type ], [ scalar @expected, @expected ], "$name: $stream has its events");
+}
+
+sub events_flow
+{
+	my ($name) = @_;
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+
+	write_events();
+	stream_has('OUTBOX', $name, 'order');
+	return stream_has('INVOICES', $name, 'invoice');
+}
+
+sub dump_of_kit
+{
+	my ($name) = @_;
+	my ($dump) = run_command([ 'pg_dump', '--schema-only', '-d', $source->connstr($name) ]);
+
+	return $dump =~ s/^\\(?:un)?restrict .*//gmr;
+}
+
+my $grants = q{SELECT outbox.grant_producer('app'), outbox.grant_consumer('app'), outbox.grant_bridge('sidecar')};
+my $accept = q{SELECT outbox.inbox_accept('billing', '00000000-0000-0000-0000-000000000001')};
+my $stored = q{SELECT (SELECT string_agg(r::text, ' ') FROM outbox.routing r),
+	(SELECT string_agg(concat(event_id, position, publish_state), ' ' ORDER BY position) FROM outbox.events WHERE position <= %d)};
+
+run_kit($source);
+source_sql($source, 'owner', $grants);
+
+foreach my $order (@orders)
+{
+	($nats, $db, $install, @written) = (OutboxNats->start, "$order->[0]_first", shift @installs);
+	$data = PostgreSQL::Test::Utils::tempdir_short() . '/volume';
+	$source->safe_psql('postgres', "CREATE DATABASE $db OWNER owner");
+	owner(slurp_file("$release/outbox-source.sql"));
+	owner($grants);
+	source_sql($source, 'app', $accept, $db);
+
+	my $sidecar = start_sidecar("$release/outbox-sidecar");
+	my $version = q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'};
+
+	is(sidecar($version), '1.2.0', "$db: the volume is the release's");
+	sidecar(q{SELECT outbox.route('invoice', 'INVOICES'), outbox.pause(aggregate_type => 'paused')});
+	events_flow("$db, before");
+
+	foreach my $step (@$order)
+	{
+		sidecar_says(q{SELECT count(*) FILTER (WHERE publish_state = 'published'), count(*) FROM outbox.events},
+			@written * 2 / 3 . '|' . @written) or die 'the sidecar is behind';
+		my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
+		my $before = sidecar($query);
+
+		if ($step eq 'kit')
+		{
+			run_kit($source, $db);
+		}
+		else
+		{
+			is($sidecar->finish('TERM'), 0, "$db: the release's sidecar stops");
+			write_events();
+			install_current($install);
+			$sidecar = start_sidecar("$bin/outbox-sidecar");
+			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
+		}
+		events_flow("$db, with the new $step");
+		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
+	}
+
+	sidecar(q{SELECT outbox.resume(aggregate_type => 'paused')});
+	stream_has('OUTBOX', "$db, after the pause", qw(order paused));
+	ok(wait_until(60, sub { sidecar_check($data) =~ /^0 ok/ }), "$db: the sidecar is healthy") or diag(sidecar_check($data));
+	is(source_sql($source, 'app', $accept, $db), 'f', "$db: the inbox remembers");
+	is(dump_of_kit($db), dump_of_kit('shop'), "$db: the kit and its privileges are those of a new one");
+	is($sidecar->finish('TERM'), 0, "$db: the sidecar stops");
+	$nats->stop;
+}
+
+check_no_crash($source);
+done_testing();
