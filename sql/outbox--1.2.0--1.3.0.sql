@@ -364,7 +364,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
-'locks a table of the caller and its partitions, in a way that makes no other transaction the victim of a deadlock';
+'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
 
@@ -1043,6 +1043,7 @@ BEGIN
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
         'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
+COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
 CREATE OR REPLACE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS jsonb
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(

@@ -20,7 +20,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
-'locks a table of the caller and its partitions, in a way that makes no other transaction the victim of a deadlock';
+'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';

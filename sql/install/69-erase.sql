@@ -525,7 +525,7 @@ BEGIN
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
         'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
-COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes the messages of one stream';
+COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
 
 CREATE FUNCTION outbox.erase_streams(step jsonb) RETURNS SETOF text
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

@@ -159,7 +159,7 @@ my @calls = (
 	'BEGIN',    # so that no worker begins
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},
-	q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
+	q{GRANT SELECT ON trap.own TO north}, q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
 	q{SELECT outbox.backfill_save(outbox.backfill_lock('trap.own', 'main', 'e', NULL)), outbox.backfill_backlog(), outbox.backfill_is_running('trap.own', 1)},
 	q{INSERT INTO trap.old VALUES ('00000000-0000-0000-0000-000000000002', 't', 'trap', 'e', '{}')},
 	q{SELECT outbox.inbox_configure('c', retention => '40 days')}, q{SELECT outbox.inbox_accept('c', '00000000-0000-0000-0000-000000000001')},
@@ -180,8 +180,8 @@ $node->safe_psql($db, 'ALTER ROLE attacker SET outbox.allow_reset = on');
 # A new one without a call fails here: those that run with others' rights, by the catalog.
 my @definers = split(/\n/, $node->safe_psql($db, q{SELECT DISTINCT proname FROM pg_proc
 	WHERE pronamespace = 'outbox'::regnamespace AND (prosecdef OR prosrc IN ('outbox_for_caller', 'outbox_rule_save'))}));
-my %called_by = (chosen_dead_letters => 'redrive');    # nobody may call it directly
-is(join(' ', grep { my $name = $called_by{$_} // $_; !grep { /outbox\.$name\(/ } @calls } @definers), '', 'all that run with others\' rights are called');
+my %called_by = (chosen_dead_letters => qr/outbox\.redrive\(/, follow_grants => qr/^GRANT /);    # nobody may call these directly
+is(join(' ', grep { my $call = $called_by{$_} // qr/outbox\.$_\(/; !grep { /$call/ } @calls } @definers), '', 'all that run with others\' rights are called');
 cmp_ok(scalar @definers, '>', 30, '... which are many');
 my $temp = <<'SQL';
 CREATE TEMP TABLE subscription (x int); CREATE TEMP TABLE replay_job (x int); CREATE TEMP TABLE inbox (x int); CREATE TEMP TABLE capture_settings (x int);
