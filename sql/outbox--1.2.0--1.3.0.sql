@@ -765,7 +765,6 @@ BEGIN
     -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
     FOR tries_left IN REVERSE 99..0 LOOP
         DECLARE
-            usual_timeout text := current_setting('lock_timeout');
             has_table boolean := false;
         BEGIN
             -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
@@ -780,12 +779,10 @@ BEGIN
                         HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
                 END IF;
             END IF;
-            SET LOCAL lock_timeout = '200ms';
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                            call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
-            PERFORM set_config('lock_timeout', usual_timeout, true);
             EXIT;
-        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+        EXCEPTION WHEN deadlock_detected THEN
             IF NOT has_table OR tries_left = 0 THEN
                 RAISE;
             END IF;
@@ -833,7 +830,8 @@ DO $$
 DECLARE
     target pg_catalog.regclass;
 BEGIN
-    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r WHERE outbox.library_fits() LOOP
+    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target
+                  WHERE outbox.library_fits() AND c.relkind IN ('r', 'p') LOOP
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);
@@ -924,23 +922,19 @@ CREATE OR REPLACE FUNCTION outbox.id_was_made_here(event_id uuid, "position" big
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (
         SELECT FROM unnest(outbox.positions_in($1)) WITH ORDINALITY k (p, key), (VALUES ((1::bigint << 46) - 1)) m (mask)
-        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask)
-          AND (key = 1 OR outbox.id_time($1) <= (SELECT max(i.armed_at) FROM outbox.identity i))
-          AND (key = 1 AND $2 <> 0 OR EXISTS (
+        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask) AND (key = 1 AND $2 <> 0 OR EXISTS (
             SELECT FROM outbox.purges g, LATERAL (VALUES (g.first_position & mask, g.last_position & mask)) r (lo, hi)
-            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask)))
+            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask
+              AND (key = 1 OR g.last_position - g.first_position - g.events - g.carried_over < 99000))))
 $$;
 CREATE FUNCTION outbox.has_own_source() RETURNS boolean
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    WITH databases AS (
-        SELECT d.datname, (SELECT c FROM pg_db_role_setting s, unnest(s.setconfig) c
-                           WHERE s.setdatabase = d.oid AND s.setrole = 0
-                             AND starts_with(c, 'outbox.cloudevents_source=')) AS setting
-        FROM pg_database d)
-    SELECT current_setting('outbox.cloudevents_source') COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND NOT EXISTS (
-        SELECT FROM databases own JOIN databases other ON other.setting IS NOT DISTINCT FROM own.setting
-        WHERE own.datname = current_database() AND other.datname <> own.datname
-          AND other.datname IN (SELECT s.database FROM outbox.status() s))
+    SELECT source COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND (
+        EXISTS (SELECT FROM outbox.bridge_source) AND (SELECT count(*) FROM pg_database d WHERE NOT d.datistemplate) = 1
+        OR ARRAY(SELECT d.datname FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
+                 WHERE 'outbox.cloudevents_source=' || source = ANY (s.setconfig)) = ARRAY[current_database()]
+           AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE f.name = 'outbox.cloudevents_source' AND f.setting = source))
+    FROM current_setting('outbox.cloudevents_source') source
 $$;
 COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 CREATE OR REPLACE FUNCTION outbox.erase_proof(
@@ -1155,8 +1149,9 @@ A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
 - This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
-- It has this database''s `ce-source`, which outbox.cloudevents_source sets for this database alone. A value of the
-  default form `/outbox/NAME` counts only if the log has the event''s id, and that is a version 7 UUID.
+- It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
+  or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
+  log has the event''s id, and that is a version 7 UUID.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
 a current template. A template without {aggregate_type} counts only if no other type shares its stream';
@@ -1306,6 +1301,7 @@ BEGIN
         SELECT FROM pg_class c, aclexplode(c.relacl) a
         WHERE c.oid = 'outbox.delivery'::regclass AND NOT c.relrowsecurity AND a.privilege_type = 'SELECT'
           AND has_table_privilege(a.grantee, 'outbox.own_events', 'SELECT')
+          AND has_table_privilege(a.grantee, 'outbox.log', 'SELECT')
           AND NOT has_table_privilege(a.grantee, 'outbox.log_0', 'SELECT'))
     THEN
         ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;

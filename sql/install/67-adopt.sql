@@ -317,7 +317,6 @@ BEGIN
     -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
     FOR tries_left IN REVERSE 99..0 LOOP
         DECLARE
-            usual_timeout text := current_setting('lock_timeout');
             has_table boolean := false;
         BEGIN
             -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
@@ -332,12 +331,10 @@ BEGIN
                         HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
                 END IF;
             END IF;
-            SET LOCAL lock_timeout = '200ms';
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                            call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
-            PERFORM set_config('lock_timeout', usual_timeout, true);
             EXIT;
-        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+        EXCEPTION WHEN deadlock_detected THEN
             IF NOT has_table OR tries_left = 0 THEN
                 RAISE;
             END IF;

@@ -127,32 +127,30 @@ COMMENT ON FUNCTION outbox.id_time(uuid) IS 'the time in a version 7 UUID';
 
 -- A generated id holds 46 bits of its position, under one of this database's keys. Any other id yields a random number,
 -- which hardly ever is the message's position, or that of a removed event. A range may span a jump, so only its ends
--- count. Only the first key is this database's alone: its original and other copies may still use the others.
+-- count. Only the first key is this database's alone. Its original may have gone on with the others, at positions that
+-- a jump here has skipped. So those keys count only in a range that has no room for a jump.
 CREATE FUNCTION outbox.id_was_made_here(event_id uuid, "position" bigint) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (
         SELECT FROM unnest(outbox.positions_in($1)) WITH ORDINALITY k (p, key), (VALUES ((1::bigint << 46) - 1)) m (mask)
-        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask)
-          AND (key = 1 OR outbox.id_time($1) <= (SELECT max(i.armed_at) FROM outbox.identity i))
-          AND (key = 1 AND $2 <> 0 OR EXISTS (
+        WHERE p <> 0 AND ($2 = 0 OR p = $2 & mask) AND (key = 1 AND $2 <> 0 OR EXISTS (
             SELECT FROM outbox.purges g, LATERAL (VALUES (g.first_position & mask, g.last_position & mask)) r (lo, hi)
-            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask)))
+            WHERE least((p - lo) & mask, (hi - p) & mask) < 1 << 28 AND (p - lo) & mask <= (hi - lo) & mask
+              AND (key = 1 OR g.last_position - g.first_position - g.events - g.carried_over < 99000))))
 $$;
 COMMENT ON FUNCTION outbox.id_was_made_here(uuid, bigint) IS
 'whether this database has generated the id of an event that the log no longer has; a position of 0 is unknown';
 
--- The default is only a database's name, and is the same for all sidecars. A server's setting holds for all its databases.
+-- The default is only a database's name, and is the same for all sidecars. A server's setting holds for all databases that
+-- it has or had, and is often copied to other servers. So it counts only on a sidecar, which has one database.
 CREATE FUNCTION outbox.has_own_source() RETURNS boolean
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    WITH databases AS (
-        SELECT d.datname, (SELECT c FROM pg_db_role_setting s, unnest(s.setconfig) c
-                           WHERE s.setdatabase = d.oid AND s.setrole = 0
-                             AND starts_with(c, 'outbox.cloudevents_source=')) AS setting
-        FROM pg_database d)
-    SELECT current_setting('outbox.cloudevents_source') COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND NOT EXISTS (
-        SELECT FROM databases own JOIN databases other ON other.setting IS NOT DISTINCT FROM own.setting
-        WHERE own.datname = current_database() AND other.datname <> own.datname
-          AND other.datname IN (SELECT s.database FROM outbox.status() s))
+    SELECT source COLLATE "C" !~ '^(/outbox/[^/]*){0,1}$' AND (
+        EXISTS (SELECT FROM outbox.bridge_source) AND (SELECT count(*) FROM pg_database d WHERE NOT d.datistemplate) = 1
+        OR ARRAY(SELECT d.datname FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
+                 WHERE 'outbox.cloudevents_source=' || source = ANY (s.setconfig)) = ARRAY[current_database()]
+           AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE f.name = 'outbox.cloudevents_source' AND f.setting = source))
+    FROM current_setting('outbox.cloudevents_source') source
 $$;
 COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 
@@ -716,8 +714,9 @@ A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
 - This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
-- It has this database''s `ce-source`, which outbox.cloudevents_source sets for this database alone. A value of the
-  default form `/outbox/NAME` counts only if the log has the event''s id, and that is a version 7 UUID.
+- It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
+  or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
+  log has the event''s id, and that is a version 7 UUID.
 
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
 a current template. A template without {aggregate_type} counts only if no other type shares its stream';

@@ -1,8 +1,8 @@
 -- --------------------------------------------------------------- tenants
 
 -- A dump has the tenants' grants, but neither their policies nor the switch of row-level security. That switch can't be
--- on for everybody, because pg_read_all_data could then make no dump. So it follows the grants. A role that may read the
--- log's own tables is no tenant.
+-- on for everybody, because pg_read_all_data could then make no dump. So it follows the grants. A tenant may read the
+-- log, where the policies hold, but not its partitions.
 CREATE FUNCTION outbox.follow_grants() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -10,6 +10,7 @@ BEGIN
         SELECT FROM pg_class c, aclexplode(c.relacl) a
         WHERE c.oid = 'outbox.delivery'::regclass AND NOT c.relrowsecurity AND a.privilege_type = 'SELECT'
           AND has_table_privilege(a.grantee, 'outbox.own_events', 'SELECT')
+          AND has_table_privilege(a.grantee, 'outbox.log', 'SELECT')
           AND NOT has_table_privilege(a.grantee, 'outbox.log_0', 'SELECT'))
     THEN
         ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;

@@ -4,7 +4,8 @@ DO $$
 DECLARE
     target pg_catalog.regclass;
 BEGIN
-    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r WHERE outbox.library_fits() LOOP
+    FOR target IN SELECT DISTINCT r.target FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target
+                  WHERE outbox.library_fits() AND c.relkind IN ('r', 'p') LOOP
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);

@@ -215,7 +215,7 @@ outbox_rule_query(const char *query, int count, const char *const *parameters)
 	MemoryContextSwitchTo(caller);
 	result = SPI_processed == 0 ? NULL : SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1);
 	SPI_finish();
-	AtEOXact_GUC(false, level);
+	AtEOXact_GUC(true, level);
 	SetUserIdAndSecContext(user, security);
 	return result;
 }

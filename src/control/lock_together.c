@@ -3,10 +3,10 @@
  *	  Locks several relations, and makes no other transaction the victim of a deadlock.
  *
  * Applications lock a table and its partitions, or our views and tables, in any
- * order, so no order of ours is safe. PostgreSQL's victim is the first process whose
- * deadlock_timeout passes while the cycle exists. So we check for a deadlock early,
- * and while we hold a lock, we stop waiting before any other waiter makes its check.
- * We then release our locks, and begin again with the relation that we could not get.
+ * order, so no order of ours is safe. PostgreSQL's victim is the first process that
+ * looks for a deadlock while the cycle exists, and each looks once, after
+ * deadlock_timeout. So our transaction looks all the time. If it finds one here, it
+ * releases its locks, and begins again with the relation that it could not get.
  */
 #include "control/lock_together.h"
 
@@ -24,14 +24,19 @@
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
+#include "utils/memutils.h"
 #include "utils/resowner.h"
+#include "utils/timeout.h"
 #include "utils/timestamp.h"
 
 #include "runtime/compat.h"
 
 #define PAUSE_MS 10
+#define CHECK_MS 10
 
 PG_FUNCTION_INFO_V1(outbox_lock_table);
+
+static TimeoutId check_timer = MAX_TIMEOUTS;
 
 static void
 set_local(const char *name, int64 value, GucAction action)
@@ -39,50 +44,71 @@ set_local(const char *name, int64 value, GucAction action)
 	(void) set_config_option(name, psprintf("%lld", (long long) value), PGC_SUSET, PGC_S_SESSION, action, true, 0, false);
 }
 
-/* How long we may be part of a deadlock, in milliseconds. Half of deadlock_timeout is left for a busy machine. */
-static int64
-safe_wait(bool *holds_any)
+/* A signal handler. */
+static void
+check_for_deadlock(void)
 {
-	int64 check_after = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10);
-	int64 next_check = check_after;
+	if (MyProc->waitLock != NULL)
+		CheckDeadLockAlert();
+}
+
+static void
+stop_checks(void *unused)
+{
+	disable_timeout(check_timer, false);
+}
+
+/* They go on until the transaction ends, because until then the application waits for its locks. */
+static void
+start_checks(int64 delay_ms)
+{
+	if (check_timer == MAX_TIMEOUTS)
+		check_timer = RegisterTimeout(USER_TIMEOUT, check_for_deadlock);
+	if (!get_timeout_active(check_timer))
+	{
+		MemoryContextCallback *at_end = MemoryContextAllocZero(TopTransactionContext, sizeof(MemoryContextCallback));
+
+		at_end->func = stop_checks;
+		MemoryContextRegisterResetCallback(TopTransactionContext, at_end);
+	}
+	enable_timeout_every(check_timer, TimestampTzPlusMilliseconds(GetCurrentTimestamp(), delay_ms), CHECK_MS);
+}
+
+/* How long a deadlock may last before we look: a fourth of deadlock_timeout, or less if another waiter looks soon. */
+static int64
+patience(void)
+{
+	int64 longest_wait = 0;
 	LockData *locks = GetLockStatusData();
 	TimestampTz now = GetCurrentTimestamp();
+	int64 check_after = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10);
 
-	*holds_any = false;
 	for (const LockInstanceData *lock = locks->locks; lock < locks->locks + locks->nelements; lock++)
 	{
 		int64 waited = TimestampDifferenceMilliseconds(lock->waitStart, now);
 
-		if (lock->pid == MyProcPid)
-			*holds_any |= lock->locktag.locktag_type == LOCKTAG_RELATION && lock->holdMask >= LOCKBIT_ON(ShareLock);
-		else if (lock->waitLockMode != NoLock && waited < check_after + check_after / 10)
-			next_check = Min(next_check, check_after - waited);
+		if (lock->waitLockMode != NoLock && waited < check_after + check_after / 10)
+			longest_wait = Max(longest_wait, waited);
 	}
 	pfree(locks->locks);
-	return Max(next_check - check_after / 2, 1);
+	return Max(check_after / 4 - longest_wait / 2, 1);
 }
 
 /* Leaves the index of the relation that it waits for in *at. */
 static void
-lock_in_order(List *relations, LOCKMODE mode, int64 limit, volatile int *at)
+lock_in_order(List *relations, LOCKMODE mode, TimestampTz deadline, volatile int *at)
 {
 	int level = NewGUCNestLevel();
 
 	for (*at = 0; *at < list_length(relations); (*at)++)
 	{
-		bool holds_any;
-		int64 wait;
-
 		if (ConditionalLockRelationOid(list_nth_oid(relations, *at), mode))
 			continue;
-		wait = safe_wait(&holds_any);
+		if (deadline != 0)
+			set_local("lock_timeout", Max(TimestampDifferenceMilliseconds(GetCurrentTimestamp(), deadline), 1), GUC_ACTION_SAVE);
 		/* A deadlock at the first relation ends the call, so the other side gets time to give way, as a backfill does. */
-		set_local("deadlock_timeout", *at == 0 ? Max(wait / 2, 1) : 1, GUC_ACTION_SAVE);
-		wait = holds_any ? wait : 0;
-		set_local("lock_timeout", wait == 0 || (limit != 0 && limit < wait) ? limit : wait, GUC_ACTION_SAVE);
+		start_checks(*at == 0 ? patience() : 1);
 		LockRelationOid(list_nth_oid(relations, *at), mode);
-		/* The timeout may have passed just as the lock was granted. */
-		CHECK_FOR_INTERRUPTS();
 	}
 	AtEOXact_GUC(true, level);
 }
@@ -98,7 +124,7 @@ try_to_lock(List *relations, LOCKMODE mode, TimestampTz deadline)
 	BeginInternalSubTransaction(NULL);
 	PG_TRY();
 	{
-		lock_in_order(relations, mode, deadline == 0 ? 0 : Max(TimestampDifferenceMilliseconds(GetCurrentTimestamp(), deadline), 1), &at);
+		lock_in_order(relations, mode, deadline, &at);
 		ReleaseCurrentSubTransaction();
 	}
 	PG_CATCH();
@@ -112,8 +138,7 @@ try_to_lock(List *relations, LOCKMODE mode, TimestampTz deadline)
 		MemoryContextSwitchTo(caller);
 		CurrentResourceOwner = owner;
 		/* A deadlock at the first relation is over a lock that the transaction held before. */
-		if ((error->sqlerrcode != ERRCODE_LOCK_NOT_AVAILABLE && (error->sqlerrcode != ERRCODE_T_R_DEADLOCK_DETECTED || at == 0)) ||
-			(deadline != 0 && GetCurrentTimestamp() >= deadline))
+		if (error->sqlerrcode != ERRCODE_T_R_DEADLOCK_DETECTED || at == 0)
 			ReThrowError(error);
 		FreeErrorData(error);
 	}
@@ -129,6 +154,8 @@ outbox_lock_together(List *relations, LOCKMODE mode)
 	TimestampTz deadline = LockTimeout == 0 ? 0 : TimestampTzPlusMilliseconds(GetCurrentTimestamp(), LockTimeout);
 	Oid busy;
 
+	/* PostgreSQL would log each check. */
+	set_local("log_lock_waits", false, GUC_ACTION_LOCAL);
 	while (OidIsValid(busy = try_to_lock(relations, mode, deadline)))
 	{
 		relations = lcons_oid(busy, list_delete_oid(relations, busy));
@@ -136,6 +163,7 @@ outbox_lock_together(List *relations, LOCKMODE mode)
 		(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PAUSE_MS, PG_WAIT_EXTENSION);
 		CHECK_FOR_INTERRUPTS();
 	}
+	start_checks(CHECK_MS);
 }
 
 /* A statement locks a view before it enqueues, and enqueue locks the sequence before the tables. */
@@ -183,7 +211,5 @@ outbox_lock_table(PG_FUNCTION_ARGS)
 	if (!outbox_owns_table(target, GetUserId()))
 		aclcheck_error(ACLCHECK_NOT_OWNER, OBJECT_TABLE, get_rel_name(target));
 	outbox_lock_together(find_all_inheritors(target, NoLock, NULL), mode);
-	/* Writers now wait for this transaction, so it must be the first to notice a deadlock with them. */
-	set_local("deadlock_timeout", 1, GUC_ACTION_LOCAL);
 	PG_RETURN_VOID();
 }

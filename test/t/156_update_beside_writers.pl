@@ -43,6 +43,9 @@ foreach my $release (sort keys %installs)
 		INSERT INTO orders SELECT generate_series(1, 100);
 		SELECT outbox.capture('orders', 'order', update_event => 'changed', condition => 'matters(NEW.id)');
 		SELECT outbox.guard('orders', 'order'), outbox.adopt('messages', 'debezium')});
+	# This release let a producer store a rule for a view.
+	$node->safe_psql('postgres', q{CREATE VIEW shown AS TABLE orders;
+		SELECT outbox.rule_save('guard', 'shown', 'main', definition) FROM outbox.rules WHERE kind = 'guard'}) if $release eq '1.2.0';
 	install_current($installs{$release});
 	if ($release eq '1.2.0')
 	{

@@ -10,6 +10,7 @@ use OutboxCalls;
 use OutboxCrowd;
 use OutboxDocs;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
 srand($ENV{CROWD_SEED} // 1);
@@ -102,6 +103,48 @@ my $migration = q{SELECT outbox.capture('ruleless', 'order'), outbox.capture('or
 like(beside_crowd($node, 'postgres', $migration, ['SELECT count(*) FROM orders'], ['UPDATE ruleless SET note = 1 WHERE id = #'],
 		first => ['SELECT count(*) FROM orders']),
 	qr/\Athe command: ERROR:  deadlock detected(?!.*^after )/ms, 'a migration of two tables loses a deadlock');
+
+# The cycle closes when the command has waited for a while, and PostgreSQL's own check of that wait is over.
+my $later = q{DO $$ BEGIN PERFORM pg_sleep(1.2); %s; END $$};
+foreach my $case (
+	[ q{UPDATE ruleless SET note = 1 WHERE id = 1; SELECT outbox.capture('orders')}, 'DELETE FROM orders WHERE false',
+		'UPDATE ruleless SET note = 2 WHERE id = 1' ],
+	[ q{SELECT outbox.capture('ruleless'); ALTER TABLE orders ADD more text}, 'SELECT FROM orders', 'DELETE FROM ruleless WHERE false' ],
+	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM orders', 'UPDATE orders SET note = 2 WHERE id = 1' ])
+{
+	my ($command, $first, $then) = @$case;
+
+	like(beside_crowd($node, 'postgres', $command, [], [ sprintf($later, $then) ], first => [$first]),
+		qr/\Athe command: ERROR:  deadlock detected(?!.*^after )/ms, "it loses a deadlock that begins late: $command");
+}
+
+# ---------------------------------------------------------------- long transactions
+
+# A call keeps its locks and its place in the queue while there is no deadlock, or it might never get its turn.
+my ($holder, $caller) = map { $node->background_psql('postgres') } 1 .. 2;
+foreach my $case (
+	[ q{SELECT outbox.capture('ruleless')}, 'DELETE FROM ruleless_1 WHERE false' ],
+	[ q{SELECT outbox.capture('ruleless'), outbox.capture('orders')}, 'DELETE FROM orders WHERE false' ],
+	[ q{SELECT outbox.reset()}, q{SELECT outbox.inbox_accept('billing', gen_random_uuid())} ],
+	[ q{SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}, q{SELECT outbox.enqueue('order', '30', 'placed', '{}')} ])
+{
+	my ($command, $held) = @$case;
+	my $pid = $caller->query_safe('SET client_min_messages = error; SET log_lock_waits = on; SELECT pg_backend_pid()');
+	my $log_offset = -s $node->logfile;
+
+	$holder->query_safe("BEGIN; $held");
+	$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\n$command;\n");
+	ok(wait_for_query($node, 'postgres', "SELECT bool_or(waitstart < now() - interval '1.2 s')
+			AND bool_or(granted AND locktype = 'relation' AND mode ~ '^(ShareRow|Access|)ExclusiveLock') FROM pg_locks WHERE pid = $pid"),
+		"it waits for a long transaction in one go: $command");
+	$holder->query_safe('ROLLBACK');
+	$caller->query_safe('ROLLBACK');
+	cmp_ok(scalar(() = slurp_file($node->logfile, $log_offset) =~ /process $pid still waiting/g), '<=', 1, '... and does not flood the log');
+}
+$holder->query_safe(q{BEGIN; SELECT outbox.enqueue('order', '30', 'placed', '{}')});
+is((sqlstates($node, 'postgres', q{SET LOCAL lock_timeout = '300ms'; SET LOCAL statement_timeout = '20s';
+	SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}))[0][0], '55P03', 'adopt() waits for an aggregate until its lock_timeout');
+$_->quit foreach $holder, $caller;
 
 # ---------------------------------------------------------------- tables of others
 

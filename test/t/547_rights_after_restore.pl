@@ -170,12 +170,14 @@ sweep({
 
 # Row-level security would keep this role, and pg_read_all_data, from making a dump.
 sql('postgres', 'CREATE DATABASE backed_up');
-sql('backed_up', 'CREATE EXTENSION outbox; GRANT SELECT ON ALL TABLES IN SCHEMA outbox TO nobody');
+sql('backed_up', q{CREATE EXTENSION outbox; GRANT SELECT ON ALL TABLES IN SCHEMA outbox TO nobody, a_monitor;
+	REVOKE SELECT ON outbox.log, } . join(', ', map { "outbox.log_$_" } 0 .. 7) . q{ FROM a_monitor;
+	GRANT USAGE ON SCHEMA outbox TO a_monitor});
 run_program('pg_dump', '-Fc', '-f', $dump, 'backed_up');
 sql('postgres', 'CREATE DATABASE restored');
 run_program('pg_restore', '-d', 'restored', $dump);
 is(join(' ', map { sql($_, q{SELECT relrowsecurity FROM pg_class WHERE oid = 'outbox.delivery'::regclass}) } qw(backed_up restored)),
-	'f f', 'a role that may read all tables is no tenant');
+	'f f', 'a role that may read all tables, or all but the log, is no tenant');
 
 check_no_crash($node);
 done_testing();

@@ -10,7 +10,7 @@ use OutboxSource;
 use OutboxTest;
 use Test::More;
 
-my $seed = $ENV{ERASE_SEED} // 1;
+my $seed = $ENV{ERASE_SEED} // 5;
 my $nats = OutboxNats->start;
 my $here = new_cluster('here', nats => $nats, create_extension => 0, allows_streaming => 1,
 	extra => "max_worker_processes = 24\njit = off");
@@ -20,7 +20,8 @@ $here->safe_psql('postgres', 'CREATE DATABASE model; CREATE DATABASE used');
 $here->safe_psql($_, 'CREATE EXTENSION outbox') foreach qw(model used);
 $here->safe_psql('used', q{SELECT outbox.enqueue('setup', '1', 'done', '{}')});
 wait_published($here, 'used') or die 'not published';
-$here->safe_psql('postgres', "ALTER DATABASE $_ IS_TEMPLATE true") foreach qw(model used);
+$here->safe_psql('postgres', "ALTER DATABASE $_ IS_TEMPLATE true; ALTER DATABASE $_ SET outbox.cloudevents_source = '/$_'")
+  foreach qw(model used);
 
 # The second server has the same templates.
 $here->backup('copy');
@@ -29,9 +30,10 @@ $there->init_from_backup($here, 'copy');
 $there->start;
 
 my %CHOICES = (
-	origin => [ 'new', 'sidecar', 'sidecar', 'template model', 'template used', 'copy of the other' ],
+	origin => [ 'new', 'sidecar', 'sidecar', 'template model', 'template used', 'copy of the other', 'copy of the other' ],
+	arms => [ 'at once', 'later', 'twice' ],
 	other_is => [ 'a namesake', 'a namesake', 'a neighbour' ],
-	source => [ 'default', 'default', 'default spelled out', 'of the server', 'own' ],
+	source => [ 'default', 'default', 'default spelled out', 'of the server', 'of both servers', 'own' ],
 	envelope => [qw(binary binary structured bare)],
 	ids => [qw(generated generated random v7)],
 	purged => [ 0, 1, 1 ]);
@@ -55,6 +57,7 @@ sub create
 	$settings{cloudevents_source} = "/outbox/$db" if $case->{source} eq 'default spelled out' && $side->{name} eq 'ours';
 	$node->safe_psql('postgres', "CREATE DATABASE $db TEMPLATE " . ($template // 'template0'));
 	$node->safe_psql('postgres', "ALTER DATABASE $db SET outbox.$_ = '$settings{$_}'") foreach keys %settings;
+	return if $original && $case->{arms} eq 'later';
 	sql($side, $template ? 'SELECT outbox.arm()' : 'CREATE EXTENSION outbox');
 	return if $case->{origin} ne 'sidecar';
 	$source->safe_psql('postgres', "CREATE DATABASE $side->{name} OWNER owner");
@@ -79,10 +82,10 @@ sub publish
 
 sub set_source_of_server
 {
-	my ($value) = @_;
+	my ($node, $value) = @_;
 
-	$here->safe_psql('postgres', "ALTER SYSTEM SET outbox.cloudevents_source = '$value'; SELECT pg_reload_conf()");
-	return wait_for_query($here, 'postgres', 'SHOW outbox.cloudevents_source', expected => $value);
+	$node->safe_psql('postgres', "ALTER SYSTEM SET outbox.cloudevents_source = '$value'; SELECT pg_reload_conf()");
+	return wait_for_query($node, 'postgres', 'SHOW outbox.cloudevents_source', expected => $value);
 }
 
 sub try_case
@@ -94,11 +97,17 @@ sub try_case
 	my $theirs = { name => 'theirs', $is_near ? (node => $here, db => 'billing') : (node => $there, db => 'shop') };
 	my $name = join(', ', map { "$_: $case->{$_}" } sort keys %$case);
 
-	set_source_of_server($case->{source} eq 'of the server' ? '/company' : '');
+	# Two sidecars that were given one source can't be told apart.
+	my $is_shared = $case->{source} eq 'of both servers' && $case->{origin} ne 'sidecar';
+
+	set_source_of_server($here, $case->{source} =~ /server/ ? '/company' : '');
+	set_source_of_server($there, $is_shared ? '/company' : '');
 	create($case, $theirs);
 	publish($case, $theirs, 7, 1);
 	create($case, $ours, $is_copy ? $theirs : undef);
 	publish($case, $theirs, 42, 5);
+	sql($ours, q{SELECT outbox.disarm('again')}) if $case->{arms} eq 'twice';
+	sql($ours, 'SELECT outbox.arm()') if $case->{arms} eq 'twice' || $is_copy && $case->{arms} eq 'later';
 	publish($case, $ours, $_, 2) foreach 42, 7;
 	purge_all(@$ours{qw(node db)}) if $case->{purged};
 
