@@ -18,7 +18,7 @@ CONF
 sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub alter { my ($arguments) = @_; return sql("SELECT outbox.alter_subscription('OUTBOX', 'd', $arguments)") }
 sub retry { my ($id) = @_; return sql("SELECT outbox.retry_parked('OUTBOX', 'd', " . ($id // 'NULL') . ')') }
-sub refuse { my @events = @_; return sql("DELETE FROM refused; INSERT INTO refused SELECT unnest('{" . join(',', @events) . "}'::text[])") }
+sub refuse { my @events = @_; return sql("WITH gone AS (DELETE FROM refused) INSERT INTO refused SELECT unnest('{" . join(',', @events) . "}'::text[])") }
 
 # The event a1 has the type a1 and the aggregate a.
 sub enqueue
@@ -53,11 +53,13 @@ sql(q{
 	CREATE TABLE effects (n serial, event text);
 	CREATE TABLE refused (event text);
 	CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+	DECLARE
+		listed text[] := ARRAY(TABLE refused);
 	BEGIN
 		INSERT INTO effects (event) VALUES (substr(m.subject, 8));
-		IF 'end' IN (TABLE refused) AND m.event_type = 'a1' THEN
+		IF 'end' = ANY (listed) AND m.event_type = 'a1' THEN
 			PERFORM pg_terminate_backend(pg_backend_pid());
-		ELSIF substr(m.subject, 8) IN (TABLE refused) THEN
+		ELSIF substr(m.subject, 8) = ANY (listed) THEN
 			RAISE 'refused';
 		END IF;
 	END $$;
