@@ -301,7 +301,7 @@ check_works($node, 'dumped', 'dump');
 $nats->tool('publish', 'in.good', '{"n": 3}');
 foreach my $db (qw(library_first sql_first dumped))
 {
-	ok(wait_for_query($node, $db, 'SELECT array_agg(payload->>\'n\' ORDER BY 1) = \'{1,3}\' FROM effects'), "$db: the subscription goes on where it was");
+	ok(wait_for_query($node, $db, 'SELECT array_agg(payload->>\'n\' ORDER BY payload) = \'{1,3}\' FROM effects'), "$db: the subscription goes on where it was");
 	mkdir("$dir/$db.files") or die "could not make $dir/$db.files: $!";
 	copy($_, "$dir/$db.files") or die "could not copy $_: $!" foreach glob("$dir/archive/outbox-$db-*");
 	my $replay = start_replay($node, $db, "archive => '$dir/$db.files', target_stream => 'OUTBOX'");

@@ -269,7 +269,7 @@ quiet('commands', qr/processes of the extension "outbox" don't leave|database "s
 
 sub pids
 {
-	return $node->safe_psql('observer', q{SELECT string_agg(backend_type || ' ' || pid, ', ' ORDER BY 1) FROM pg_stat_activity
+	return $node->safe_psql('observer', q{SELECT string_agg(backend_type || ' ' || pid, ', ' ORDER BY pid) FROM pg_stat_activity
 		WHERE backend_type LIKE 'outbox %' AND (datname = 'd' OR datname IS NULL)});
 }
 # and another replay, whose source doesn't answer
