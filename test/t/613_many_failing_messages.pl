@@ -26,6 +26,9 @@ sub shows
 	return ok(wait_for_query($node, $db, $query, expected => $expected, timeout => 30), $name) || diag(sql($query));
 }
 
+# A subscription that finds no stream would try again in an hour.
+wait_until(60, sub { $nats->info('OUTBOX') }) or die 'the relay creates no stream';
+
 # Each subscription holds at most 64 messages in memory.
 sql('CREATE TABLE effects (n serial, durable text, aggregate text, event text, sequence bigint, attempt integer)');
 foreach my $durable (qw(block park skip unordered))
