@@ -132,5 +132,17 @@ my @cases = map {
 } 1 .. $ENV{ERASE_CASES} // 18;
 try_case($_) foreach @cases;
 
-check_no_crash($_) foreach $here, $there;
+# A real sidecar has one database, and gets its source from the server's settings.
+my $alone = new_cluster('alone', nats => $nats, extra => "outbox.cloudevents_source = '/shop/alone'\njit = off");
+my $sidecar = { name => 'ours', node => $alone, db => 'postgres' };
+
+$source->safe_psql('postgres', 'CREATE DATABASE ours OWNER owner');
+run_kit($source, 'ours');
+sql($sidecar, sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($source, 'owner', 'ours')));
+publish({ origin => 'sidecar', ids => 'random' }, $sidecar, 42, 2);
+purge_all($alone, 'postgres');
+is(sql($sidecar, q{SELECT erased, remaining FROM outbox.erase('customer', '42') WHERE place = 'stream OUTBOX'}), '2|0',
+	'the source in the settings of a sidecar proves its old messages');
+
+check_no_crash($_) foreach $here, $there, $alone;
 done_testing();
