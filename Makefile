@@ -124,7 +124,7 @@ dist:
 
 # TAP tests find their modules in test/perl/, and talk to NATS through a tool of ours.
 PROVE_FLAGS = -I test/perl
-PROVE_TESTS = test/t/*.pl
+PROVE_TESTS = test/t/*/*.pl
 installcheck: natstool
 natstool:
 	$(MAKE) -C test/tools

@@ -1,4 +1,4 @@
--- outbox.purge(): arguments, who may call it; what outbox.ranges() says. Removal itself is in t/080 to 082.
+-- outbox.purge(): arguments, who may call it; what outbox.ranges() says. Removal itself is in test/t/retention/.
 \set VERBOSITY terse
 SELECT * FROM outbox.purge(older_than => '-1 s');
 SELECT * FROM outbox.purge(before => clock_timestamp() + interval '1 day');

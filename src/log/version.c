@@ -8,7 +8,10 @@
  */
 #include "log/standing.h"
 
-/* Can be found in the file, and is not folded into code: t/152 makes "other versions" of the library. */
+/*
+ * Can be found in the file, and is not folded into code:
+ * t/update/under_load.pl makes "other versions" of the library.
+ */
 #define STAMP "outbox library version "
 extern char outbox_version_stamp[];
 char outbox_version_stamp[] = STAMP OUTBOX_VERSION;

@@ -66,7 +66,7 @@ sub shape_of
 }
 
 # How NATS and the database are set up, and the scene that ends a run of a minute or more.
-# The number in the source's name gives the seeds of t/070 the deployments that they are there for.
+# The number in the source's name gives the seeds of t/chaos/seeds.pl the deployments that they are there for.
 sub deployment_of
 {
 	my ($seed) = @_;
@@ -88,7 +88,7 @@ sub deployment_of
 }
 
 # One seed in six deploys a source and a sidecar, and nothing of the above.
-# The number in the source's name spares the seeds of t/070 and chaos.list.
+# The number in the source's name spares the seeds of t/chaos/seeds.pl and chaos.list.
 sub has_bridge
 {
 	my ($seed) = @_;

@@ -3,7 +3,7 @@
 # A failover, watched: a primary, a standby, a cluster of three nats-servers,
 # writers that keep a journal. The primary is killed, the standby promoted, the
 # writers find it by themselves; then journal, outbox.events and stream are
-# compared. For test/t/161_ha.pl, and for scripts/ha, which runs the same with more
+# compared. For test/t/log/failover.pl, and for scripts/ha, which runs the same with more
 # writers and prints the figures.
 #
 # A writer is a process with a session of psql. It owns its aggregates, numbers

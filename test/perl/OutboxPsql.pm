@@ -2,7 +2,7 @@
 #
 # Runs plain SQL as "psql -XAtq -f -" does, without starting a process: that takes more processor time than
 # most sessions do. OutboxCluster uses it, and starts psql for whatever this module leaves alone.
-# The one difference is that an error doesn't quote the line of its statement. t/002_cluster.pl compares the two.
+# The one difference is that an error doesn't quote the line of its statement. t/tools/cluster.pl compares the two.
 
 package OutboxPsql;
 

@@ -13,7 +13,7 @@
 #   done_testing();
 #
 # Run as a user that is not root:
-#   prove -I test/perl -I $(dirname $(pg_config --pgxs))/../test/perl test/t/*.pl
+#   prove -I test/perl -I $(dirname $(pg_config --pgxs))/../test/perl test/t/*/*.pl
 
 use strict;
 use warnings;

@@ -1,0 +1,325 @@
+# A database of the last release, with one of everything that users store, comes to this version
+# whole: library first, SQL objects first, by pg_dump and by pg_upgrade. Its catalog is then that
+# of a new installation, its roles have what is new, and its archive can be replayed.
+
+use strict;
+use warnings;
+
+use FindBin;
+use lib "$FindBin::RealBin/../../perl";
+use File::Copy qw(copy);
+use IPC::Run;
+use OutboxCopies;
+use OutboxRelease;
+use OutboxReplay;
+use OutboxTest;
+use PostgreSQL::Test::Cluster;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+# The two files that follow run this one for the earlier releases.
+my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.2.0';
+my $install = release_install($release);
+my $nats = OutboxNats->start;
+$nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
+$nats->tool('create', 'IN', 'in.>');
+my $dir = PostgreSQL::Test::Utils::tempdir('update');
+my $conf = <<"CONF";
+outbox.stream_create = off
+outbox.archive_directory = '$dir/archive'
+outbox.retention = -1
+max_worker_processes = 24
+log_statement = none
+CONF
+mkdir("$dir/archive") or die "could not make $dir/archive: $!";
+my $node = new_cluster('main', nats => $nats, install_path => $install->{path}, create_extension => 0, extra => $conf);
+my @kinds = qw(producer consumer relay reader tenant monitor operator);
+
+sub sql { my ($db, $query) = @_; return $node->safe_psql($db, $query) }
+
+sub fill
+{
+	my ($db) = @_;
+
+	sql('postgres', "CREATE DATABASE $db");
+	sql($db, 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;' . join('', map { "SELECT outbox.grant_$_('a_$_');" } @kinds) . <<"SQL" . <<'SQL');
+SELECT outbox.inbox_configure('consumer', '60 days');
+CREATE TABLE effects (payload jsonb);
+CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS \$\$
+BEGIN
+	INSERT INTO public.effects VALUES (m.payload);
+	IF m.subject = 'in.bad' THEN RAISE EXCEPTION 'bad'; END IF;
+END \$\$;
+SELECT outbox.subscribe('IN', '$db', 'public.handle', max_attempts => 1);
+SQL
+GRANT USAGE ON SCHEMA outbox TO by_hand;
+GRANT SELECT ON outbox.events, outbox.pauses TO by_hand;
+GRANT EXECUTE ON FUNCTION outbox.health() TO by_hand;
+CREATE TABLE orders (id int PRIMARY KEY, v text);
+SELECT outbox.capture('orders', 'order'), outbox.guard('orders', 'order');
+CREATE TABLE legacy (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text, aggregateid text, type text, payload jsonb);
+SELECT outbox.adopt('legacy', 'debezium', backlog => 'false');
+CREATE VIEW my_events AS SELECT * FROM outbox.events;
+SELECT outbox.inbox_accept('consumer', md5(i::text)::uuid) FROM generate_series(1, 50) i;
+SELECT outbox.inbox_accept_version('consumer', gen_random_uuid(), 'a', '1', 1);
+SELECT count(outbox.enqueue_text('early', (i % 10)::text, 'e', i::text)) FROM generate_series(1, 100) i;
+INSERT INTO orders SELECT i, 'v' FROM generate_series(1, 20) i;
+SQL
+	wait_published($node, $db) or die "$db publishes nothing";
+	sql($db, <<'SQL');
+SELECT outbox.pause(aggregate_type => 'held', reason => 'for the update');
+-- A relay of the release knows of a pause only from its next round on.
+SELECT outbox.flush('60 s');
+SELECT count(outbox.enqueue_text('held', 'carried over', 'e', i::text)) FROM generate_series(1, 5) i;
+SQL
+	# The release keeps a range that its relay is just reading.
+	ok(wait_for_query($node, $db, q{SELECT action FROM outbox.purge(older_than => '0') WHERE action = 'removed'}, expected => 'removed'), "$db: the release archives and removes a range");
+	sql($db, <<'SQL');
+SELECT count(outbox.enqueue_text('held', (i % 5)::text, 'e', i::text)) FROM generate_series(1, 1000) i;
+SELECT count(outbox.enqueue('published', (i % 10)::text, 'e', to_jsonb(i), event_id => CASE WHEN i < 5 THEN gen_random_uuid() END)) FROM generate_series(1, 50) i;
+SELECT outbox.enqueue_text('dead', '1', 'e', repeat('x', 3000));
+INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '1', 'made', '{}');
+SELECT outbox.discard('wrong', event_id => (SELECT event_id FROM outbox.events WHERE aggregate_type = 'held' ORDER BY position DESC LIMIT 1));
+SQL
+	ok( wait_for_query($node, $db, q{SELECT string_agg(publish_state || ' ' || n, ', ' ORDER BY publish_state) = 'failed 2, pending 1004, published 51'
+			FROM (SELECT publish_state, count(*) AS n FROM outbox.events GROUP BY 1) e}), "$db: events are in every state");
+	ok(wait_for_query($node, $db, q{SELECT (SELECT count(*) FROM outbox.parked_messages) = 1 AND (SELECT count(*) FROM effects) = 1}), "$db: a message is parked");
+	return;
+}
+
+# A query for what users have stored, by the columns that the release has.
+sub stored_query
+{
+	my ($db) = @_;
+
+	return sql($db, <<'SQL');
+SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
+	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), c.relname), ' UNION ALL ') || ' ORDER BY 1'
+FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
+WHERE e.extname = 'outbox' AND c.relkind <> 'S' AND c.relname !~ '^(identity|id_key|watermark|ring|ledger_.|subscription_position|stream_mark|(capture|guard)_settings)$'
+SQL
+}
+
+# One line for each object of the extension, with all that the catalog says of it. Grants to the test's roles are left out.
+sub catalog
+{
+	my ($server, $db) = @_;
+
+	return [ split(/\n/, $server->safe_psql($db, <<'SQL')) ];
+SET search_path = pg_catalog;
+CREATE FUNCTION pg_temp.own(acl aclitem[]) RETURNS text LANGUAGE sql
+	AS $$ SELECT string_agg(a::text, ',' ORDER BY a::text) FROM unnest(acl) a WHERE a::text !~ '^(a_|by_hand)' $$;
+WITH relations AS (SELECT * FROM pg_class WHERE relnamespace = 'outbox'::regnamespace)
+SELECT regexp_replace(line, '\s+', ' ', 'g') FROM (
+	SELECT concat_ws(' ', 'member', pg_describe_object(classid, objid, 0), (SELECT description FROM pg_description WHERE (classoid, objoid, objsubid) = (classid, objid, 0)))
+	FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'outbox')
+	UNION ALL SELECT concat_ws(' ', pg_get_functiondef(oid), proowner::regrole, pg_temp.own(proacl)) FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
+	UNION ALL SELECT concat_ws(' ', 'relation', relname, relkind, relpersistence, reloptions, relrowsecurity, relreplident,
+		pg_temp.own(coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner))),
+		pg_get_viewdef(oid), pg_get_indexdef(oid)) FROM relations
+	UNION ALL SELECT concat_ws(' ', 'column', relname, attnum, attname, format_type(atttypid, atttypmod), attnotnull, attstorage, attcompression, attidentity,
+		pg_get_expr(adbin, adrelid), col_description(attrelid, attnum), pg_temp.own(attacl))
+	FROM relations r JOIN pg_attribute ON attrelid = r.oid AND attnum > 0 LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+	UNION ALL SELECT concat_ws(' ', 'constraint', conname, pg_get_constraintdef(oid)) FROM pg_constraint WHERE connamespace = 'outbox'::regnamespace
+	UNION ALL SELECT concat_ws(' ', pg_get_triggerdef(oid), tgenabled) FROM pg_trigger WHERE NOT tgisinternal AND tgrelid IN (SELECT oid FROM relations)
+	UNION ALL SELECT concat_ws(' ', 'policy', tablename, policyname, roles, cmd, qual, with_check) FROM pg_policies WHERE schemaname = 'outbox'
+	UNION ALL SELECT concat_ws(' ', 'sequence', sequencename, increment_by, cache_size, min_value, max_value, cycle) FROM pg_sequences WHERE schemaname = 'outbox'
+	UNION ALL SELECT concat_ws(' ', 'event trigger', evtname, evtevent, evtfoid::regproc, evtenabled, evttags) FROM pg_event_trigger
+	UNION ALL SELECT concat_ws(' ', 'dumped', c::regclass, condition) FROM pg_extension, unnest(extconfig, extcondition) u (c, condition) WHERE extname = 'outbox'
+	UNION ALL SELECT concat_ws(' ', 'initial', pg_describe_object(classoid, objoid, objsubid), ARRAY(SELECT a::text FROM unnest(initprivs) a ORDER BY 1))
+	FROM pg_init_privs WHERE privtype = 'e' AND pg_describe_object(classoid, objoid, objsubid) ~ 'outbox'
+	UNION ALL SELECT 'privilege ' || p::text FROM outbox.privileges p) lines (line);
+SQL
+}
+
+sub differences
+{
+	my ($is, $should) = @_;
+	my %count;
+
+	$count{$_}++ foreach @$is;
+	$count{$_}-- foreach @$should;
+	return [ map { ($count{$_} > 0 ? 'too much: ' : 'missing: ') . $_ } grep { $count{$_} != 0 } sort keys %count ];
+}
+
+sub check_roles
+{
+	my ($server, $db, $name) = @_;
+
+	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.grants WHERE role = 'a_' || kind AND missing IS NULL}), scalar(@kinds), "$name: each role has all of its kind");
+	is($server->safe_psql($db, q{SELECT has_function_privilege('by_hand', 'outbox.status()', 'EXECUTE'), has_table_privilege('by_hand', 'outbox.pauses', 'SELECT')}),
+		'f|t', "$name: a role with single grants has kept them, and got no others");
+	is($server->safe_psql($db, 'SET ROLE by_hand; SELECT count(e) > 1000, EXISTS (SELECT FROM outbox.health()) FROM outbox.events e'), 't|t', "$name: ... and they still suffice");
+	is($server->safe_psql($db, <<'SQL'), "t\n7\n1", "$name: a producer has the overloads, and sees only what it inserts");
+BEGIN;
+SET ROLE a_producer;
+SELECT outbox.enqueue('new', 7, 'e', '{}'::json) IS NOT NULL;
+INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('new', 7, 'e', '{}') RETURNING aggregate_id;
+SELECT count(*) FROM outbox.events WHERE aggregate_type <> 'view';
+ROLLBACK;
+SQL
+	return;
+}
+
+# While library and SQL objects differ, applications and monitors go on, and nothing is published.
+sub check_in_between
+{
+	my ($server, $db, $name) = @_;
+
+	ok(wait_state($server, $db, 'version mismatch', timeout => 60), "$name: relays wait");
+	$server->safe_psql($db, <<'SQL');
+BEGIN;
+INSERT INTO orders VALUES (50, 'between');
+INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '50', 'made', '{}');
+SET ROLE a_producer;
+SELECT count(outbox.enqueue_text('between', (i % 2)::text, 'e', i::text)) FROM generate_series(1, 600) i;
+INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('view', '1', 'e', '{}');
+COMMIT;
+RESET ROLE;
+SELECT outbox.inbox_accept('consumer', gen_random_uuid());
+VACUUM ANALYZE;
+REINDEX TABLE outbox.log_0;
+SQL
+	is($server->safe_psql($db, q{SET enable_seqscan = off; SELECT count(*), min(publish_state), max(publish_state) FROM outbox.history('between', '1')}),
+		'300|pending|pending', "$name: events are enqueued, and found by their aggregate");
+	like($server->safe_psql($db, 'SET ROLE a_monitor; SELECT reason FROM outbox.health()'), qr/^wrong_version$/m, "$name: health() says why they wait");
+	return;
+}
+
+# What was pending is published once, and everything else works.
+sub check_works
+{
+	my ($server, $db, $name) = @_;
+
+	$server->safe_psql($db, <<'SQL');
+INSERT INTO orders VALUES (100, 'new');
+INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '100', 'made', '{}');
+SET ROLE a_operator;
+SELECT outbox.resume(aggregate_type => 'held');
+SQL
+	ok(wait_published($server, $db), "$name: what was pending is published");
+	is($server->safe_psql($db, q{SELECT count(*), count(*) FILTER (WHERE aggregate_id = '100') FROM my_events WHERE publish_state = 'published' AND (aggregate_type = 'held' OR aggregate_id = '100')}),
+		'1006|2', "$name: with what capture and adoption make now");
+	is_stored_once($nats, "$name: once", ids_of($server, $db, q{publish_state = 'published' AND aggregate_type IN ('held', 'between', 'published')}));
+	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.history('held', '1')}), 200, "$name: the index on aggregates has all events");
+	is($server->safe_psql($db, q{SELECT count(*) FROM pg_stats WHERE schemaname = 'outbox' AND attname = 'payload'}), 0, "$name: the statistics have no payloads");
+	is($server->safe_psql($db, q{SELECT outbox.inbox_accept('consumer', md5('1')::uuid)}), 'f', "$name: the inbox remembers");
+	is($server->safe_psql($db, q{SELECT count(*) FROM outbox.lint() WHERE problem ~ 'adopted by version'}), $release eq '1.0.0' && $name =~ /dump|restore/ ? 1 : 0,
+		"$name: only an update gives an adoption the fixed settings");
+	check_roles($server, $db, $name);
+	return;
+}
+
+##########################################################################
+# The release.
+
+sql('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', 'has_all', map { "a_$_" } @kinds));
+$nats->tool('publish', 'in.good', '{"n": 1}');
+$nats->tool('publish', 'in.bad', '{"n": 2}');
+fill($_) foreach qw(library_first sql_first dumped upgraded);
+sql('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
+# The dump then names every function. The manual says that two of the first release are gone.
+sql('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
+sql('dumped', 'REVOKE ALL ON FUNCTION outbox.consumer_position, outbox.deferred_handler FROM has_all') if $release eq '1.0.0';
+is(sql('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
+my $stored_query = stored_query('dumped');
+my %stored = map { $_ => sql($_, $stored_query) } qw(library_first sql_first dumped upgraded);
+my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
+my $released_privileges = sql('dumped', "$privileges ORDER BY 1, 2, 3");
+run_quietly($node, 'pg_dump of the release', 'pg_dump', '-Fc', '-f', "$dir/dump", 'dumped');
+sql('postgres', 'DROP DATABASE dumped');
+
+##########################################################################
+# SQL objects first: the server has still loaded the old library.
+
+install_current($install);
+sql('sql_first', 'ALTER EXTENSION outbox UPDATE');
+is(sql('sql_first', $stored_query), $stored{sql_first}, 'SQL first: all is there');
+check_in_between($node, 'sql_first', 'SQL first');
+$node->stop;
+
+##########################################################################
+# pg_upgrade with the new library. The old cluster then goes on without that database.
+
+my $upgraded = PostgreSQL::Test::Cluster->new('upgraded', install_path => $install->{path});
+$upgraded->init;
+$upgraded->append_conf('postgresql.conf', "shared_preload_libraries = 'outbox'\noutbox.nats_url = '" . $nats->url . "'\n$conf");
+my $out = '';
+my $bin = "$install->{path}/bin";
+{
+	local $ENV{PGHOST} = $upgraded->host;
+	ok( IPC::Run::run(
+			[ "$bin/pg_upgrade", '--no-sync', '-b', $bin, '-B', $bin, '-d', $node->data_dir, '-D', $upgraded->data_dir, '-p', $node->port, '-P', $upgraded->port, '-s', $upgraded->host ],
+			'<', \'', '>', \$out, '2>&1'),
+		'pg_upgrade of a cluster of the release') or diag($out, map { slurp_file($_) } glob($upgraded->data_dir . '/pg_upgrade_output.d/*/log/*'));
+}
+$node->start;
+sql('postgres', 'DROP DATABASE upgraded');
+$upgraded->start;
+$upgraded->safe_psql('upgraded', 'ALTER EXTENSION outbox UPDATE');
+is($upgraded->safe_psql('upgraded', $stored_query), $stored{upgraded}, 'pg_upgrade: all is there');
+$upgraded->safe_psql('upgraded', 'SELECT outbox.arm()');
+check_works($upgraded, 'upgraded', 'pg_upgrade');
+check_no_crash($upgraded);
+$upgraded->stop;
+
+##########################################################################
+# Library first, under a publication of all tables, and with the preparations that the manual names.
+
+check_works($node, 'sql_first', 'SQL first');
+is(sql('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
+check_in_between($node, 'library_first', 'library first');
+if ($release eq '1.0.0')
+{
+	my $manual = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/upgrading.md");
+	my ($recipe) = $manual =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
+	my ($for_publication) = $manual =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
+
+	sql('library_first', "$recipe$for_publication");
+}
+my $btrees = q{SELECT count(*), array_agg(indexrelid ORDER BY 1) FROM (SELECT indexrelid FROM pg_index WHERE pg_get_indexdef(indexrelid) ~ 'btree \((agg_key|event_id\)$)' ORDER BY 1) i};
+my $built = sql('library_first', $btrees);
+like($built, qr/^16\|/, 'library first: the btrees are there before the update');
+$stored{library_first} = sql('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
+sql('library_first', 'ALTER EXTENSION outbox UPDATE');
+is(sql('library_first', $btrees), $built, '... and the update takes them');
+is(sql('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r), $stored{library_first}, '... and keeps all');
+check_works($node, 'library_first', 'library first');
+
+##########################################################################
+# By a dump.
+
+sql('postgres', 'CREATE DATABASE dumped');
+run_quietly($node, 'pg_restore into this version', 'pg_restore', '-d', 'dumped', "$dir/dump");
+is(sql('dumped', $stored_query), $stored{dumped}, 'dump: all is there');
+sql('dumped', 'SELECT outbox.arm()');
+check_works($node, 'dumped', 'dump');
+
+##########################################################################
+# What holds for all of them.
+
+$nats->tool('publish', 'in.good', '{"n": 3}');
+foreach my $db (qw(library_first sql_first dumped))
+{
+	ok(wait_for_query($node, $db, 'SELECT array_agg(payload->>\'n\' ORDER BY payload) = \'{1,3}\' FROM effects'), "$db: the subscription goes on where it was");
+	mkdir("$dir/$db.files") or die "could not make $dir/$db.files: $!";
+	copy($_, "$dir/$db.files") or die "could not copy $_: $!" foreach glob("$dir/archive/outbox-$db-*");
+	my $replay = start_replay($node, $db, "archive => '$dir/$db.files', target_stream => 'OUTBOX'");
+	ok(wait_replay($node, $db, $replay, 'done', timeout => 30), "$db: the release's archive is replayed");
+	is(scalar(grep { ($_->{headers}{'x-replay-batch-id'} // '') eq $replay } $nats->dump('OUTBOX')), 120, "$db: ... whole");
+}
+
+sql('postgres', 'CREATE DATABASE fresh');
+sql('fresh', 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY');
+my $fresh = catalog($node, 'fresh');
+cmp_ok(scalar(@$fresh), '>', 1000, 'the catalog of a new installation');
+is(join("\n", @{ differences(catalog($node, $_), $fresh) }), '', "$_: the catalog is the same") foreach qw(library_first sql_first);
+is(sql('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
+
+run_quietly($node, 'pg_dump of an updated database', 'pg_dump', '-Fc', '-f', "$dir/again", 'sql_first');
+sql('postgres', 'CREATE DATABASE again');
+run_quietly($node, '... and its restore', 'pg_restore', '-d', 'again', "$dir/again");
+check_roles($node, 'again', 'dump after the update');
+
+check_no_crash($node);
+done_testing();
