@@ -10,6 +10,7 @@ use warnings;
 use Carp;
 use Exporter 'import';
 use IO::Socket::INET;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -18,8 +19,7 @@ our @EXPORT = qw(watch_database create_roles sql events alarmed losses run_remed
 
 my ($node, $db);
 
-sub watch_database { ($node, $db) = @_; return }
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+sub watch_database { ($node, $db) = @_; return use_node($node, $db) }
 sub losses { return sql(q{SET ROLE watcher; SELECT string_agg(stream || ':' || losses, ' ' ORDER BY stream) FROM outbox.stream_losses}) }
 sub create_roles { return sql(q{CREATE ROLE ops; CREATE ROLE watcher; SELECT outbox.grant_operator('ops'), outbox.grant_monitor('watcher')}) }
 

@@ -11,19 +11,20 @@ use warnings;
 use Carp;
 use Exporter 'import';
 use IO::Socket::INET;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
-our @EXPORT = qw(prepare_handler prepare_publishing use_server begin_case end_case subscribe publish publish_messages handled shows sql);
+our @EXPORT = qw(prepare_handler prepare_publishing use_server begin_case end_case subscribe publish
+  publish_messages pause handled shows sql);
 
 my ($node, $nats);
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 # The handler fails for sequences above open_up_to and for the one that is refused, without using up attempts.
 sub prepare_handler
 {
 	($node) = @_;
+	use_node($node);
 	sql(q{
 		ALTER SYSTEM SET outbox.retry_max_delay = '300ms';
 		CREATE TABLE effects (n serial, sequence bigint, subject text);
@@ -43,6 +44,7 @@ sub prepare_handler
 sub prepare_publishing
 {
 	($node, $nats) = @_;
+	use_node($node);
 	return;
 }
 
@@ -53,6 +55,8 @@ sub use_server
 	$node->restart;
 	return;
 }
+
+sub pause { sql(q{SELECT outbox.pause_subscription('S', 'd')}); return shows('pid IS NULL', 'paused') }
 
 sub shows
 {

@@ -4,16 +4,17 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use Test::More;
 
 my $node = new_cluster('main', extra => 'outbox.workers = 0');
+use_node($node);
 
-sub run { return $node->safe_psql('postgres', $_[0]) }
 sub attempt { return join(' ', @{ (sqlstates($node, 'postgres', $_[0]))[0] }) }
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE ROLE loader IN ROLE pg_read_all_data, pg_write_all_data;
 CREATE ROLE app;
 CREATE ROLE admin IN ROLE app;
@@ -51,22 +52,22 @@ foreach my $table (qw(subscription replay_job capture_settings privileges))
 my $trigger = 'CREATE TRIGGER audit AFTER INSERT ON outbox.delivery EXECUTE FUNCTION public.audit()';
 my $findings = q{SELECT severity, object, problem FROM outbox.lint() WHERE reason LIKE '%rights%'};
 like(attempt("SET ROLE app; $trigger"), qr/^42501 must be owner of table delivery/, 'the TRIGGER privilege attaches no code to a table that relays write');
-is(run($findings), '', 'lint() finds no borrowed rights so far');
-is(run("BEGIN; $trigger; $findings; ROLLBACK"), 'error|outbox.delivery|trigger "audit" calls a function of role app', 'lint() reports such a trigger that a superuser made');
+is(sql($findings), '', 'lint() finds no borrowed rights so far');
+is(sql("BEGIN; $trigger; $findings; ROLLBACK"), 'error|outbox.delivery|trigger "audit" calls a function of role app', 'lint() reports such a trigger that a superuser made');
 
 my $adopt = q{SELECT outbox.adopt('messages', 'debezium')};
 like(attempt("ALTER TABLE messages OWNER TO app; SET ROLE admin; $adopt"), qr/^42501 .*SET ROLE app/s, 'a member of the owner\'s role, which may have more rights, can\'t adopt');
-run($adopt);
+sql($adopt);
 like(attempt('ALTER TABLE messages OWNER TO app'), qr/^42501 .*ALTER FUNCTION public\.outbox_adopted_messages\(\) OWNER TO/s,
 	'an adopted table is not given to a role that would gain the adopter\'s rights');
 like(attempt('ALTER FUNCTION outbox_adopted_messages() OWNER TO app; ALTER TABLE messages OWNER TO app'), qr/^00000/, '... until the hint is followed');
-like(run("BEGIN; ALTER EVENT TRIGGER outbox_follow_ddl DISABLE; ALTER TABLE messages OWNER TO app; $findings; ROLLBACK"),
+like(sql("BEGIN; ALTER EVENT TRIGGER outbox_follow_ddl DISABLE; ALTER TABLE messages OWNER TO app; $findings; ROLLBACK"),
 	qr/^error\|public\.messages\|is adopted by role/, 'lint() reports a table that was given away before');
 
 my $subscribe = q{BEGIN; ALTER DATABASE postgres OWNER TO app; SELECT FROM outbox.subscribe('S', 'd', 'handle')};
-is(run("$subscribe; $findings; ROLLBACK"), 'warning|public.handle|handles messages as a superuser and sets no search_path',
+is(sql("$subscribe; $findings; ROLLBACK"), 'warning|public.handle|handles messages as a superuser and sets no search_path',
 	'lint() reports a superuser\'s handler whose search_path the database\'s owner chooses');
-is(run("$subscribe; ALTER FUNCTION handle SET search_path = pg_catalog, pg_temp; $findings; ROLLBACK"), '', '... and not one that sets its own');
+is(sql("$subscribe; ALTER FUNCTION handle SET search_path = pg_catalog, pg_temp; $findings; ROLLBACK"), '', '... and not one that sets its own');
 
 check_no_crash($node);
 done_testing();

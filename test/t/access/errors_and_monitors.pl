@@ -7,6 +7,7 @@ use warnings;
 use IO::Socket::INET;
 use OutboxArchive;
 use OutboxReplay;
+use OutboxSql;
 use OutboxTest;
 use POSIX ();
 use PostgreSQL::Test::Utils;
@@ -16,8 +17,8 @@ my $db = 'postgres';
 my $marker = 'someone@example.com';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms\noutbox.max_payload = 4MB");
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub as_role { my ($role, $query) = @_; return $node->safe_psql($db, $query, extra_params => [ '-U', $role ]) }
 
 # This stands in for a ClickHouse that refuses rows and quotes them, as it does for a violated constraint.

@@ -3,12 +3,12 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $node = new_cluster('main');
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
+use_node($node);
 
 # The output, or the error.
 sub as_role

@@ -4,13 +4,13 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
+use_node($node);
 
 # The output, or the error.
 sub as_role

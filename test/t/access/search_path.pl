@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -11,19 +12,18 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
-
-sub run { return $node->safe_psql('postgres', $_[0]) }
+use_node($node);
 
 # Generic arguments don't reach every branch, so the definitions are checked, too. A body in SQL's own syntax
 # is bound when it is created. The exceptions qualify every name: capture() needs its caller's path, backfill()
 # commits, and the overloads of enqueue() are inlined.
-is( run(<<'SQL'), 'backfill capture enqueue enqueue_text uncapture unguard', 'all other functions with a body in text set their search_path');
+is( sql(<<'SQL'), 'backfill capture enqueue enqueue_text uncapture unguard', 'all other functions with a body in text set their search_path');
 SELECT string_agg(p.proname, ' ' ORDER BY p.proname) FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
 WHERE p.pronamespace = 'outbox'::regnamespace AND l.lanname <> 'c' AND p.prosqlbody IS NULL
   AND ('search_path=pg_catalog, pg_temp' = ANY (p.proconfig)) IS NOT TRUE
 SQL
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE ROLE owner;
 ALTER DATABASE postgres OWNER TO owner;
 CREATE TABLE swept (id int PRIMARY KEY, n int, tenant text) PARTITION BY LIST (id);
@@ -70,7 +70,7 @@ BEGIN
 END $$;
 SQL
 
-my @catalog = split(/\n/, run(<<'SQL'));
+my @catalog = split(/\n/, sql(<<'SQL'));
 WITH arguments AS (
     SELECT p.oid, a.nr, a.nr <= p.pronargs - p.pronargdefaults AS required,
            CASE WHEN a.nr = p.pronargs AND p.provariadic <> 0 THEN 'VARIADIC ' ELSE '' END ||
@@ -128,23 +128,23 @@ cmp_ok(scalar(grep { $_ eq '00000' } @$states), '>', 150, 'most calls succeed');
 is_deeply([ @$states[ @catalog .. $#$states ] ], [ ('00000') x @scenarios ], 'captures, guards and adoptions work');
 
 # A backfill can't run in the sweep's transactions.
-run(q{CREATE TABLE filled AS SELECT generate_series(1, 3) AS id; ALTER TABLE filled ADD PRIMARY KEY (id); SELECT outbox.capture('filled')});
+sql(q{CREATE TABLE filled AS SELECT generate_series(1, 3) AS id; ALTER TABLE filled ADD PRIMARY KEY (id); SELECT outbox.capture('filled')});
 like(($node->psql('postgres', q{SET search_path = trap, pg_catalog; CALL outbox.backfill('public.filled', condition => 'false', batch_size => 1, rate => 9)}))[2],
 	qr/\A[^\n]*is done: 3 rows[^\n]*\z/, 'a backfill works');
 
 # ---------------------------------------------------------------- workers
 
-run(q{SET ROLE owner; ALTER DATABASE postgres SET search_path = trap, pg_catalog});
+sql(q{SET ROLE owner; ALTER DATABASE postgres SET search_path = trap, pg_catalog});
 my $log_start = -s $node->logfile;
 $node->restart;
 {
 	local $ENV{PGOPTIONS} = '-c search_path=public';
 
 	# The sweep has erased the first event, which no rollback undoes.
-	run(q{SELECT outbox.enqueue('x', 'y', 'x', '{}'), outbox.enqueue('x', 'z', 'x', '{}'), outbox.subscribe('OUTBOX', 'swept', 'public.handle')});
+	sql(q{SELECT outbox.enqueue('x', 'y', 'x', '{}'), outbox.enqueue('x', 'z', 'x', '{}'), outbox.subscribe('OUTBOX', 'swept', 'public.handle')});
 	ok(wait_published($node, 'postgres'), 'a relay publishes');
 	ok(wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM handled'), 'a subscription handles the events');
-	run(q{SELECT outbox.replay(target_stream => 'OUTBOX'), outbox.replay(target_stream => 'OUTBOX', query => 'SELECT * FROM outbox.events')});
+	sql(q{SELECT outbox.replay(target_stream => 'OUTBOX'), outbox.replay(target_stream => 'OUTBOX', query => 'SELECT * FROM outbox.events')});
 	ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 2 FROM outbox.replays WHERE state = 'done' AND done = 2}), 'replays send them again');
 	ok(wait_for_query($node, 'postgres', q{SELECT count(*) FROM outbox.purge(older_than => '0') \g /dev/null
 		SELECT count(*) = 0 FROM outbox.events}), 'the cleaner removes them');

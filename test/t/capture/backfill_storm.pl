@@ -6,6 +6,7 @@ use warnings;
 
 use IPC::Run;
 use JSON::PP;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
@@ -13,8 +14,7 @@ my $ROWS = 4000;
 my $WRITERS = 3;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "log_statement = none\nrestart_after_crash = on");
-
-sub run { return $node->safe_psql('postgres', $_[0]) }
+use_node($node);
 
 sub start
 {
@@ -36,7 +36,7 @@ sub finish
 
 # Four rows share an aggregate. Each writer has aggregates of its own, so that only the backfill could make one fail.
 # Half of the changes are near the place that the backfill has reached.
-run(<<"SQL");
+sql(<<"SQL");
 CREATE ROLE app;
 GRANT CREATE ON SCHEMA public TO app;
 SELECT outbox.grant_producer('app');
@@ -97,15 +97,15 @@ wait_for_query($node, 'postgres', 'SELECT count(*) > 10 FROM outbox.events') or 
 my $call = start($backfill);
 wait_for_query($node, 'postgres', "SELECT rows_read > $ROWS / 4 FROM outbox.backfills") or die 'the backfill does not advance';
 
-kill('KILL', run('SELECT pid FROM outbox.backfills')) or die "could not kill the backfill: $!";
+kill('KILL', sql('SELECT pid FROM outbox.backfills')) or die "could not kill the backfill: $!";
 finish($call);
 unlike(finish($_), qr/ERROR/, 'before the crash, a writer has no error') foreach @writers;
 wait_for_query($node, 'postgres', q{SELECT state = 'interrupted' FROM outbox.backfills}) or die 'the server does not return';
 
-run("UPDATE barrier SET basket = 2 * $ROWS");
+sql("UPDATE barrier SET basket = 2 * $ROWS");
 @writers = map { start("CALL write($_)") } 0 .. $WRITERS - 1;
 like(finish(start($backfill)), qr/continues after.*is done/s, 'the backfill continues, and ends during the storm');
-run('UPDATE storm SET goes_on = false');
+sql('UPDATE storm SET goes_on = false');
 is(finish($_), '', 'after the crash, a writer has no error') foreach @writers;
 ok(wait_drained($node, 'postgres'), 'all events are published');
 
@@ -125,7 +125,7 @@ foreach my $message (grep { !$seen{ $_->{msg_id} }++ } @messages)
 is(join(' ', sort keys %types), 'basket.created basket.deleted basket.snapshot basket.updated', 'the stream has all kinds of events');
 is_deeply([ check_order($nats, 'OUTBOX', \@messages) ], [], '... in order');
 is("@stale", '', 'no snapshot contradicts the event before it');
-is_deeply([ sort map { "$_|$copy{$_}" } grep { $copy{$_} ne 'deleted' } keys %copy ], [ sort split(/\n/, run('TABLE lines')) ],
+is_deeply([ sort map { "$_|$copy{$_}" } grep { $copy{$_} ne 'deleted' } keys %copy ], [ sort split(/\n/, sql('TABLE lines')) ],
 	'the copy equals the table');
 
 check_no_crash($node, allow => qr/signal 9/);

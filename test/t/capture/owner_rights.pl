@@ -4,15 +4,16 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $node = new_cluster('main', extra => 'outbox.workers = 0');
+use_node($node);
 
-sub run { return $node->safe_psql('postgres', $_[0]) }
-sub as_owner { return run("SET ROLE owner; $_[0]") }
+sub as_owner { return sql("SET ROLE owner; $_[0]") }
 
 # The roles as which the owner's code ran during these statements.
 sub ran_as
@@ -26,10 +27,10 @@ sub ran_as
 
 sub events_of
 {
-	return run("SELECT string_agg(event_type || ' ' || aggregate_id, ', ' ORDER BY position) FROM outbox.events WHERE aggregate_type = '$_[0]'");
+	return sql("SELECT string_agg(event_type || ' ' || aggregate_id, ', ' ORDER BY position) FROM outbox.events WHERE aggregate_type = '$_[0]'");
 }
 
-run(q{CREATE ROLE owner; CREATE ROLE writer; GRANT CREATE ON SCHEMA public TO owner; SELECT outbox.grant_producer('owner')});
+sql(q{CREATE ROLE owner; CREATE ROLE writer; GRANT CREATE ON SCHEMA public TO owner; SELECT outbox.grant_producer('owner')});
 as_owner(<<'SQL');
 CREATE FUNCTION tell() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'ran as %', current_user; RETURN true; END $$;
 CREATE FUNCTION folded() RETURNS boolean LANGUAGE sql IMMUTABLE AS 'SELECT public.tell()';
@@ -52,7 +53,7 @@ foreach my $name (sort keys %conditions)
 	is(ran_as("INSERT INTO by_$name VALUES (1), (2)"), 'owner', "condition, $name: runs as the owner when a superuser writes");
 	is(events_of("by_$name"), 'made 1', '... and decides');
 }
-is(run(q{SELECT condition FROM outbox.captures WHERE captured = 'by_function'::regclass}), '(tell() AND (new.id <> 2))',
+is(sql(q{SELECT condition FROM outbox.captures WHERE captured = 'by_function'::regclass}), '(tell() AND (new.id <> 2))',
 	'outbox.captures shows the condition as it was given');
 is((sqlstates($node, 'postgres', 'DROP FUNCTION folded'))[0][0], '2BP01', 'the server still protects what a condition uses');
 
@@ -76,15 +77,15 @@ CREATE TABLE visits (id int PRIMARY KEY);
 GRANT ALL ON visits TO writer;
 SELECT outbox.capture('visits', insert_event => 'vip', condition => $$is_vip(NEW.id) AND current_user = 'writer' AND pg_trigger_depth() = 0$$);
 SQL
-run('SET ROLE writer; CREATE TEMP VIEW vips AS SELECT 2 AS id; SET search_path = pg_temp; INSERT INTO public.visits VALUES (1), (2)');
+sql('SET ROLE writer; CREATE TEMP VIEW vips AS SELECT 2 AS id; SET search_path = pg_temp; INSERT INTO public.visits VALUES (1), (2)');
 is(events_of('visits'), 'vip 1', 'a condition finds the owner\'s tables and not the writer\'s, and still knows who writes and from where');
 like((sqlstates($node, 'postgres', 'GRANT CREATE ON SCHEMA public TO writer; SET ROLE writer; INSERT INTO visits VALUES (3)'))[0][1],
 	qr/relation "vips" does not exist/, 'a schema in which other roles may create is not searched with the owner\'s rights');
 is((sqlstates($node, 'postgres', 'GRANT CREATE ON SCHEMA public TO writer; SET ROLE owner; INSERT INTO visits VALUES (3)'))[0][0],
 	'00000', '... unless the owner writes');
 
-my $id = run(q{SELECT id FROM outbox.captures WHERE captured = 'visits'::regclass});
-run('GRANT USAGE ON SCHEMA outbox TO writer');
+my $id = sql(q{SELECT id FROM outbox.captures WHERE captured = 'visits'::regclass});
+sql('GRANT USAGE ON SCHEMA outbox TO writer');
 like(
 	(sqlstates($node, 'postgres', sprintf(q{SET ROLE writer; CREATE OR REPLACE TRIGGER outbox_capture_%06d_insert AFTER INSERT ON visits
 		FOR EACH ROW WHEN (tell()) EXECUTE FUNCTION outbox.capture_row('%d')}, $id, $id)))[0][1],
@@ -113,12 +114,12 @@ my $settings = q{SELECT current_setting('search_path'), current_setting('work_me
 foreach my $arguments (q{projection => 'project'}, q{condition => 'meddle()', columns => '{id}'}, q{columns => '{mood}'})
 {
 	as_owner("DELETE FROM meddled; SELECT outbox.capture('meddled', insert_event => 'made', $arguments)");
-	is(run("INSERT INTO meddled VALUES (1, 'fine'); $settings"), run($settings), "the writer's settings are unchanged: $arguments");
+	is(sql("INSERT INTO meddled VALUES (1, 'fine'); $settings"), sql($settings), "the writer's settings are unchanged: $arguments");
 }
 
 as_owner(q{CREATE TABLE versioned (id int PRIMARY KEY, version int); SELECT outbox.capture('versioned', version_column => 'version');
 	ALTER TABLE versioned ALTER version TYPE text; INSERT INTO versioned VALUES (1, 'first')});
-is(run(q{SELECT aggregate_version, headers ->> 'outbox-drift' FROM outbox.events WHERE aggregate_type = 'versioned'}),
+is(sql(q{SELECT aggregate_version, headers ->> 'outbox-drift' FROM outbox.events WHERE aggregate_type = 'versioned'}),
 	'|integer column "version" is missing', 'a version column that has become text does not publish an address in memory');
 
 # ------------------------------------------------------------ other tables
@@ -136,10 +137,10 @@ is( (sqlstates($node, 'postgres', q{SET ROLE owner; SELECT outbox.rule_save('gua
 
 my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump.sql';
 $node->command_ok([ 'pg_dump', '-f', $dump, 'postgres' ], 'a dump');
-run('CREATE DATABASE restored');
+sql('CREATE DATABASE restored');
 $node->command_ok([ 'psql', '-Xq', '-v', 'ON_ERROR_STOP=1', '-f', $dump, 'restored' ], '... is restored');
 my $triggers = q{SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid IN ('by_function'::regclass, 'parts_2'::regclass) ORDER BY 1};
-is($node->safe_psql('restored', $triggers), run($triggers), '... with the same triggers');
+is($node->safe_psql('restored', $triggers), sql($triggers), '... with the same triggers');
 is(ran_as('INSERT INTO by_function VALUES (3)', 'restored'), 'owner', '... whose conditions run as the owner');
 
 check_no_crash($node);

@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -14,13 +15,13 @@ my $locales = PostgreSQL::Test::Utils::tempdir();
 my $has_yen = system("localedef -c -i ja_JP -f ANSI_X3.4-1968 '$locales/yen' >/dev/null 2>&1; test -f '$locales/yen/LC_MONETARY'") == 0;
 local $ENV{LOCPATH} = $locales;
 my $node = new_cluster('main', extra => 'outbox.workers = 0');
+use_node($node);
 
-sub run { return $node->safe_psql('postgres', $_[0]) }
 sub messages { return ($node->psql('postgres', $_[0]))[2] }
 
 # ------------------------------------------------------------ planted code
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE ROLE owner; CREATE ROLE writer; CREATE ROLE landlord;
 ALTER DATABASE postgres OWNER TO landlord;
 CREATE SCHEMA shop AUTHORIZATION owner;
@@ -45,10 +46,10 @@ CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE plpgsql AS $$ BEGIN 
 SQL
 is(messages('SET ROLE writer; SELECT shop.add(1)'), '', 'a function planted in public does not run under the owner\'s SECURITY DEFINER function');
 is(messages(q{SET ROLE owner; SET search_path = shop; INSERT INTO names VALUES (2, 'Ann')}), '', '... nor for an owner who does not search public');
-run(q{GRANT INSERT ON shop.names TO landlord; SET ROLE landlord;
+sql(q{GRANT INSERT ON shop.names TO landlord; SET ROLE landlord;
 	CREATE FUNCTION greet() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = public AS $$ INSERT INTO shop.names VALUES (3, 'Ann') $$});
 is(messages('SET ROLE owner; SET search_path = shop; SELECT public.greet()'), '', '... nor if the owner calls another role\'s function that searches it');
-is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 3, '... and the condition decides');
+is(sql(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 3, '... and the condition decides');
 
 my $plant = q{SET ROLE writer; CREATE TEMP VIEW vips AS SELECT length(public.lower('a'::varchar)) AS id; GRANT SELECT ON pg_temp.vips TO owner};
 like(messages("$plant; INSERT INTO shop.visits VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, 'a writer\'s temporary view does not run in a condition');
@@ -57,7 +58,7 @@ is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT
 
 # ------------------------------------------------------------------ memory
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE TABLE wide (id int, zone int, body text) PARTITION BY LIST (zone);
 CREATE TABLE wide_1 PARTITION OF wide FOR VALUES IN (1);
 CREATE TABLE wide_2 (body text, zone int, id int);
@@ -65,21 +66,21 @@ ALTER TABLE wide ATTACH PARTITION wide_2 FOR VALUES IN (2);
 INSERT INTO wide SELECT i, 1 + i % 2, repeat('x', 1500) FROM generate_series(1, 2000) i;
 SELECT outbox.capture('wide', aggregate_id => '{zone}', columns => '{id}', on_key_change => 'update');
 SQL
-my $kept = run(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM pg_backend_memory_contexts WHERE name = 'TopTransactionContext'; COMMIT});
+my $kept = sql(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM pg_backend_memory_contexts WHERE name = 'TopTransactionContext'; COMMIT});
 cmp_ok($kept, '<', 2000 * 150, 'a transaction does not keep the rows that it has moved between partitions');
-is(run(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
+is(sql(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE FUNCTION careful(text, wide, wide) RETURNS jsonb LANGUAGE plpgsql AS $$
 	BEGIN RETURN $3.body::jsonb; EXCEPTION WHEN data_exception THEN RETURN '{}'; END $$;
 SELECT outbox.capture('wide', 'careful', '{id}', projection => 'careful');
 UPDATE wide SET zone = 3 - zone WHERE id = 1;
 SQL
-is(run(q{SELECT event_type FROM outbox.events WHERE aggregate_type = 'careful'}), 'careful.updated', '... also if a projection catches an error');
+is(sql(q{SELECT event_type FROM outbox.events WHERE aggregate_type = 'careful'}), 'careful.updated', '... also if a projection catches an error');
 
 # -------------------------------------------------------------- migrations
 
-run(<<'SQL');
+sql(<<'SQL');
 CREATE TABLE items (id int PRIMARY KEY, n int, secret text) PARTITION BY LIST (id);
 CREATE TABLE items_rest PARTITION OF items DEFAULT;
 INSERT INTO items VALUES (1), (2);
@@ -93,18 +94,18 @@ ALTER TABLE items ATTACH PARTITION items_rest DEFAULT;
 COMMIT;
 UPDATE items SET n = 1;
 SQL
-is(run(q{SELECT string_agg(event_type, ' ') FROM outbox.events WHERE aggregate_type = 'items'}), 'items.updated items.updated',
+is(sql(q{SELECT string_agg(event_type, ' ') FROM outbox.events WHERE aggregate_type = 'items'}), 'items.updated items.updated',
 	'rows leave a default partition without events in the way that the manual gives');
 
 my $late = $node->background_psql('postgres', on_error_stop => 0);
 $late->query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
-run('ALTER TABLE items RENAME secret TO hidden');
+sql('ALTER TABLE items RENAME secret TO hidden');
 is($late->query("ALTER TABLE items RENAME hidden TO private;\n\\echo :SQLSTATE\nCOMMIT"), '40001', 'a rename does not follow a definition that has changed since its snapshot');
 
-run(q{CREATE TABLE altered (id int PRIMARY KEY); SELECT outbox.capture('altered', condition => 'pg_trigger_depth() = 0')});
-run(q{SELECT outbox.capture('altered', name => 'large', insert_event => 'large', condition => 'NEW.id > 1')});
+sql(q{CREATE TABLE altered (id int PRIMARY KEY); SELECT outbox.capture('altered', condition => 'pg_trigger_depth() = 0')});
+sql(q{SELECT outbox.capture('altered', name => 'large', insert_event => 'large', condition => 'NEW.id > 1')});
 $late->query('BEGIN; LOCK TABLE altered');
-is(run(q{SELECT count(*) FROM outbox.health() WHERE reason = 'tables_locked'}), 0, 'health() does not wait for the migration of a table with a condition');
+is(sql(q{SELECT count(*) FROM outbox.health() WHERE reason = 'tables_locked'}), 0, 'health() does not wait for the migration of a table with a condition');
 is(messages(q{SET lock_timeout = '1s'; SELECT FROM outbox.lint()}), '', '... nor does lint()');
 $late->quit;
 
@@ -113,8 +114,8 @@ $late->quit;
 SKIP:
 {
 	skip 'localedef cannot build ja_JP', 1 if !$has_yen;
-	run(q{ALTER DATABASE postgres SET lc_monetary = 'yen'});
-	is(run(<<'SQL') =~ s/[^\d.\n]//gr =~ s/^\n+|\n+$//gr, join("\n", (1234) x 4), 'money keeps its amount in a currency without cents: payload, condition, projection, adoption');
+	sql(q{ALTER DATABASE postgres SET lc_monetary = 'yen'});
+	is(sql(<<'SQL') =~ s/[^\d.\n]//gr =~ s/^\n+|\n+$//gr, join("\n", (1234) x 4), 'money keeps its amount in a currency without cents: payload, condition, projection, adoption');
 CREATE TABLE prices (id text PRIMARY KEY, price money);
 CREATE FUNCTION amount(text, prices, prices) RETURNS jsonb LANGUAGE sql AS 'SELECT to_jsonb($3.price::numeric)';
 SELECT outbox.capture('prices', columns => '{price}'),

@@ -8,6 +8,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxStorm;
 use OutboxTest;
 use Test::More;
@@ -34,8 +35,8 @@ outbox.connect_timeout = 1s
 outbox.retry_base_delay = 50ms
 outbox.retry_max_delay = 500ms
 CONF
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub first_of { my (@findings) = @_; return [ splice(@findings, 0, 20) ] }
 
 # Waits until a running server leads the stream, and so many others have all its messages.

@@ -4,15 +4,14 @@ use strict;
 use warnings;
 
 use OutboxCitus;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 needs_citus();
 
 my ($node, $worker) = new_citus(1, extra => 'jit = off');
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
-sub error_of { my ($query) = @_; return ($node->psql('postgres', $query))[2] }
+use_node($node);
 
 my $broken = q{SELECT detail FROM outbox.health() WHERE reason ~ '_broken'};
 

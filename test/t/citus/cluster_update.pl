@@ -5,6 +5,7 @@ use warnings;
 
 use OutboxCitus;
 use OutboxRelease;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -14,8 +15,7 @@ needs_citus();
 my $install = release_install('1.1.0');
 my $nats = OutboxNats->start;
 my ($node, $worker) = new_citus(1, nats => $nats, install_path => $install->{path}, extra => 'jit = off');
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
+use_node($node);
 
 my $work = q{BEGIN; INSERT INTO orders VALUES (1); SELECT outbox.enqueue('order', '1', 'placed', '{}'); COMMIT};
 my $warns = q{SELECT count(*) FROM outbox.health() WHERE reason = 'citus_not_atomic'};

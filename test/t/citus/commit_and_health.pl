@@ -5,6 +5,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxCitus;
+use OutboxSql;
 use OutboxSubscribe qw(prepare_publishing publish);
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -14,9 +15,8 @@ needs_citus();
 
 my $nats = OutboxNats->start;
 my ($node, $worker) = new_citus(1, nats => $nats, extra => 'log_statement = all');
+use_node($node);
 
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
-sub error_of { my ($query) = @_; return ($node->psql('postgres', $query))[2] }
 sub reasons { return sql(q{SELECT verdict || ' ' || reason FROM outbox.health() WHERE reason ~ 'citus'}) }
 sub prepares { return scalar(() = slurp_file($worker->logfile) =~ /statement: PREPARE TRANSACTION/g) }
 

@@ -6,6 +6,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxCitus;
+use OutboxSql;
 use OutboxSubscribe qw(prepare_publishing publish);
 use OutboxTest;
 use Test::More;
@@ -14,8 +15,8 @@ needs_citus();
 
 my $nats = OutboxNats->start;
 my ($node, $worker) = new_citus(1, nats => $nats, extra => "synchronous_commit = local\nsynchronous_standby_names = 'absent'");
+use_node($node);
 
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 sub on_worker { my ($query) = @_; return $worker->safe_psql('postgres', $query) }
 
 sub wait_held

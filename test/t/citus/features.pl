@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxCitus;
+use OutboxSql qw(use_node sql);
 use OutboxSubscribe qw(prepare_publishing publish);
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -13,8 +14,8 @@ needs_citus();
 
 my $nats = OutboxNats->start;
 my ($node, $worker) = new_citus(1, nats => $nats, create_extension => 0, extra => "log_statement = all\njit = off");
+use_node($node);
 
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 sub prepares { return scalar(() = slurp_file($worker->logfile) =~ /statement: PREPARE TRANSACTION/g) }
 sub events_of { my ($type) = @_; return sql("SELECT count(*) FROM outbox.events WHERE aggregate_type = '$type'") }
 

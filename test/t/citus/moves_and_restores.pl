@@ -5,6 +5,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxCitus;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -13,9 +14,8 @@ needs_citus();
 
 my $nats = OutboxNats->start;
 my ($node, @workers) = new_citus(2, nats => $nats);
+use_node($node);
 my $dir = PostgreSQL::Test::Utils::tempdir();
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 sub session
 {

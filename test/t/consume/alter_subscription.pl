@@ -4,15 +4,16 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 12\noutbox.retry_max_delay = 200ms");
+use_node($node, $db);
 my $options = 'subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, poison_policy, inbox, skip_markers';
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub as_service { my ($query) = @_; return sql("SET ROLE service; $query") }
 sub shown { my ($columns) = @_; return sql("SELECT $columns FROM outbox.subscriptions ORDER BY stream") }
 sub alter { my ($arguments) = @_; return "SELECT outbox.alter_subscription('OUTBOX', 'd', $arguments);" }

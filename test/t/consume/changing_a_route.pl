@@ -3,14 +3,15 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 12\noutbox.retry_max_delay = 200ms");
 my $db = 'postgres';
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub await { my ($query) = @_; return wait_for_query($node, $db, $query) || die "timed out: $query" }
 sub await_idle { return await(q{SELECT bool_and((lag = '0') IS TRUE) FROM outbox.subscriptions}) }
 

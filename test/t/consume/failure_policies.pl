@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
@@ -14,8 +15,8 @@ jit = off
 outbox.retry_base_delay = 10ms
 outbox.retry_max_delay = 100ms
 CONF
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub alter { my ($arguments) = @_; return sql("SELECT outbox.alter_subscription('OUTBOX', 'd', $arguments)") }
 sub retry { my ($id) = @_; return sql("SELECT outbox.retry_parked('OUTBOX', 'd', " . ($id // 'NULL') . ')') }
 sub refuse { my @events = @_; return sql("WITH gone AS (DELETE FROM refused) INSERT INTO refused SELECT unnest('{" . join(',', @events) . "}'::text[])") }

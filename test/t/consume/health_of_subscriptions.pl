@@ -12,7 +12,6 @@ use Test::More;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'outbox.workers = 0');
 
-sub pause { sql(q{SELECT outbox.pause_subscription('S', 'd')}); return shows('pid IS NULL', 'paused') }
 sub resume { return sql(q{UPDATE gate SET open_up_to = NULL; SELECT outbox.resume_subscription('S', 'd')}) }
 
 # The handler takes nothing, and the subscription holds as many messages as it may.

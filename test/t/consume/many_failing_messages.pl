@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
@@ -15,8 +16,7 @@ max_worker_processes = 16
 outbox.retry_base_delay = 1h
 outbox.retry_max_delay = 1h
 CONF
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 sub shows
 {

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
@@ -14,8 +15,8 @@ outbox.retry_base_delay = 20ms
 outbox.retry_max_delay = 200ms
 CONF
 my $db = 'postgres';
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub as_service { my ($query) = @_; return sql("SET ROLE service; $query") }
 sub subscribed { return sql(q{SELECT string_agg(concat(stream, '/', route), ' ' ORDER BY stream) FROM outbox.subscriptions}) }
 sub has_handled { my ($count) = @_; return wait_for_query($node, $db, 'SELECT count(*) FROM effects', expected => $count) }

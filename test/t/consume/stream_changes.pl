@@ -10,7 +10,6 @@ use Test::More;
 
 my $node = new_cluster('main', extra => 'outbox.workers = 0');
 
-sub pause { sql(q{SELECT outbox.pause_subscription('S', 'd')}); return shows('pid IS NULL', 'paused') }
 sub resume { return sql(q{SELECT outbox.resume_subscription('S', 'd')}) }
 sub subjects { return sql(q{SELECT string_agg(substr(subject, 3), ' ' ORDER BY n) FROM effects}) }
 

@@ -11,7 +11,6 @@ use Test::More;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', extra => 'outbox.workers = 0');
 
-sub pause { sql(q{SELECT outbox.pause_subscription('S', 'd')}); return shows('pid IS NULL', 'paused') }
 sub resume { return sql(q{SELECT outbox.resume_subscription('S', 'd')}) }
 sub created { return sql('SELECT stream_created_ns FROM outbox.subscription_position') }
 

@@ -2,16 +2,16 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'outbox.retry_max_delay = 200ms');
 my $db = 'postgres';
+use_node($node, $db);
 my $event = q{'0190f5fe-0000-7000-8000-00000000000a'};
 my $states = "SELECT string_agg(consumer || ' ' || state, ', ' ORDER BY consumer) FROM outbox.handled_by($event)";
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 
 sub becomes
 {

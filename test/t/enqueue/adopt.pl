@@ -8,6 +8,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxNode qw(checkout);
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -16,9 +17,8 @@ use Test::More;
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "log_statement = none\nmax_connections = 40");
+use_node($node, $db);
 my $dir = PostgreSQL::Test::Utils::tempdir('adopt');
-
-sub sql { return $node->safe_psql($db, $_[0]) }
 
 # Sends a statement whose result is fetched later, by finish_query.
 sub start_query

@@ -6,6 +6,7 @@ use warnings;
 
 use OutboxArchive;
 use OutboxDocs;
+use OutboxSql;
 use OutboxStreams qw(make_stream);
 use OutboxTest;
 use OutboxVerify qw(delete_messages);
@@ -28,8 +29,8 @@ outbox.ack_timeout = 60s
 outbox.connect_timeout = 60s
 jit = off
 CONF
+use_node($node);
 
-sub sql { return $node->safe_psql('postgres', $_[0]) }
 sub until_true { return wait_for_query($node, 'postgres', $_[0]) }
 sub messages { my ($id, $stream) = @_; return grep { $_->{payload} =~ /secret-$id/ } $nats->dump($stream // 'OUTBOX') }
 sub stored { return scalar(my @found = messages($_[0], $_[1])) }

@@ -9,18 +9,18 @@ use FindBin;
 use IPC::Run;
 use OutboxBridge;
 use OutboxSource;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('sidecar', nats => $nats);
+use_node($node);
 my $source = new_source('source');
 my $clocks = PostgreSQL::Test::Utils::tempdir('clock');
 my $serial = 0;
 my $result;
-
-sub sql { return $node->safe_psql('postgres', $_[0]) }
 
 sub start_with_clock
 {

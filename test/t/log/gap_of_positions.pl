@@ -5,6 +5,7 @@ use warnings;
 
 use OutboxArchive;
 use OutboxHistory;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
@@ -15,9 +16,9 @@ my $directory = archive_directory();
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats,
 	extra => "outbox.retention = -1\noutbox.archive_directory = '$directory'\noutbox.max_pending = 1000\njit = off");
+use_node($node, $db);
 my $backlog = 'SELECT sum(backlog) FROM outbox.status()';
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub enqueue { my ($type, $count) = @_; return sql("SELECT outbox.enqueue('$type', '1', 'placed', '{}') FROM generate_series(1, $count)") }
 sub jump { return sql('BEGIN; SELECT outbox.disarm(), outbox.arm(); COMMIT') }
 

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxHealth;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -12,13 +13,12 @@ use Test::More;
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
+use_node($node, $db);
 my $enqueue = q{SELECT outbox.enqueue('order', '1', 'placed', '{}')};
 my $expected = 0;
 
 create_health_waits($node, $db);
 $node->safe_psql($db, q{CREATE ROLE app LOGIN; SELECT outbox.grant_producer('app')});
-
-sub sql { my ($statement) = @_; return $node->safe_psql($db, $statement) }
 
 sub enqueue
 {

@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -14,8 +15,7 @@ plan skip_all => 'pg_repack is not installed' unless -x "$bindir/pg_repack";
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'autovacuum = off');
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 # Adds five events of an aggregate type, on all paths, and one that is rolled back.
 sub produce

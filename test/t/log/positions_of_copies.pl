@@ -3,39 +3,24 @@
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
+use OutboxClock;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $year = 365 * 86_400;
 my $folder = PostgreSQL::Test::Utils::tempdir('copies');
-my $preload = abs_path("$FindBin::RealBin/../../../test/tools/build/clockshift.so");
-die "$preload is missing: make -C test/tools" unless -e $preload;
-append_to_file("$folder/clock", pack('q', 0));
 
-local $ENV{CLOCKSHIFT_FILE} = "$folder/clock";
-local $ENV{LD_PRELOAD} = $preload;
+local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
 my $node = new_cluster('main', create_extension => 0, extra => "outbox.workers = 0\noutbox.allow_reset = on\noutbox.retention = -1\nautovacuum = off");
+use_node($node);
 my $enqueue = q{SELECT outbox.enqueue('order', '1', 'placed', '{}')};
 my $position = "$enqueue AS id \\gset\nSELECT outbox.position_of(:'id');";
 my $arm = "SELECT outbox.arm() \\gset\n";
 my $jump = "SELECT outbox.disarm() \\gset\n$arm$position";
 
-sub sql { my ($db, $query) = @_; return $node->safe_psql($db, $query) }
-
-sub set_clock
-{
-	my ($seconds) = @_;
-
-	open(my $handle, '+<', "$folder/clock") or die "could not open the clock: $!";
-	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write the clock: $!";
-	close($handle);
-	return;
-}
-
-sub copy { my ($db, $of) = @_; return sql('postgres', "CREATE DATABASE $db TEMPLATE $of") }
+sub copy { my ($db, $of) = @_; return sql_in('postgres', "CREATE DATABASE $db TEMPLATE $of") }
 
 sub restore
 {
@@ -47,35 +32,35 @@ sub restore
 }
 
 copy('original', 'template0');
-sql('original', "CREATE EXTENSION outbox; $enqueue");
+sql_in('original', "CREATE EXTENSION outbox; $enqueue");
 $node->run_log([ 'pg_dump', '-Fc', '-f', "$folder/dump", 'original' ]) or die 'pg_dump has failed';
-sql('original', "$enqueue FROM generate_series(1, 100)");
-is(sql('original', "$arm SELECT FROM outbox.reset() \\gset\n$position"), 102, 'neither arming an armed database nor a reset causes a jump');
+sql_in('original', "$enqueue FROM generate_series(1, 100)");
+is(sql_in('original', "$arm SELECT FROM outbox.reset() \\gset\n$position"), 102, 'neither arming an armed database nor a reset causes a jump');
 
 restore('first');
-my $highest = sql('first', "$arm$position");
+my $highest = sql_in('first', "$arm$position");
 cmp_ok($highest, '>', 102, 'a restored dump jumps when it is armed');
-is(sql('first', $position), $highest + 1, 'once');
+is(sql_in('first', $position), $highest + 1, 'once');
 
 restore('second');
-my $early = sql('second', $position);
+my $early = sql_in('second', $position);
 cmp_ok($early, '>', $highest + 1, 'the same dump, restored again, lies above that, even before it is armed');
-$highest = sql('first', $jump);
+$highest = sql_in('first', $jump);
 cmp_ok($highest, '>', $early, 'disarming and arming makes any database jump');
-cmp_ok(sql('second', "BEGIN ISOLATION LEVEL REPEATABLE READ;\n$arm$position COMMIT"), '>', $highest,
+cmp_ok(sql_in('second', "BEGIN ISOLATION LEVEL REPEATABLE READ;\n$arm$position COMMIT"), '>', $highest,
 	'a copy jumps again when it is armed, also for an event of that transaction');
 
 copy('clone', 'original');
-cmp_ok(sql('clone', $position), '>', $highest, 'a copy by TEMPLATE jumps');
-is(sql('original', $position), 103, 'and its original does not');
-is(sql('clone', q{SELECT count(*) FROM pg_sequences WHERE (last_value::numeric - min_value) / (max_value::numeric - min_value) > 0.01}),
+cmp_ok(sql_in('clone', $position), '>', $highest, 'a copy by TEMPLATE jumps');
+is(sql_in('original', $position), 103, 'and its original does not');
+is(sql_in('clone', q{SELECT count(*) FROM pg_sequences WHERE (last_value::numeric - min_value) / (max_value::numeric - min_value) > 0.01}),
 	0, 'no sequence looks nearly used up to a monitoring tool');
 
 # ---------------------------------------------------------------- wrong clocks
 
 # A generated id holds only 46 bits of its position.
 set_clock(20 * $year);
-$highest = sql('first', $jump);
+$highest = sql_in('first', $jump);
 cmp_ok($highest, '>', 2**46, 'position_of() finds an event after a jump in twenty years');
 my ($refusal) = sqlstates($node, 'first',
 	qq{SELECT outbox.enqueue('order', '1', 'placed', '{}', event_id => (SELECT event_id FROM outbox.events WHERE position = $highest))});
@@ -87,19 +72,19 @@ my (undef, $behind, $warning) = $node->psql('behind', "$arm$position");
 cmp_ok($behind, '>', $highest + 1e9, 'with a clock behind the sequence, a billion positions are skipped');
 like($warning, qr/WARNING: .*clock/, 'with a warning');
 set_clock(60);
-cmp_ok(sql('behind_again', "$arm$position"), '>', $behind, 'and a later copy of the same state still lies above an earlier one');
+cmp_ok(sql_in('behind_again', "$arm$position"), '>', $behind, 'and a later copy of the same state still lies above an earlier one');
 
 foreach my $years (-40, 400)
 {
-	$highest = sql('original', $position);
+	$highest = sql_in('original', $position);
 	set_clock($years * $year);
-	is(sql('original', $jump) - $highest, 1e9 + 2, "a clock that is off by $years years is ignored");
+	is(sql_in('original', $jump) - $highest, 1e9 + 2, "a clock that is off by $years years is ignored");
 	set_clock(0);
 }
 
 $node->append_conf('postgresql.conf', "shared_preload_libraries = ''");
 $node->restart;
-my @around = split(/\n/, sql('original', "$position\n$jump\n$position"));
+my @around = split(/\n/, sql_in('original', "$position\n$jump\n$position"));
 is_deeply([ $around[1] - $around[0] > 1e9, $around[2] - $around[1] ], [ 1, 1 ], 'arming also reaches a session of a server without the preloaded library');
 
 check_no_crash($node);

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -13,10 +14,9 @@ my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
 my $node = new_cluster('main', nats => $nats, extra => 'outbox.stream_create = off');
 my $db = 'postgres';
+use_node($node, $db);
 my $id = '0c000000-0000-4000-8000-000000000001';
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
-sub error_of { my ($query) = @_; return ($node->psql($db, $query))[2] }
 sub payloads { my ($type) = @_; return join(' ', map { $_->{payload} } $nats->dump('OUTBOX', "outbox.$type.>")) }
 
 sub check_works

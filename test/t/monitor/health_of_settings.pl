@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxHealth;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -11,9 +12,9 @@ use Test::More;
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "include_if_exists 'more.conf'");
+use_node($node, $db);
 my $more = $node->data_dir . '/more.conf';
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub invalid { return sql(q{SELECT detail FROM outbox.health() WHERE reason = 'invalid_setting' AND verdict = 'critical'}) }
 sub enqueue { return sql(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')}) }
 sub pending { return sql(q{SELECT count(*) FROM outbox.events WHERE publish_state <> 'published'}) }

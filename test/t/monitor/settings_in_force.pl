@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxHealth;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -13,10 +14,10 @@ my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, allows_streaming => 1,
 	extra => "include_if_exists 'more.conf'\nmax_worker_processes = 16\nrestart_after_crash = on");
+use_node($node, $db);
 my $invalid = "outbox.ack_timeout = '5 sec'";
 my $events = 0;
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub findings { return sql(q{SELECT detail FROM outbox.health() WHERE reason = 'invalid_setting'}) }
 sub purge_state { return (sqlstates($node, $db, q{SELECT outbox.purge(older_than => '1 hour')}))[0][0] }
 
@@ -120,6 +121,7 @@ $standby->init_from_backup($node, 'base', has_streaming => 1);
 $standby->start;
 $node->stop;
 $node = $standby;
+use_node($node, $db);
 
 write_lines("outbox.retention = '40d'", "outbox.stream = 'S3cret words'");
 $node->reload;

@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -14,8 +15,7 @@ plan skip_all => 'NEWER_NATS_SERVER names no nats-server of 2.12 or newer' unles
 my $db = 'postgres';
 my $nats = OutboxNats->start(program => $program);
 my $node = new_cluster('main', nats => $nats, extra => "outbox.ack_timeout = 60s\nlog_min_messages = debug1");
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 ok(wait_relay($node, $db), 'a relay');
 

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxReplay;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -16,9 +17,8 @@ my $hub = OutboxNats->start(jetstream => 0, config => qq(jetstream { store_dir: 
 my $leaf = OutboxNats->start(jetstream => 0, config => qq(leafnodes { remotes: [ { url: "nats-leaf://127.0.0.1:$port" } ] }));
 my $elsewhere = OutboxNats->start;
 my $node = new_cluster('main', nats => $leaf, extra => "outbox.retry_max_delay = 300ms\noutbox.connect_timeout = 10s");
+use_node($node);
 my $unseen = q{EXISTS (SELECT FROM outbox.lint() WHERE problem ~ 'API does not show it')};
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 sub comes_true
 {

@@ -10,6 +10,7 @@ use IO::Socket::IP;
 use OutboxConnect qw(connects refused use_database libnats_is_at_least);
 use OutboxKeys qw(certificate);
 use OutboxServer;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use Test::More;
@@ -19,8 +20,8 @@ my ($by_address, $by_name) = map { certificate($_, $authority) } 'IP:127.0.0.1,I
 my @trust = ('--tls-ca', $authority->{cert});
 my $plain = OutboxNats->start;
 my $node = new_cluster('main', nats => $plain, extra => 'outbox.retry_max_delay = 100ms');
+use_node($node);
 
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 sub files { my ($own) = @_; return qq(cert_file: "$own->{cert}", key_file: "$own->{key}") }
 
 sub tls_server

@@ -6,6 +6,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxLife;
+use OutboxSql;
 use OutboxStreams;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -31,8 +32,7 @@ outbox.relay_memory = 4MB
 outbox.max_attempts = 1
 log_statement = none
 CONF
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 sub becomes
 {

@@ -6,6 +6,7 @@ use warnings;
 
 use OutboxHealth;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -13,8 +14,7 @@ use Test::More;
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "outbox.workers = 0\noutbox.retry_base_delay = 20ms\nlog_statement = none");
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 create_health_waits($node, $db);
 sql(q{CREATE ROLE worker; SELECT outbox.grant_relay('worker')});

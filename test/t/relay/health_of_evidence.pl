@@ -7,6 +7,7 @@ use warnings;
 
 use OutboxHealth;
 use OutboxReplay;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -14,12 +15,11 @@ use Test::More;
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'outbox.workers = 2');
+use_node($node, $db);
 my $archive = PostgreSQL::Test::Utils::tempdir;
 my $expected = 0;
 
 create_health_waits($node, $db);
-
-sub sql { my ($statement) = @_; return $node->safe_psql($db, $statement) }
 
 sub states
 {
@@ -152,6 +152,7 @@ my $before = states('outbox.events');
 $node->command_ok([ 'pg_dump', '-f', $dump, $db ], 'the database is dumped');
 sql('SELECT outbox.disarm(); CREATE DATABASE restored');
 $db = 'restored';
+use_node($node, $db);
 sql("\\i $dump");
 is(states('outbox.events'), $before, 'the restored events have the same states');
 like($before, qr/^pending 10, published \d+$/, 'and the passed ones are pending');

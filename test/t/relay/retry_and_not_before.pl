@@ -5,8 +5,7 @@
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
+use OutboxClock;
 use OutboxErrors;
 use OutboxLife;
 use OutboxTest;
@@ -14,24 +13,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(time);
 
-# The server's time of day is ours plus what this file says.
-my $clock_file = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
-my $preload = abs_path("$FindBin::RealBin/../../../test/tools/build/clockshift.so");
-die "$preload is missing: make -C test/tools" unless -e $preload;
-
-sub set_clock
-{
-	my ($seconds) = @_;
-
-	open(my $handle, '+<', $clock_file) or die "could not open $clock_file: $!";
-	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock_file: $!";
-	close($handle);
-	return;
-}
-
-append_to_file($clock_file, pack('q', 0));
-$ENV{CLOCKSHIFT_FILE} = $clock_file;
-$ENV{LD_PRELOAD} = $preload;
+@ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
 
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>');

@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -18,10 +19,10 @@ outbox.stream_config = '{"max_age": 3600000000000, "max_msgs": 1000000}'
 log_statement = none
 CONF
 my $db = 'postgres';
+use_node($node, $db);
 ok(wait_relay($node, $db), 'a relay');
 $node->safe_psql($db, q{CREATE ROLE ops; SELECT outbox.grant_operator('ops')});
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub as_operator { my ($query) = @_; return sql("SET ROLE ops; $query") }
 sub subjects { my ($stream) = @_; return join(' ', map { $_->{subject} } $nats->dump($stream)) }
 sub flushed { return wait_for_query($node, $db, q{SELECT outbox.flush('1 s')}) }

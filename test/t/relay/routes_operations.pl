@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -19,8 +20,8 @@ outbox.max_databases = 2
 max_worker_processes = 24
 CONF
 my $db = 'postgres';
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub complaints { my ($query) = @_; return ($node->psql($db, "BEGIN; $query; ROLLBACK"))[2] }
 sub enqueue { my ($type, $id, $event) = @_; return sql("SELECT outbox.enqueue('$type', '$id', '$event', '{}')") }
 sub types { my ($stream) = @_; return join(' ', map { $_->{headers}{'ce-type'} } $nats->dump($stream)) }

@@ -7,6 +7,7 @@ use OutboxArchive;
 use OutboxClickhouse;
 use OutboxHistory;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -19,9 +20,8 @@ my $clickhouse = OutboxClickhouse->start;
 my $directory = archive_directory();
 my $node = new_cluster('main', nats => $nats,
 	extra => "jit = off\noutbox.retention = -1\noutbox.archive_directory = '$directory'\noutbox.archive_url = '" . $clickhouse->url . "'");
+use_node($node, $db);
 my @streams = qw(OUTBOX BILLING ORDERS_0 ORDERS_1);
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 
 sub publish_all_types
 {

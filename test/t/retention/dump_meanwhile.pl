@@ -6,6 +6,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxHealth;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -19,11 +20,10 @@ outbox.poison_policy = skip
 autovacuum = off
 CONF
 my $db = 'postgres';
+use_node($node, $db);
 my $dir = PostgreSQL::Test::Utils::tempdir('dump');
 my $incomplete = qr/outbox events were removed after this transaction's snapshot was taken/;
 my $unpublished = q{SELECT count(*) FROM outbox.events WHERE publish_state <> 'published'};
-
-sub sql { return $node->safe_psql($db, shift) }
 
 sub purge { return sql(q{SELECT action, carried_over, reason FROM outbox.purge(older_than => '0') LIMIT 1}) }
 

@@ -4,44 +4,28 @@
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
+use OutboxClock;
 use OutboxHealth;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $decade = 10 * 365 * 86_400;
 my $db = 'postgres';
-my $preload = abs_path("$FindBin::RealBin/../../../test/tools/build/clockshift.so");
-my $clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
-die "$preload is missing: make -C test/tools" unless -e $preload;
-append_to_file($clock, pack('q', 0));
 
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
-local $ENV{CLOCKSHIFT_FILE} = $clock;
-local $ENV{LD_PRELOAD} = $preload;
+local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
 my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
 outbox.stream_create = off
 outbox.poison_policy = skip
 outbox.dead_letter_retention = '30d'
 autovacuum = off
 CONF
+use_node($node, $db);
 my $batches = 0;
-
-sub sql { return $node->safe_psql($db, shift) }
-
-sub set_clock
-{
-	my ($seconds) = @_;
-
-	open(my $handle, '+<', $clock) or die "could not open $clock: $!";
-	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock: $!";
-	close($handle);
-	return;
-}
 
 # Adds a published event, a dead letter, a discarded event, an inbox row and a version, and closes their range.
 sub fill

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -12,8 +13,7 @@ my $db = 'postgres';
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
 my $node = new_cluster('main', nats => $nats, extra => "outbox.stream_create = off\noutbox.poison_policy = skip\nautovacuum = off");
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 sub start
 {

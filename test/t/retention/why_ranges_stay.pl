@@ -4,16 +4,16 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 needs_test_points();
 my $db = 'postgres';
 my $node = new_cluster('main', nats => OutboxNats->start, allows_streaming => 1, extra => 'autovacuum = off');
+use_node($node, $db);
 my $purge = q{SELECT action, reason FROM outbox.purge('0')};
 my $enqueue = q{SELECT outbox.enqueue('order', '1', 'e', '{}', event_id => md5('once')::uuid)};
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 
 # Runs psql in the background. The function that is returned waits for its output and its errors.
 sub start

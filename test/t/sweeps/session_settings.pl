@@ -5,6 +5,7 @@ use warnings;
 
 use OutboxHistory;
 use OutboxReplay;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -34,15 +35,9 @@ sub setting_statements
 
 my $nats = OutboxNats->start(max_payload => 4096);
 my $node = new_cluster('main', nats => $nats, create_extension => 0, extra => "jit = off\nmax_worker_processes = 16\nlog_statement = none");
+use_node($node);
 my $as_usual = setting_statements('usual', 'SET');
 my $as_opposite = setting_statements('opposite', 'SET');
-
-sub run
-{
-	my ($db, $sql) = @_;
-
-	return $node->safe_psql($db, $sql);
-}
 
 # ---------------------------------------------------------------- installation
 
@@ -50,15 +45,15 @@ sub run
 foreach my $db (@sides)
 {
 	$nats->tool('create', $db, "$db.>");
-	run('postgres', "CREATE DATABASE $db;" . setting_statements($db, "ALTER DATABASE $db SET") . qq{
+	sql_in('postgres', "CREATE DATABASE $db;" . setting_statements($db, "ALTER DATABASE $db SET") . qq{
 		ALTER DATABASE $db SET outbox.stream = '$db'; ALTER DATABASE $db SET outbox.subject_template = '$db.{aggregate_id}.{event_path}'});
-	run($db, 'CREATE EXTENSION outbox');
+	sql_in($db, 'CREATE EXTENSION outbox');
 }
 my $definitions = $as_usual . q{
 	SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace ORDER BY oid;
 	SELECT pg_get_viewdef(oid) FROM pg_class WHERE relnamespace = 'outbox'::regnamespace AND relkind = 'v' ORDER BY oid;
 	SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE connamespace = 'outbox'::regnamespace ORDER BY oid};
-my ($usual, $opposite) = map { [ split(/\n/, run($_, $definitions)) ] } @sides;
+my ($usual, $opposite) = map { [ split(/\n/, sql_in($_, $definitions)) ] } @sides;
 is_deeply($opposite, $usual, 'the installed objects are the same');
 
 # The calls below don't reach every branch, so the bodies that each session parses are searched as well.
@@ -68,7 +63,7 @@ sub has_ambiguous_literal
 
 	return scalar grep { /^'.*\\/s } $source =~ /(--[^\n]*|\bE'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|(\$\w*\$).*?\2)/sg;
 }
-is_deeply([ map { $_->[0] } grep { has_ambiguous_literal(pack('H*', $_->[1] // '')) } map { [ split(/\|/) ] } split(/\n/, run('usual',
+is_deeply([ map { $_->[0] } grep { has_ambiguous_literal(pack('H*', $_->[1] // '')) } map { [ split(/\|/) ] } split(/\n/, sql_in('usual',
 	q{SELECT proname, encode(convert_to(prosrc, 'UTF8'), 'hex') FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace})) ],
 	[], 'no function has a backslash in a plain string');
 
@@ -115,7 +110,7 @@ sub messages
 
 foreach my $db (@sides)
 {
-	run($db, $as_usual . $tables);
+	sql_in($db, $as_usual . $tables);
 	my (undef, undef, $err) = $node->psql($db, $events, on_error_stop => 0);
 	is($err, '', "$db: events are made");
 	ok(wait_published($node, $db), "$db: and published");
@@ -130,14 +125,14 @@ is_deeply(messages('opposite'), messages('usual'), 'the messages are the same, b
 
 # A dump of 1.0.0 restores the function of an adoption with fewer settings.
 my $finding = q{SELECT remedy FROM outbox.lint() WHERE problem = 'was adopted by version 1.0.0'};
-run('opposite', 'ALTER FUNCTION public.outbox_adopted_legacy() RESET bytea_output');
-like(my $remedy = run('opposite', $finding), qr/^ALTER FUNCTION/, 'lint() reports an adoption that depends on the writer');
-is(run('opposite', "$remedy $finding"), '', 'and its remedy mends it');
+sql_in('opposite', 'ALTER FUNCTION public.outbox_adopted_legacy() RESET bytea_output');
+like(my $remedy = sql_in('opposite', $finding), qr/^ALTER FUNCTION/, 'lint() reports an adoption that depends on the writer');
+is(sql_in('opposite', "$remedy $finding"), '', 'and its remedy mends it');
 
 # ------------------------------------------------------- every function and view
 
 # There is something to report: findings of lint(), a dead letter, and events that are never due.
-run('usual', q{
+sql_in('usual', q{
 	CREATE ROLE app LOGIN;
 	BEGIN; SELECT outbox.subscribe('x', 'x', 'public.handle'); SELECT outbox.pause_subscription('x', 'x'); COMMIT;
 	CREATE FUNCTION public.tell() RETURNS void LANGUAGE sql AS $$SELECT pg_notify('a', 'b')$$;
@@ -149,7 +144,7 @@ ok(wait_for_query($node, 'usual', 'SELECT count(*) = 1 FROM outbox.dead_letters'
 like(($node->psql('usual', 'SELECT outbox.report_html()'))[1], qr{never.*</html>}s, 'the report shows an event that is never due');
 
 # Unless a parameter's name gives a value, its type does. Three functions are left out, since a rollback doesn't undo them.
-my @calls = split(/\n/, run('usual', <<'SQL'));
+my @calls = split(/\n/, sql_in('usual', <<'SQL'));
 WITH arguments AS (
     SELECT p.oid, a.nr, a.nr <= p.pronargs - p.pronargdefaults AS required, p.proargnames[a.nr] AS name,
            CASE WHEN a.nr = p.pronargs AND p.provariadic <> 0 THEN 'VARIADIC ' ELSE '' END || quote_ident(nullif(p.proargnames[a.nr], '')) || ' => ' AS label,
@@ -204,7 +199,7 @@ sub results
 {
 	my ($session, @statements) = @_;
 
-	return map { without_time($_) } split(/\n/, run('usual', join('', $try, $session, map { "SELECT pg_temp.try(\$call\$$_\$call\$);\n" } @statements)));
+	return map { without_time($_) } split(/\n/, sql_in('usual', join('', $try, $session, map { "SELECT pg_temp.try(\$call\$$_\$call\$);\n" } @statements)));
 }
 
 # Workers change figures between two calls, so calls that differ are repeated. A real difference never goes away.

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxRelease;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -12,17 +13,17 @@ use Test::More;
 
 my $install = release_install('1.1.0');
 my $node = new_cluster('main', install_path => $install->{path}, create_extension => 0, extra => "outbox.workers = 0\nclient_min_messages = error");
+use_node($node);
 my $dir = PostgreSQL::Test::Utils::tempdir();
 
-sub run { return $node->safe_psql(@_) }
 sub dump_to { my ($db, $file, @options) = @_; return system_or_bail('pg_dump', '-d', $node->connstr($db), '-f', "$dir/$file", @options) }
 
 sub load
 {
 	my ($db, @files) = @_;
 
-	run('postgres', "CREATE DATABASE $db");
-	return run($db, join('', map { "\\i $dir/$_\n" } @files));
+	sql_in('postgres', "CREATE DATABASE $db");
+	return sql_in($db, join('', map { "\\i $dir/$_\n" } @files));
 }
 
 # The payloads of a new row's events, and what the guard says; or the error.
@@ -46,8 +47,8 @@ sub survives_a_dump
 my $works = '{"id": 2} without enqueuing';
 my $remedies = q{SELECT DISTINCT remedy FROM outbox.lint() WHERE remedy ~ 'rule_carry'};
 
-run('postgres', 'CREATE DATABASE library_first');
-run('library_first', <<'SQL');
+sql_in('postgres', 'CREATE DATABASE library_first');
+sql_in('library_first', <<'SQL');
 CREATE EXTENSION outbox;
 CREATE FUNCTION is_even(int) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN $1 % 2 = 0; END';
 CREATE TABLE t (id int PRIMARY KEY, secret text) PARTITION BY LIST (id);
@@ -57,23 +58,23 @@ SELECT outbox.capture('t', insert_event => 'even', condition => 'is_even(NEW.id)
 CREATE TABLE m (id int PRIMARY KEY, body text);
 SELECT outbox.adopt('m', aggregate_type => '''m''', aggregate_id => 'id', event_type => '''e''', payload => 'body', mark => 'delete');
 SQL
-run('postgres', "CREATE DATABASE $_ TEMPLATE library_first") foreach qw(sql_first busy);
+sql_in('postgres', "CREATE DATABASE $_ TEMPLATE library_first") foreach qw(sql_first busy);
 dump_to('library_first', 'full');
 dump_to('library_first', 'schema', '--schema-only');
 my $listed = 'SELECT * FROM outbox.captures; SELECT * FROM outbox.guards';
-my $original = run('library_first', $listed);
+my $original = sql_in('library_first', $listed);
 
 install_current($install);
-run('sql_first', q{ALTER EXTENSION outbox UPDATE; ALTER TABLE t RENAME secret TO hidden; SELECT outbox.guard('g')});
+sql_in('sql_first', q{ALTER EXTENSION outbox UPDATE; ALTER TABLE t RENAME secret TO hidden; SELECT outbox.guard('g')});
 is(outcome('sql_first'), $works, 'new SQL objects, old library: a rename is followed, and a guard is made');
 $node->restart;
-run('library_first', 'ALTER TABLE t RENAME secret TO hidden');
+sql_in('library_first', 'ALTER TABLE t RENAME secret TO hidden');
 is(outcome('library_first'), $works, 'new library, old SQL objects: a rename is followed');
-run('library_first', 'ALTER TABLE t RENAME hidden TO secret; ALTER EXTENSION outbox UPDATE');
-is(run('library_first', $listed), $original, 'the update keeps the captures and guards');
+sql_in('library_first', 'ALTER TABLE t RENAME hidden TO secret; ALTER EXTENSION outbox UPDATE');
+is(sql_in('library_first', $listed), $original, 'the update keeps the captures and guards');
 is(outcome('library_first'), $works, '... and they work');
 survives_a_dump('library_first');
-is(run('library_first', <<'SQL'), "D\npublic.m\npublic.m_new", 'a rename leaves a trigger disabled, and lint() reports a copy of the release\'s adoption');
+is(sql_in('library_first', <<'SQL'), "D\npublic.m\npublic.m_new", 'a rename leaves a trigger disabled, and lint() reports a copy of the release\'s adoption');
 BEGIN;
 ALTER TABLE t DISABLE TRIGGER outbox_capture_000001_truncate;
 ALTER TABLE t RENAME secret TO hidden;
@@ -84,28 +85,28 @@ SELECT object FROM outbox.lint() WHERE remedy ~ 'unadopt';
 ROLLBACK;
 SQL
 
-run('sql_first', run('sql_first', $remedies) =~ s/As a superuser: //gr);
-is(run('sql_first', $remedies) . outcome('sql_first'), $works, 'after an update under the old library, the remedy of lint() works');
+sql_in('sql_first', sql_in('sql_first', $remedies) =~ s/As a superuser: //gr);
+is(sql_in('sql_first', $remedies) . outcome('sql_first'), $works, 'after an update under the old library, the remedy of lint() works');
 survives_a_dump('sql_first');
 
 my $writer = $node->background_psql('busy');
 $writer->query_safe('BEGIN; LOCK TABLE t_all IN ROW EXCLUSIVE MODE');
-run('busy', 'ALTER EXTENSION outbox UPDATE');
+sql_in('busy', 'ALTER EXTENSION outbox UPDATE');
 $writer->quit;
-like(run('busy', $remedies), qr/^[^\n]*'public\.t'[^\n]*$/, 'the update does not wait for a table that is being written, and lint() reports it');
+like(sql_in('busy', $remedies), qr/^[^\n]*'public\.t'[^\n]*$/, 'the update does not wait for a table that is being written, and lint() reports it');
 is(outcome('busy'), $works, '... whose capture works');
 
 load('restored', 'full');
-is(run('restored', $listed), $original, 'a full dump of the release has the captures and guards');
+is(sql_in('restored', $listed), $original, 'a full dump of the release has the captures and guards');
 is(outcome('restored'), $works, '... and they work');
 survives_a_dump('restored');
 
 load('bare', 'schema');
-run('bare', q{CREATE TABLE later (id int PRIMARY KEY); SELECT outbox.capture('later')});
+sql_in('bare', q{CREATE TABLE later (id int PRIMARY KEY); SELECT outbox.capture('later')});
 is(outcome('bare'), ' has no', 'after a dump of the release without data, writes fail, whatever else is captured');
-is(run('bare', q{SELECT string_agg(reason, ' ' ORDER BY reason) FROM outbox.health() WHERE reason ~ 'broken'}), 'capture_broken guard_broken', '... health() says so');
-run('bare', q{SELECT outbox.capture('t', insert_event => 'even', condition => 'NEW.id = 2', columns => '{id}'), outbox.guard('g')});
-is(outcome('bare') . run('bare', q{SELECT problem FROM outbox.lint() WHERE severity = 'error'}), $works, '... and capture() and guard() mend it');
+is(sql_in('bare', q{SELECT string_agg(reason, ' ' ORDER BY reason) FROM outbox.health() WHERE reason ~ 'broken'}), 'capture_broken guard_broken', '... health() says so');
+sql_in('bare', q{SELECT outbox.capture('t', insert_event => 'even', condition => 'NEW.id = 2', columns => '{id}'), outbox.guard('g')});
+is(outcome('bare') . sql_in('bare', q{SELECT problem FROM outbox.lint() WHERE severity = 'error'}), $works, '... and capture() and guard() mend it');
 
 check_no_crash($node);
 done_testing();

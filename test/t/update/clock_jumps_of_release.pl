@@ -2,9 +2,9 @@
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
+use OutboxClock;
 use OutboxRelease;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -12,28 +12,13 @@ use Test::More;
 my $decade = 10 * 365 * 86_400;
 my $db = 'postgres';
 my $install = release_install('1.1.0');
-my $preload = abs_path("$FindBin::RealBin/../../../test/tools/build/clockshift.so");
-my $clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
-die "$preload is missing: make -C test/tools" unless -e $preload;
-append_to_file($clock, pack('q', 0));
 
 my $nats = OutboxNats->start;
-local $ENV{CLOCKSHIFT_FILE} = $clock;
-local $ENV{LD_PRELOAD} = $preload;
+local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path}, extra => 'autovacuum = off');
+use_node($node, $db);
 
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 sub contents { return sql('SELECT (SELECT count(*) FROM outbox.events), (SELECT count(*) FROM outbox.inbox)') }
-
-sub set_clock
-{
-	my ($seconds) = @_;
-
-	open(my $handle, '+<', $clock) or die "could not open $clock: $!";
-	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock: $!";
-	close($handle);
-	return;
-}
 
 foreach my $shift (-$decade, $decade)
 {

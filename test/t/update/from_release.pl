@@ -12,6 +12,7 @@ use IPC::Run;
 use OutboxCopies;
 use OutboxRelease;
 use OutboxReplay;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -33,16 +34,15 @@ log_statement = none
 CONF
 mkdir("$dir/archive") or die "could not make $dir/archive: $!";
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path}, create_extension => 0, extra => $conf);
+use_node($node);
 my @kinds = qw(producer consumer relay reader tenant monitor operator);
-
-sub sql { my ($db, $query) = @_; return $node->safe_psql($db, $query) }
 
 sub fill
 {
 	my ($db) = @_;
 
-	sql('postgres', "CREATE DATABASE $db");
-	sql($db, 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;' . join('', map { "SELECT outbox.grant_$_('a_$_');" } @kinds) . <<"SQL" . <<'SQL');
+	sql_in('postgres', "CREATE DATABASE $db");
+	sql_in($db, 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY;' . join('', map { "SELECT outbox.grant_$_('a_$_');" } @kinds) . <<"SQL" . <<'SQL');
 SELECT outbox.inbox_configure('consumer', '60 days');
 CREATE TABLE effects (payload jsonb);
 CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS \$\$
@@ -66,7 +66,7 @@ SELECT count(outbox.enqueue_text('early', (i % 10)::text, 'e', i::text)) FROM ge
 INSERT INTO orders SELECT i, 'v' FROM generate_series(1, 20) i;
 SQL
 	wait_published($node, $db) or die "$db publishes nothing";
-	sql($db, <<'SQL');
+	sql_in($db, <<'SQL');
 SELECT outbox.pause(aggregate_type => 'held', reason => 'for the update');
 -- A relay of the release knows of a pause only from its next round on.
 SELECT outbox.flush('60 s');
@@ -74,7 +74,7 @@ SELECT count(outbox.enqueue_text('held', 'carried over', 'e', i::text)) FROM gen
 SQL
 	# The release keeps a range that its relay is just reading.
 	ok(wait_for_query($node, $db, q{SELECT action FROM outbox.purge(older_than => '0') WHERE action = 'removed'}, expected => 'removed'), "$db: the release archives and removes a range");
-	sql($db, <<'SQL');
+	sql_in($db, <<'SQL');
 SELECT count(outbox.enqueue_text('held', (i % 5)::text, 'e', i::text)) FROM generate_series(1, 1000) i;
 SELECT count(outbox.enqueue('published', (i % 10)::text, 'e', to_jsonb(i), event_id => CASE WHEN i < 5 THEN gen_random_uuid() END)) FROM generate_series(1, 50) i;
 SELECT outbox.enqueue_text('dead', '1', 'e', repeat('x', 3000));
@@ -92,7 +92,7 @@ sub stored_query
 {
 	my ($db) = @_;
 
-	return sql($db, <<'SQL');
+	return sql_in($db, <<'SQL');
 SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
 	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), c.relname), ' UNION ALL ') || ' ORDER BY 1'
 FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
@@ -213,28 +213,28 @@ SQL
 ##########################################################################
 # The release.
 
-sql('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', 'has_all', map { "a_$_" } @kinds));
+sql_in('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', 'has_all', map { "a_$_" } @kinds));
 $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(library_first sql_first dumped upgraded);
-sql('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
+sql_in('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
 # The dump then names every function. The manual says that two of the first release are gone.
-sql('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
-sql('dumped', 'REVOKE ALL ON FUNCTION outbox.consumer_position, outbox.deferred_handler FROM has_all') if $release eq '1.0.0';
-is(sql('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
+sql_in('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
+sql_in('dumped', 'REVOKE ALL ON FUNCTION outbox.consumer_position, outbox.deferred_handler FROM has_all') if $release eq '1.0.0';
+is(sql_in('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
 my $stored_query = stored_query('dumped');
-my %stored = map { $_ => sql($_, $stored_query) } qw(library_first sql_first dumped upgraded);
+my %stored = map { $_ => sql_in($_, $stored_query) } qw(library_first sql_first dumped upgraded);
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
-my $released_privileges = sql('dumped', "$privileges ORDER BY 1, 2, 3");
+my $released_privileges = sql_in('dumped', "$privileges ORDER BY 1, 2, 3");
 run_quietly($node, 'pg_dump of the release', 'pg_dump', '-Fc', '-f', "$dir/dump", 'dumped');
-sql('postgres', 'DROP DATABASE dumped');
+sql_in('postgres', 'DROP DATABASE dumped');
 
 ##########################################################################
 # SQL objects first: the server has still loaded the old library.
 
 install_current($install);
-sql('sql_first', 'ALTER EXTENSION outbox UPDATE');
-is(sql('sql_first', $stored_query), $stored{sql_first}, 'SQL first: all is there');
+sql_in('sql_first', 'ALTER EXTENSION outbox UPDATE');
+is(sql_in('sql_first', $stored_query), $stored{sql_first}, 'SQL first: all is there');
 check_in_between($node, 'sql_first', 'SQL first');
 $node->stop;
 
@@ -254,7 +254,7 @@ my $bin = "$install->{path}/bin";
 		'pg_upgrade of a cluster of the release') or diag($out, map { slurp_file($_) } glob($upgraded->data_dir . '/pg_upgrade_output.d/*/log/*'));
 }
 $node->start;
-sql('postgres', 'DROP DATABASE upgraded');
+sql_in('postgres', 'DROP DATABASE upgraded');
 $upgraded->start;
 $upgraded->safe_psql('upgraded', 'ALTER EXTENSION outbox UPDATE');
 is($upgraded->safe_psql('upgraded', $stored_query), $stored{upgraded}, 'pg_upgrade: all is there');
@@ -267,7 +267,7 @@ $upgraded->stop;
 # Library first, under a publication of all tables, and with the preparations that the manual names.
 
 check_works($node, 'sql_first', 'SQL first');
-is(sql('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
+is(sql_in('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
 check_in_between($node, 'library_first', 'library first');
 if ($release eq '1.0.0')
 {
@@ -275,24 +275,24 @@ if ($release eq '1.0.0')
 	my ($recipe) = $manual =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
 	my ($for_publication) = $manual =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
 
-	sql('library_first', "$recipe$for_publication");
+	sql_in('library_first', "$recipe$for_publication");
 }
 my $btrees = q{SELECT count(*), array_agg(indexrelid ORDER BY 1) FROM (SELECT indexrelid FROM pg_index WHERE pg_get_indexdef(indexrelid) ~ 'btree \((agg_key|event_id\)$)' ORDER BY 1) i};
-my $built = sql('library_first', $btrees);
+my $built = sql_in('library_first', $btrees);
 like($built, qr/^16\|/, 'library first: the btrees are there before the update');
-$stored{library_first} = sql('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
-sql('library_first', 'ALTER EXTENSION outbox UPDATE');
-is(sql('library_first', $btrees), $built, '... and the update takes them');
-is(sql('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r), $stored{library_first}, '... and keeps all');
+$stored{library_first} = sql_in('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
+sql_in('library_first', 'ALTER EXTENSION outbox UPDATE');
+is(sql_in('library_first', $btrees), $built, '... and the update takes them');
+is(sql_in('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r), $stored{library_first}, '... and keeps all');
 check_works($node, 'library_first', 'library first');
 
 ##########################################################################
 # By a dump.
 
-sql('postgres', 'CREATE DATABASE dumped');
+sql_in('postgres', 'CREATE DATABASE dumped');
 run_quietly($node, 'pg_restore into this version', 'pg_restore', '-d', 'dumped', "$dir/dump");
-is(sql('dumped', $stored_query), $stored{dumped}, 'dump: all is there');
-sql('dumped', 'SELECT outbox.arm()');
+is(sql_in('dumped', $stored_query), $stored{dumped}, 'dump: all is there');
+sql_in('dumped', 'SELECT outbox.arm()');
 check_works($node, 'dumped', 'dump');
 
 ##########################################################################
@@ -309,15 +309,15 @@ foreach my $db (qw(library_first sql_first dumped))
 	is(scalar(grep { ($_->{headers}{'x-replay-batch-id'} // '') eq $replay } $nats->dump('OUTBOX')), 120, "$db: ... whole");
 }
 
-sql('postgres', 'CREATE DATABASE fresh');
-sql('fresh', 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY');
+sql_in('postgres', 'CREATE DATABASE fresh');
+sql_in('fresh', 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY');
 my $fresh = catalog($node, 'fresh');
 cmp_ok(scalar(@$fresh), '>', 1000, 'the catalog of a new installation');
 is(join("\n", @{ differences(catalog($node, $_), $fresh) }), '', "$_: the catalog is the same") foreach qw(library_first sql_first);
-is(sql('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
+is(sql_in('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
 
 run_quietly($node, 'pg_dump of an updated database', 'pg_dump', '-Fc', '-f', "$dir/again", 'sql_first');
-sql('postgres', 'CREATE DATABASE again');
+sql_in('postgres', 'CREATE DATABASE again');
 run_quietly($node, '... and its restore', 'pg_restore', '-d', 'again', "$dir/again");
 check_roles($node, 'again', 'dump after the update');
 

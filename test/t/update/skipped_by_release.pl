@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxRelease;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -13,9 +14,8 @@ my $install = release_install('1.0.0');
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path});
+use_node($node, $db);
 my $dump = PostgreSQL::Test::Utils::tempdir . '/dump';
-
-sub sql { my ($statement) = @_; return $node->safe_psql($db, $statement) }
 
 sub enqueue
 {
@@ -72,6 +72,7 @@ ok(wait_for_query($node, $db, 'SELECT backlog FROM outbox.status()', expected =>
 sql(q{CREATE DATABASE restored; ALTER DATABASE restored SET outbox.stream = 'RESTORED';
 	ALTER DATABASE restored SET outbox.subject_template = 'restored.{aggregate_type}'});
 $db = 'restored';
+use_node($node, $db);
 sql("\\i $dump");
 is(sql(q{SELECT count(*) FROM outbox.history('order', 'skipped') WHERE publish_state = 'pending'}), 3, 'in a restore they are pending');
 like(sql(q{SELECT detail FROM outbox.health() WHERE reason = 'events_unacknowledged'}), qr/^5 events/, 'health() names them');

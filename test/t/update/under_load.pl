@@ -8,6 +8,7 @@ use FindBin;
 use lib "$FindBin::RealBin/../../perl";
 use OutboxCopies;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -20,12 +21,11 @@ my $old = $install->{version};
 my $new = $old =~ s/^./9/r;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path}, extra => 'log_statement = none');
-
-sub sql { return $node->safe_psql($_[0], $_[1]) }
+use_node($node);
 
 sub version
 {
-	return sql($db, q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'});
+	return sql_in($db, q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'});
 }
 
 my $relay = wait_relay($node, $db, timeout => 60);
@@ -39,21 +39,21 @@ ALTER TABLE outbox.log ADD remark text;
 CREATE FUNCTION outbox.remark() RETURNS integer LANGUAGE sql AS 'SELECT 1';
 SQL
 my $mark = log_mark($node);
-sql($db, 'BEGIN; ALTER EXTENSION outbox UPDATE; SELECT outbox.remark(); ROLLBACK');
+sql_in($db, 'BEGIN; ALTER EXTENSION outbox UPDATE; SELECT outbox.remark(); ROLLBACK');
 is(version(), $old, 'an update that is rolled back');
 ok(wait_relay($node, $db, timeout => 60), 'relays go on');
-sql($db, "SELECT outbox.enqueue_text('before', '1', 'e', 'x')");
+sql_in($db, "SELECT outbox.enqueue_text('before', '1', 'e', 'x')");
 ok(wait_for_query($node, $db, q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_type = 'before'}), 'and publish');
 is(scalar(log_lines($node, $mark, qr/publishes nothing/)), 0, 'without complaint');
 
-sql($db, 'ALTER EXTENSION outbox UPDATE');
+sql_in($db, 'ALTER EXTENSION outbox UPDATE');
 is(version(), $new, 'an update under load');
 ok(wait_state($node, $db, 'version mismatch', timeout => 60), 'the old library does not publish from new tables');
 like(own_status($node, $db)->{last_error}, qr/library is of version \Q$old\E, .* of version \Q$new\E: install that version of the library and restart the server/,
 	'status() says what to do');
 wait_until(10, sub { !relay_pid($node, $db) }) or die 'the relay stays';
 my $since = own_status($node, $db)->{since};
-my $enqueued = sql($db, 'SELECT max(position) FROM outbox.log');
+my $enqueued = sql_in($db, 'SELECT max(position) FROM outbox.log');
 ok(wait_for_query($node, $db, "SELECT max(position) > $enqueued + 50 FROM outbox.log"), 'the applications go on');
 is(own_status($node, $db)->{since}, $since, 'no relay comes and goes');
 is(scalar(log_lines($node, $mark, qr/LOG: .*publishes nothing from database .*library is of version/)), 1, 'it complains once');
@@ -61,7 +61,7 @@ is(scalar(log_lines($node, $mark, qr/LOG: .*publishes nothing from database .*li
 is(scalar(grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 0, 'nobody meets an error');
 my ($refused) = sqlstates($node, $db, 'SELECT outbox.claim()');
 like("@$refused", qr/^55000 library and SQL objects of outbox have different versions/, 'claim() is refused');
-is(sql($db, q{SELECT count(*) FROM outbox.log WHERE remark IS NOT NULL}), 0, 'new columns are empty');
+is(sql_in($db, q{SELECT count(*) FROM outbox.log WHERE remark IS NOT NULL}), 0, 'new columns are empty');
 stop_load($load);
 
 # ---- the library follows
@@ -75,13 +75,13 @@ check_stream($nats, $node, $db, 'updated');
 ##########################################################################
 # The other way round: the library is new, the SQL objects are old.
 
-sql($db, 'CREATE DATABASE late');
-sql('late', "CREATE EXTENSION outbox VERSION '$old'");
+sql_in($db, 'CREATE DATABASE late');
+sql_in('late', "CREATE EXTENSION outbox VERSION '$old'");
 ok(wait_state($node, 'late', 'version mismatch', timeout => 60), 'the new library does not publish from old tables');
 like(own_status($node, 'late')->{last_error}, qr/ALTER EXTENSION outbox UPDATE/, 'status() says what to do');
 $load = start_load($node, 'late', rate => 100, aggregates => 20);
 ok(wait_for_query($node, 'late', 'SELECT max(position) > 30 FROM outbox.log'), 'enqueueing works');
-sql('late', "SET lock_timeout = '10s'; ALTER EXTENSION outbox UPDATE");
+sql_in('late', "SET lock_timeout = '10s'; ALTER EXTENSION outbox UPDATE");
 ok(wait_relay($node, 'late', timeout => 60), 'updated under load: it publishes');
 stop_load($load);
 ok(wait_published($node, 'late'), 'everything');

@@ -5,6 +5,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxLife qw(alter_system);
+use OutboxSql;
 use OutboxStreams qw(ask make_stream $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish counts_are delete_messages);
@@ -15,10 +16,9 @@ needs_test_points();
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 60s\noutbox.retention = -1");
+use_node($node, $db);
 my $last_run = 'SELECT missing, repaired, finished_at IS NOT NULL FROM outbox.verify_runs ORDER BY started_at DESC LIMIT 1';
 my $running = q{FROM outbox.replays WHERE state = 'running'};
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
 
 sub fails
 {

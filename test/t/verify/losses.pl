@@ -4,14 +4,13 @@ use strict;
 use warnings;
 
 use File::Path qw(remove_tree);
+use OutboxSql;
 use OutboxStreams qw(ask make_stream $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish counts_are ids_of server_programs delete_messages store_again);
 use Test::More;
 
 my ($nats, $node);
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 sub deleted_messages
 {
@@ -120,6 +119,7 @@ foreach my $program (server_programs())
 	note('nats-server: ' . ($program // 'that of PATH'));
 	$nats = OutboxNats->start(program => $program);
 	$node = new_cluster('node' . ++$round, nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s");
+	use_node($node);
 	deleted_messages();
 	purge();
 	lost_stores();

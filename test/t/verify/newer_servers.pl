@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxStreams qw(ask stored $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish counts_are);
@@ -13,8 +14,7 @@ plan skip_all => 'NEWER_NATS_SERVER is not set' if !$ENV{NEWER_NATS_SERVER};
 
 my $nats = OutboxNats->start(program => $ENV{NEWER_NATS_SERVER});
 my $node = new_cluster('main', nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s");
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
+use_node($node);
 
 # Flips a bit of a payload in the stream's file.
 sub damage

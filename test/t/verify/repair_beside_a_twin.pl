@@ -11,6 +11,7 @@ use File::Path qw(remove_tree);
 use IO::Socket::INET;
 use JSON::PP;
 use List::Util qw(min sum0);
+use OutboxSql;
 use OutboxStreams qw(ask make_stream stream_config stored $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(server_programs delete_messages);
@@ -21,8 +22,6 @@ my $SEEDS_IN_A_ROUND = 16;
 my ($first_seed, $last_seed) = ($ENV{OUTBOX_REPAIR_SEEDS} // '0-31') =~ /^(\d+)-(\d+)$/ or die 'OUTBOX_REPAIR_SEEDS must be like 100-199';
 my ($nats, $twins, $node);
 my $repaired = 0;
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 # ------------------------------------------------------------- what a seed draws
 
@@ -227,6 +226,7 @@ sub run_round
 	$twins = OutboxNats->start(program => $programs[ $round % @programs ]);
 	$node = new_cluster("round$round", nats => $nats,
 		extra => "${QUICK_RETRIES}outbox.envelope = $envelope\noutbox.connect_timeout = 20s\noutbox.ack_timeout = 60s\nlog_statement = none");
+	use_node($node);
 	sql(join('', map { route_call($_) } @cases));
 	foreach my $stream (map { $_->{stream} } @cases)
 	{

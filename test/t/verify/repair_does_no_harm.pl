@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use OutboxSql;
 use OutboxStreams qw(ask make_stream stream_config stored $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish verified counts_are delete_messages);
@@ -11,8 +12,8 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s");
+use_node($node);
 
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 sub payloads { my ($stream) = @_; return join(' ', map { $_->{payload} } $nats->dump($stream)) }
 sub alarms { my ($stream) = @_; return sql("SELECT count(*) FROM outbox.stream_losses WHERE stream = '$stream'") }
 sub unsent { return sql(q{SELECT count(*), min(detail) FROM outbox.verify_findings WHERE finding = 'missing' AND NOT repaired}) }

@@ -6,6 +6,7 @@ use warnings;
 
 use File::Path qw(remove_tree);
 use OutboxLife qw(alter_system);
+use OutboxSql;
 use OutboxStreams qw(ask make_stream stored $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish verified counts_are delete_messages store_again);
@@ -13,8 +14,7 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s\noutbox.allow_reset = on");
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
+use_node($node);
 
 # ------------------------------------------------------------------ envelopes
 
@@ -155,6 +155,7 @@ my @servers = OutboxNats->start_cluster(3);
 my $urls = join(',', map { $_->url } @servers);
 
 $node = new_cluster('clustered', extra => qq{$QUICK_RETRIES\noutbox.nats_url = '$urls'\noutbox.stream_config = '{"num_replicas": 1}'});
+use_node($node);
 publish($node, 'order', 30);
 is(verified_in_the_end(''), 'OUTBOX checked=30', 'a stream in a cluster is read');
 

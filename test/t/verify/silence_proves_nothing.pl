@@ -7,6 +7,7 @@ use warnings;
 use OutboxErrors qw(respond stop_responding);
 use OutboxLife;
 use OutboxReplay;
+use OutboxSql;
 use OutboxStreams;
 use OutboxTest;
 use Test::More;
@@ -17,8 +18,7 @@ my $nats = OutboxNats->start;
 make_stream($nats, 'OUTBOX', subjects => ['outbox.order.>']);
 make_stream($nats, 'LEGACY', subjects => ['billing.invoice.>']);
 my $node = new_cluster('main', nats => $nats, extra => $QUICK_RETRIES);
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 burst($node, $db, 'order', 5);
 ok(wait_published($node, $db, 5), 'a stream that does not take the probe has events');

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxSql;
 use OutboxStreams qw(ask make_stream stored $QUICK_RETRIES);
 use OutboxTest;
 use OutboxVerify qw(publish counts_are server_programs delete_messages);
@@ -22,8 +23,6 @@ my %streams = (
 my %newer_streams = (
 	TTL => { allow_msg_ttl => \1 },
 	LATER => { allow_msg_schedules => \1 });
-
-sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
 sub stream_has
 {
@@ -112,6 +111,7 @@ foreach my $program (server_programs())
 	$nats = OutboxNats->start(program => $program);
 	make_stream($nats, $_, subjects => ["\L$_.>"], %{ $all{$_} }) foreach keys %all;
 	$node = new_cluster('node' . ++$round, nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s", create_extension => 0);
+	use_node($node);
 	sql('BEGIN; CREATE EXTENSION outbox; ' . join('', map { "SELECT outbox.route('\L$_\E', '$_');" } keys %all) . 'COMMIT');
 	publish($node, 'age', 20);
 	by_count();

@@ -4,41 +4,25 @@
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
+use OutboxClock;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $db = 'postgres';
-my $preload = abs_path("$FindBin::RealBin/../../../test/tools/build/clockshift.so");
-my $clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
-die "$preload is missing: make -C test/tools" unless -e $preload;
-append_to_file($clock, pack('q', 0));
 
 my $nats = OutboxNats->start;
 $nats->tool('create', 'IN', 'in.>');
 $nats->tool('create', 'R', 'r.>');
 my $node = do {
-	local $ENV{CLOCKSHIFT_FILE} = $clock;
-	local $ENV{LD_PRELOAD} = $preload;
+	local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
 	new_cluster('main', nats => $nats, extra => "max_worker_processes = 16\nautovacuum = off\njit = off");
 };
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
+use_node($node, $db);
 
 sub comes_true { my ($query) = @_; return wait_for_query($node, $db, $query, timeout => 20) }
-
-sub set_clock
-{
-	my ($seconds) = @_;
-
-	open(my $handle, '+<', $clock) or die "could not open $clock: $!";
-	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock: $!";
-	close($handle);
-	return;
-}
 
 sql(q{
 	CREATE TABLE handled (subject text);

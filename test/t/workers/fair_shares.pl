@@ -5,15 +5,16 @@ use strict;
 use warnings;
 
 use OutboxLife qw(:DEFAULT freeze_asleep);
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 needs_test_points();
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
+use_node($node);
 my $enqueue = q{SELECT outbox.enqueue_text('order', '1', 'placed', 'x')};
 
-sub sql { return $node->safe_psql('postgres', $_[0]) }
 sub relays_in { return "(SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'outbox relay' AND datname = '$_[0]')" }
 
 # --- A new launcher looks into two databases in which nobody can connect.

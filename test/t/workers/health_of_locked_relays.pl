@@ -6,17 +6,17 @@ use warnings;
 
 use OutboxHealth;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "outbox.lease_ttl = 3s\n");
+use_node($node, $db);
 my $holder = $node->background_psql($db);
 my $holder_pid = $holder->query_safe('SELECT pg_backend_pid()');
 my $enqueue = q{SELECT outbox.enqueue_text('order', '1', 'placed', 'x')};
-
-sub sql { return $node->safe_psql($db, $_[0]) }
 
 sub none_left
 {

@@ -6,15 +6,15 @@ use warnings;
 
 use OutboxHealth;
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
+use_node($node, $db);
 my $holder = $node->background_psql($db);
-
-sub sql { return $node->safe_psql($db, $_[0]) }
 
 sub none_left { return wait_for_query($node, $db, "SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'outbox $_[0]'", timeout => 3) }
 

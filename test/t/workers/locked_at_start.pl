@@ -5,14 +5,14 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
-
-sub sql { return $node->safe_psql($db, $_[0]) }
+use_node($node, $db);
 
 sub restart_locked
 {

@@ -6,6 +6,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -21,16 +22,15 @@ shared_buffers = 64MB
 outbox.stream_create = off
 outbox.poison_policy = skip
 CONF
+use_node($node);
 my @apps = map { "app$_" } 1 .. 20;
 my $enqueue = q{SELECT outbox.enqueue_text('order', '1', 'placed', 'x')};
-
-sub sql { my ($db, $query) = @_; return $node->safe_psql($db, $query) }
 
 sub in_each
 {
 	my ($query, @databases) = @_;
 
-	return sql('postgres', join('', map { "\\connect $_\n$query;\n" } @databases));
+	return sql_in('postgres', join('', map { "\\connect $_\n$query;\n" } @databases));
 }
 
 sub published { my ($db, $count) = @_; return wait_published($node, $db, $count, timeout => 30) }
@@ -52,17 +52,17 @@ sub push_out
 
 	wait_until(30, sub {
 		in_each($enqueue, grep { $_ ne $db } map { $apps[ $next++ % @apps ] } 1 .. 7);
-		return sql($db, 'SELECT state FROM outbox.status() WHERE database = current_database()') eq 'idle';
+		return sql_in($db, 'SELECT state FROM outbox.status() WHERE database = current_database()') eq 'idle';
 	}) or die "the relay of $db keeps its worker";
 	return;
 }
 
 # ------------------------------------------------------------------- copies
 
-sql('postgres', 'CREATE DATABASE app1');
-sql('app1', 'CREATE EXTENSION outbox');
-sql('postgres', join('', map { "CREATE DATABASE $_ TEMPLATE app1;" } @apps[ 1 .. $#apps ]));
-sql('app1', $enqueue);
+sql_in('postgres', 'CREATE DATABASE app1');
+sql_in('app1', 'CREATE EXTENSION outbox');
+sql_in('postgres', join('', map { "CREATE DATABASE $_ TEMPLATE app1;" } @apps[ 1 .. $#apps ]));
+sql_in('app1', $enqueue);
 ok(published('app1', 1), 'the original publishes beside its copies');
 ok(wait_for_query($node, 'app1', q{SELECT count(*) = 19 FROM outbox.status() WHERE state = 'not armed' AND pid IS NULL}, timeout => 30),
 	'each copy is not armed, and has no relay');
@@ -84,7 +84,7 @@ ok(wait_for_query($node, 'app1', q{SELECT bool_and(state IN ('active', 'idle')) 
 
 push_out('app1');
 ok(wait_for_query($node, 'app1', q{SELECT bool_and(verdict = 'ok') FROM outbox.health()}), 'a database without a relay and without work is healthy');
-is(sql('app1', q{SELECT outbox.flush('60 s')}), 't', 'flush() brings the relay back');
+is(sql_in('app1', q{SELECT outbox.flush('60 s')}), 't', 'flush() brings the relay back');
 
 sub fate
 {
@@ -95,36 +95,36 @@ sub fate
 
 my $session = $node->background_psql('app1');
 $session->query_safe(q{BEGIN; SELECT outbox.enqueue_text('order', 'open', 'placed', 'x')});
-sql('app1', "$enqueue");
+sql_in('app1', "$enqueue");
 push_out('app1');
 $session->query_safe('COMMIT');
 $session->quit;
 ok(fate('open', 'published'), 'so does the commit of a transaction that was open when it left');
 
-sql('app1', q{BEGIN; SELECT outbox.enqueue_text('order', 'prepared', 'placed', 'x'); PREPARE TRANSACTION 'p'});
+sql_in('app1', q{BEGIN; SELECT outbox.enqueue_text('order', 'prepared', 'placed', 'x'); PREPARE TRANSACTION 'p'});
 push_out('app1');
-sql('app1', q{COMMIT PREPARED 'p'});
+sql_in('app1', q{COMMIT PREPARED 'p'});
 ok(fate('prepared', 'published'), '... and COMMIT PREPARED');
 
-sql('app1', q{SELECT outbox.pause('held'); SELECT outbox.enqueue_text('held', 'paused', 'placed', 'x')});
+sql_in('app1', q{SELECT outbox.pause('held'); SELECT outbox.enqueue_text('held', 'paused', 'placed', 'x')});
 push_out('app1');
-sql('app1', q{SELECT outbox.resume('held')});
+sql_in('app1', q{SELECT outbox.resume('held')});
 ok(fate('paused', 'published'), '... and resume()');
 
-sql('app1', q{SELECT outbox.enqueue_text('order', 'large', 'placed', repeat('x', 5000))});
+sql_in('app1', q{SELECT outbox.enqueue_text('order', 'large', 'placed', repeat('x', 5000))});
 ok(fate('large', 'failed'), 'an event is a dead letter');
 push_out('app1');
 $nats->api('STREAM.UPDATE.OUTBOX', '{"name":"OUTBOX","subjects":["outbox.>"],"max_msg_size":-1,"storage":"file"}');
-sql('app1', q{SELECT outbox.redrive(event_id) FROM outbox.events WHERE aggregate_id = 'large'});
+sql_in('app1', q{SELECT outbox.redrive(event_id) FROM outbox.events WHERE aggregate_id = 'large'});
 ok(fate('large', 'published'), '... and redrive() brings the relay back');
 
-sql('app1', q{SELECT outbox.enqueue_text('order', 'later', 'placed', 'x', not_before => now() + interval '2 s')});
+sql_in('app1', q{SELECT outbox.enqueue_text('order', 'later', 'placed', 'x', not_before => now() + interval '2 s')});
 push_out('app1');
 ok(fate('later', 'published'), '... and not_before');
 
 alter_system($node, 'outbox.workers = 0');
 relays_in('app', '= 0') or die 'the relays stay';
-sql('app1', q{
+sql_in('app1', q{
 	SET outbox.retry_base_delay = '4s';
 	SELECT outbox.enqueue_text('order', 'retried', 'placed', 'x');
 	SELECT outbox.fail(position, 'not now') FROM outbox.claim(1, '60 s')});
@@ -139,9 +139,9 @@ $_->query_until(qr/begins/, "\\echo begins\nDO \$\$ BEGIN LOOP PERFORM outbox.en
   foreach @busy;
 is_deeply([ grep { !wait_for_query($node, $_, q{SELECT count(*) > 0 FROM outbox.events WHERE aggregate_type = 'busy' AND publish_state = 'published'}, timeout => 30) } @apps[ 0 .. 6 ] ],
 	[], 'more busy databases than workers take turns');
-is(sql('app20', "$enqueue; SELECT outbox.flush('60 s')") =~ /t$/, 1, 'another database gets its turn');
+is(sql_in('app20', "$enqueue; SELECT outbox.flush('60 s')") =~ /t$/, 1, 'another database gets its turn');
 is(($node->psql('app20', q{SELECT outbox.purge(older_than => '0')}))[2], '', 'purge() gets a worker');
-sql('postgres', q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query LIKE 'DO %'});
+sql_in('postgres', q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query LIKE 'DO %'});
 $_->{run}->kill_kill foreach @busy;
 is_deeply([ grep { !published($_) } @apps ], [], 'nothing is left pending');
 my @messages = $nats->dump('OUTBOX');
@@ -156,7 +156,7 @@ alter_system($node, q{outbox.retention = '1d'});
 
 # -------------------------------------------------------------- subscriptions
 
-sql('app1', q{
+sql_in('app1', q{
 	CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE sql AS '';
 	SELECT outbox.subscribe('IN', 'd' || i, 'public.handle') FROM generate_series(1, 6) i});
 ok(wait_for_query($node, 'app1', q{SELECT count(pid) = 5 FROM outbox.subscriptions}), 'subscriptions get the workers of idle relays, except the last');

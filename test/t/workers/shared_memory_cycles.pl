@@ -6,6 +6,7 @@ use strict;
 use warnings;
 
 use OutboxLife;
+use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -31,10 +32,7 @@ log_statement = none
 outbox.max_databases = $places
 outbox.max_open_aggregates = 1000
 CONF
-
-sub sql { my ($query) = @_; return $node->safe_psql($db, $query) }
-
-sub errors { my ($script) = @_; return ($node->psql($db, $script))[2] }
+use_node($node, $db);
 
 sub enqueue { my ($id) = @_; return "SELECT FROM outbox.enqueue_text('order', '$id', 'placed', 'x');" }
 
@@ -82,11 +80,11 @@ foreach my $workers (1, 0)
 	wait_for_query($node, $db, "SELECT count(pid) = $workers FROM outbox.status() WHERE database = current_database()") or die "not $name";
 	foreach my $kind (sort keys %cycle)
 	{
-		is(errors(join("\n", map { $cycle{$kind}->($_) } 1 .. $cycles{$kind})), '', "$name: $cycles{$kind} cycles of $kind");
+		is(error_of(join("\n", map { $cycle{$kind}->($_) } 1 .. $cycles{$kind})), '', "$name: $cycles{$kind} cycles of $kind");
 	}
 
 	# Each database ends with the keys and the entry of a prepared transaction that no relay has collected.
-	is( errors(join("\n", map {
+	is( error_of(join("\n", map {
 			"CREATE DATABASE copy TEMPLATE original;\n\\connect copy\nBEGIN; " . enqueue($_) . " PREPARE TRANSACTION 'p'; COMMIT PREPARED 'p';\n\\connect $db\nDROP DATABASE copy;"
 		} 1 .. $database_cycles)),
 		'', "$name: $database_cycles databases are created, used and dropped");
@@ -99,7 +97,7 @@ foreach my $workers (1, 0)
 	sql('DROP DATABASE stays');
 
 	is(sql('SELECT free_aggregates()'), $aggregates, "$name: there is room for as many aggregates as before");
-	is(errors(join('', map { 'BEGIN; ' . enqueue("q$_") . " PREPARE TRANSACTION 'q$_';" } 1, 2) . q{COMMIT PREPARED 'q1'; COMMIT PREPARED 'q2'}),
+	is(error_of(join('', map { 'BEGIN; ' . enqueue("q$_") . " PREPARE TRANSACTION 'q$_';" } 1, 2) . q{COMMIT PREPARED 'q1'; COMMIT PREPARED 'q2'}),
 		'', "$name: ... and for as many prepared transactions");
 	sql(q{SELECT outbox.subscribe('IN', 'last', 'public.handle')});
 	ok(wait_for_query($node, $db, q{SELECT array_agg(state) = '{active}' FROM outbox.subscription_states()}), "$name: only the new subscription has a place");
@@ -122,9 +120,9 @@ SKIP:
 	arm($node, $db, 'drained');
 	sql('SELECT pg_terminate_backend(' . relay_pid($node, $db) . ', 60000)');
 	ok(wait_at_point($node, $db, 'drained'), 'a new relay has begun to read before an open transaction');
-	is(errors($limited . enqueue('passes')), '', 'the published events after that transaction are not pending');
+	is(error_of($limited . enqueue('passes')), '', 'the published events after that transaction are not pending');
 	sql(q{SELECT count(outbox.enqueue_text('order', i::text, 'placed', 'x')) FROM generate_series(1, 100) i});
-	like(errors($limited . enqueue('fails')), qr/too many outbox events are pending/, 'new ones are');
+	like(error_of($limited . enqueue('fails')), qr/too many outbox events are pending/, 'new ones are');
 	release($node, $db, 'drained');
 	$open->quit;
 }

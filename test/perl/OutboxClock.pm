@@ -1,0 +1,45 @@
+# OutboxClock.pm
+#
+# A time of day that a test sets for the programs that it starts, through test/tools/clockshift.c.
+#
+#   use OutboxClock;
+#   local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
+#   my $node = new_cluster('main');
+#   set_clock(-3600);
+
+package OutboxClock;
+
+use strict;
+use warnings;
+
+use Cwd qw(abs_path);
+use Exporter 'import';
+use File::Basename qw(dirname);
+use PostgreSQL::Test::Utils;
+
+our @EXPORT = qw(new_clock set_clock);
+
+my $preload = abs_path(dirname(__FILE__) . '/..') . '/tools/build/clockshift.so';
+my $clock;
+
+# Makes a clock that shows the true time. Returns the values for CLOCKSHIFT_FILE and LD_PRELOAD.
+sub new_clock
+{
+	die "$preload is missing: make -C test/tools" unless -e $preload;
+	$clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
+	append_to_file($clock, pack('q', 0));
+	return ($clock, $preload);
+}
+
+# Puts the clock so many seconds ahead of the true time, also for the programs that already run.
+sub set_clock
+{
+	my ($seconds) = @_;
+
+	open(my $handle, '+<', $clock) or die "could not open $clock: $!";
+	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock: $!";
+	close($handle);
+	return;
+}
+
+1;
