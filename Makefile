@@ -63,11 +63,14 @@ $(OBJS:.o=.bc): %.bc: %.o
 src/log/version.o src/control/stats.o src/tools/top/top_options.o src/tools/cli/cli_options.o: outbox.control
 
 # The install script is made of parts.
-sql/outbox--$(EXTVERSION).sql: $(sort $(wildcard sql/install/*.sql)) outbox.control
-	cat $(filter %.sql,$^) >$@
+INSTALL_PARTS := $(shell sed -n 's|^install/|sql/&|p' sql/order.list)
+UNLISTED_PARTS = $(filter-out $(INSTALL_PARTS),$(wildcard sql/install/*.sql sql/install/*/*.sql))
+sql/outbox--$(EXTVERSION).sql: $(INSTALL_PARTS) $(UNLISTED_PARTS) sql/order.list outbox.control
+	$(if $(UNLISTED_PARTS),$(error sql/order.list does not name $(UNLISTED_PARTS)))
+	cat $(INSTALL_PARTS) >$@
 
 # So is the kit for a database that can't have the extension. It borrows from the install script.
-outbox-source.sql: sql/source/assemble sql/source/frame.in $(wildcard sql/source/*.sql sql/install/*.sql) outbox.control
+outbox-source.sql: sql/source/assemble sql/source/frame.in $(wildcard sql/source/*.sql) $(INSTALL_PARTS) outbox.control
 	sh sql/source/assemble $(EXTVERSION) $(sort $(wildcard sql/source/*.sql)) >$@ || { rm $@; exit 1; }
 
 # The command outbox-replay: the plain folders, and a few files of its own.

@@ -1,7 +1,7 @@
 -- Written by scripts/update-script from sql/install and sql/update: change those.
 \echo Use "ALTER EXTENSION outbox UPDATE TO '1.3.0'" to load this file. \quit
 
--- ---- sql/install/01-schema.sql
+-- ---- sql/install/schema.sql
 
 DO $$
 -- The update runs this again.
@@ -49,7 +49,7 @@ BEGIN
     PERFORM set_config('search_path', script_path, true);
 END $$;
 
--- ---- sql/update/01-timeouts.sql
+-- ---- sql/update/short_timeouts.sql
 
 -- This library has taken the locks on the extension's relations by now, but an earlier one has only locked out the
 -- writers. If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
@@ -61,7 +61,7 @@ BEGIN
     SET LOCAL lock_timeout = '500ms';
 END $$;
 
--- ---- sql/update/02-begin.sql
+-- ---- sql/update/begin.sql
 
 -- The parts that follow name all privileges again.
 ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept, REPLICA IDENTITY FULL;
@@ -71,9 +71,9 @@ ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 SELECT pg_catalog.set_config('outbox_update.functions', pg_catalog.array_agg(oid)::text, true)
 FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace;
 
--- ---- sql/update/03-column-comments.sql
+-- ---- sql/update/column_comments.sql
 
--- A column may have a new comment, and 98-columns.sql describes only those that have none.
+-- A column may have a new comment, and columns.sql describes only those that have none.
 DO $$
 DECLARE
     c record;
@@ -87,19 +87,32 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/install/10-tables.sql
+-- ---- sql/install/access/privileges.sql
 
-INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{privileges, pauses, purges}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring, request}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'privileges');
+
+-- ---- sql/install/access/own_rows.sql
+
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'SELECT', unnest('{position, request_id_seq}'::name[]), '1.2.0';
+SELECT unnest('{producer, consumer}'::text[]), 'EXECUTE', 'own_rows_only', '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]), '1.2.0';
 
--- ---- sql/update/14-identity.sql
+-- ---- sql/install/log/version.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'library_version');
+
+-- ---- sql/install/log/tables.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring}'::name[]);
+INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'position', NULL, '1.2.0');
+
+-- ---- sql/update/1.3.0/identity.sql
 
 -- The row of an older dump keeps its version, so that outbox.arm() still grants what has been added since.
 UPDATE outbox.identity SET version = '1.3.0' WHERE version = '1.2.0';
 
--- ---- sql/install/15-identity.sql
+-- ---- sql/install/log/identity.sql
 
 CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -161,11 +174,11 @@ INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
 
--- ---- sql/install/16-origin.sql
+-- ---- sql/install/log/origin.sql
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);
 
--- ---- sql/install/18-snapshots.sql
+-- ---- sql/install/log/snapshots.sql
 
 DO $$
 BEGIN
@@ -176,27 +189,30 @@ BEGIN
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 'EXECUTE', unnest('{require_complete, snapshot_is_complete}'::name[]), '1.1.0';
 
--- ---- sql/install/19-own-rows.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT unnest('{producer, consumer}'::text[]), 'EXECUTE', 'own_rows_only', '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{may_read_all, has_privileges_of}'::name[]), '1.2.0';
-
--- ---- sql/install/20-events.sql
+-- ---- sql/install/log/events.sql
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
-INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes, enqueue_many}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'status'), ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'events',
     '{position, event_id, aggregate_type, aggregate_id, event_type, subject, occurred_at, created_at, priority, not_before, content_type,
       dataschema, aggregate_version, publish_state, published_at, attempts, next_attempt_at, last_error, agg_key}');
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{in_flight_positions, settled_at, aggregate_hash, aggregate_keys}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse, positions_in}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
--- ---- sql/install/21-overloads.sql
+-- ---- sql/install/log/citus.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);
+
+-- ---- sql/install/enqueue/enqueue.sql
+
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{enqueue, enqueue_text, enqueue_bytes, enqueue_many}'::name[]);
+
+-- ---- sql/install/enqueue/overloads.sql
 
 DO $$
 DECLARE
@@ -228,397 +244,16 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/install/22-inserted-events.sql
+-- ---- sql/install/enqueue/insert.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);
 
--- ---- sql/install/23-pending.sql
+-- ---- sql/install/enqueue/adopt_presets.sql
 
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 
--- ---- sql/install/30-operators.sql
-
-COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
-COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
-INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
-INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard, pause, resume, flush}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{tell_relays, chosen_dead_letters}'::name[]);
-
--- ---- sql/install/32-routes.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
-    ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
-    ('reader', 'SELECT', 'route_partitions', '1.1.0'), ('reader', 'EXECUTE', 'template_subjects', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{routing, route_complaint, check_route, check_route_fits, subjects_collide, warn_of_old_streams}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'warn_of_overtaking', '1.2.0');
-
--- ---- sql/install/35-status.sql
-
-INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
-    unnest('{library_version, relay_counters, group_counters, code_counters, latency_figures, latency_buckets, minute_counts, stats_reset_at}'::name[]);
-INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{stat_relays, stat_streams, stat_aggregate_types, stat_errors, latency, throughput}'::name[]);
-INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
-
--- ---- sql/install/36-audit.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
-
--- ---- sql/install/37-stream-status.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
-    ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
-
--- ---- sql/install/38-stream-losses.sql
-
-COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
-COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
-COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
-COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
-COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
-COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
-COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
-COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
-COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
-COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
-COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
-COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last time';
-COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
-COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
-COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
-                                removed_before_loss}'::name[]), '1.2.0';
-
--- ---- sql/install/40-outside-relays.sql
-
-INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
-
--- ---- sql/install/48-clock.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
-
--- ---- sql/install/49-dumps.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
-
--- ---- sql/install/50-retention.sql
-
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges'), ('operator', 'EXECUTE', 'purge');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey, retention_cutoffs, run_cleaner}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
-
--- ---- sql/install/55-archive.sql
-
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
-    '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
-INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
-
--- ---- sql/install/56-replay.sql
-
-INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
-INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay, replay_cancel, replay_resume}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
-INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{replay_job, subject_matches, subject_of, tell_replayers, replay_query, replay_survey, check_replay, is_nats_url, is_clickhouse_url,
-             positions_between, report_removed, require_replay, replay_for}'::name[]);
-
--- ---- sql/install/57-filters.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
-
--- ---- sql/install/57-locks.sql
-
-CREATE FUNCTION outbox.lock_table_tree(target regclass, mode integer) RETURNS void
-LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
-UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_lock_table'
-WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'lock_table_tree' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.lock_table_tree(regclass, integer) IS
-'part of outbox.lock_table(): what it does if the library has the version of the SQL objects';
-CREATE FUNCTION outbox.lock_table(target regclass, mode text) RETURNS void
-LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    number integer := array_position('{SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE}'::text[], mode) + 5;
-BEGIN
-    IF number IS NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a lock mode that keeps writers out', mode);
-    ELSIF outbox.library_fits() THEN
-        PERFORM outbox.lock_table_tree(target, number);
-    ELSE
-        EXECUTE format('LOCK TABLE %s IN %s MODE', target, mode);
-    END IF;
-END $$;
-COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
-'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
-
--- ---- sql/install/58-verify.sql
-
-COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
-COMMENT ON COLUMN outbox.verify_runs.stream IS 'the stream that acknowledged the events';
-COMMENT ON COLUMN outbox.verify_runs.started_at IS 'when the run began; it covers the events that were published by then';
-COMMENT ON COLUMN outbox.verify_runs.finished_at IS 'when it reached its end, repair included; null if it is running, has failed or was cancelled';
-COMMENT ON COLUMN outbox.verify_runs.from_time IS 'as given';
-COMMENT ON COLUMN outbox.verify_runs.to_time IS 'as given';
-COMMENT ON COLUMN outbox.verify_runs.from_position IS 'as given';
-COMMENT ON COLUMN outbox.verify_runs.to_position IS 'as given';
-COMMENT ON COLUMN outbox.verify_runs.repair IS 'as given';
-COMMENT ON COLUMN outbox.verify_runs.last_position IS 'the highest position that the run covers';
-COMMENT ON COLUMN outbox.verify_runs.stream_created IS 'when the stream was created, as NATS writes it; null if it was not read or did not exist';
-COMMENT ON COLUMN outbox.verify_runs.last_sequence IS 'the stream''s last sequence after it was read, and before the repair';
-COMMENT ON COLUMN outbox.verify_runs.checked IS 'published events that were looked for; all counts are null until the comparison is done';
-COMMENT ON COLUMN outbox.verify_runs.missing IS 'events that the stream did not have, although its limits would have kept them';
-COMMENT ON COLUMN outbox.verify_runs.expired IS 'events that the stream''s own limits have removed';
-COMMENT ON COLUMN outbox.verify_runs.unverifiable IS 'events that were not seen, and of which it is unknown whether they should be there';
-COMMENT ON COLUMN outbox.verify_runs.duplicated IS 'events that are stored more than once, not counting replays';
-COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored after a later event of their aggregate, not counting replays';
-COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
-COMMENT ON COLUMN outbox.verify_runs.replayed IS 'events that were found only as a copy from a replay or an earlier repair';
-COMMENT ON COLUMN outbox.verify_runs.unpublished IS 'pending, dead and discarded events of the range, which are not checked';
-COMMENT ON COLUMN outbox.verify_findings.finding IS 'missing, expired, unverifiable, duplicated or out_of_order';
-COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of the message that is out of order';
-COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
-COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
-COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
-
--- ---- sql/install/59-rules.sql
-
-CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
-RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    waiting record;
-BEGIN
-    IF NOT outbox.library_fits()
-       OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
-        RETURN;
-    END IF;
-    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
-    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
-    FOR waiting IN
-        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
-        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
-        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
-    LOOP
-        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
-        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
-    END LOOP;
-END $$;
-CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
-RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    rule_id bigint;
-    removed bigint;
-BEGIN
-    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
-        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
-    END IF;
-    -- Settings for an oid that is still unused would apply to somebody's later table.
-    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
-        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
-    END IF;
-    IF settings IS NOT NULL AND NOT EXISTS (
-        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
-                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
-        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
-    END IF;
-
-    -- Two calls at once would not see each other's triggers.
-    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
-        BEGIN
-            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
-            -- Dropping triggers needs the strongest lock. The error releases the first one.
-            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
-               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
-                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
-                RAISE SQLSTATE 'OBXUL';
-            END IF;
-        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
-            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
-        END;
-    ELSIF settings IS NOT NULL THEN
-        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
-            HINT = 'Give a table or a partitioned table.';
-    END IF;
-    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
-    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
-    removed := outbox.rule_remove(kind, target, name);
-    IF settings IS NULL THEN
-        RETURN removed;
-    END IF;
-    LOOP
-        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
-        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
-    END LOOP;
-
-    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
-    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
-        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
-    PERFORM outbox.rule_complete();
-    PERFORM outbox.rule_carry(target);
-    RETURN rule_id;
-END $$;
-CREATE OR REPLACE FUNCTION outbox.confine_conditions()
-RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    triggers pg_trigger[] := ARRAY(
-        SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
-BEGIN
-    PERFORM outbox.lock_table(t.tgrelid, 'SHARE ROW EXCLUSIVE') FROM unnest(triggers) t WHERE t.tgparentid = 0;
-    PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
-    PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
-    RETURN cardinality(triggers);
-END $$;
-
--- ---- sql/install/60-capture.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
-INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
-    unnest('{capture, uncapture, rule_save, rule_check, rule_primary_key, rule_trigger_prefix, capture_projection, capture_check,
-             capture_has_truncate_event}'::name[]);
-INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state'), ('monitor', 'EXECUTE', 'rule_trigger_prefix');
-INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL, '1.2.0'),
-    ('producer', 'SELECT', 'captures',
-     '{captured, name, aggregate_type, aggregate_id, insert_event, update_event, delete_event, truncate_event,
-       condition, changed, columns, except_columns, projection, old_values, unchanged_updates, subject_column,
-       header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
-     '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{rule_definition, money_locale}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables, rule_enable,
-             rule_write, rule_carry, rule_complete, rule_follow_trigger, rule_drop_triggers, rule_remove,
-             rule_save_for, rule_rename_column, follow_ddl, is_unconfined, confine_condition, unconfined_conditions,
-             confine_conditions}'::name[]);
-
--- ---- sql/update/61-conditions.sql
-
--- Conditions of 1.0.0 run as the table's owner from now on. Earlier updates skip this step under a later library.
--- Under an older library, outbox.lint() reports them instead.
-DO $$
-BEGIN
-    IF outbox.library_fits() THEN
-        PERFORM outbox.confine_conditions();
-    END IF;
-EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
-        USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
-END $$;
-
--- ---- sql/install/61-guard.sql
-
-INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
-INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
-    '{guarded, aggregate_type, aggregate_id, event, on_missing, exempt_roles, state, id}', '1.2.0');
-
--- ---- sql/install/61-streams.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
-
--- ---- sql/install/62-lint.sql
-
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_source, lint_functions, lint_rules, lint_log, lint_tables, lint_code}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
-
--- ---- sql/install/63-backfill.sql
-
-COMMENT ON COLUMN outbox.backfills.captured IS 'the table';
-COMMENT ON COLUMN outbox.backfills.name IS 'the name of the capture';
-COMMENT ON COLUMN outbox.backfills.event_type IS 'the type of the events';
-COMMENT ON COLUMN outbox.backfills.condition IS 'the condition that selects rows, or null';
-COMMENT ON COLUMN outbox.backfills.state IS 'running, waiting for backlog, waiting for locks, interrupted or done';
-COMMENT ON COLUMN outbox.backfills.rows_read IS 'the rows read so far, including those that the condition rejects';
-COMMENT ON COLUMN outbox.backfills.rows_skipped IS 'the rows that other transactions were changing; they come later';
-COMMENT ON COLUMN outbox.backfills.events IS 'the events enqueued so far';
-COMMENT ON COLUMN outbox.backfills.percent IS 'the share of the table that has been read, by the planner''s estimate';
-COMMENT ON COLUMN outbox.backfills.time_left IS 'an estimate from the speed of the current call; null if there is none';
-COMMENT ON COLUMN outbox.backfills.started_at IS 'when the backfill began';
-COMMENT ON COLUMN outbox.backfills.updated_at IS 'when its progress was last stored';
-COMMENT ON COLUMN outbox.backfills.pid IS 'the process that runs it, or null';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'producer', 'EXECUTE', unnest(
-    '{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture, backfill_check, backfill_enqueue,
-      backfill_is_running, backfill_key, backfill_lock, backfill_measure, backfill_query, backfill_queue, backfill_read,
-      backfill_report, backfill_require_owner, backfill_room, backfill_row, backfill_save, backfill_source,
-      backfill_start}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges VALUES
-    ('producer', 'SELECT', 'backfills', '{captured, name, event_type, condition, state, rows_read, rows_skipped, events,
-                                          percent, time_left, started_at, updated_at, pid}', '1.2.0'),
-    ('monitor', 'SELECT', 'backfills', NULL, '1.2.0'), ('monitor', 'EXECUTE', 'backfill_is_running', NULL, '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{backfill_job, backfill_lock_for, backfill_save_for}'::name[]), '1.2.0';
-
--- ---- sql/install/65-inbox.sql
-
-INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
-    unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
-INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{inbox_configure, inbox_forget}'::name[]);
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments, inbox_sweep, inbox_sweep_plan}'::name[]);
-
--- ---- sql/install/66-subscribe.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
-    unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription, retry_parked, discard_parked}'::name[]);
-INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
-INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
-INSERT INTO outbox.privileges VALUES
-    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
-    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
-    ('consumer', 'SELECT', 'subscriptions',
-     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
-       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
-       poison_policy, inbox, skip_markers, lag, waiting, rate}',
-     '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'operator', 'EXECUTE', unnest('{managed_subscriptions, pause_subscription, resume_subscription, retry_parked,
-                                       discard_parked, forget_missed}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
-    '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
-      last_error, parked_at, retry}');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subscription, subscription_position, subscription_failure, parked_message, tell_consumers, subscription_changed,
-             check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
-             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for, unsubscribe_for, pause_subscription_for, resume_subscription_for,
-             retry_parked_for, discard_parked_for, forget_missed_for, loss_findings, subscription_loss, consumer_account, consumer_missed,
-             consumer_failure, consumer_failed, consumer_recovered, handler_is_usable, consumer_park}'::name[]);
-
--- ---- sql/install/67-adopt.sql
+-- ---- sql/install/enqueue/adopt.sql
 
 CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -819,10 +454,413 @@ BEGIN
     END IF;
 END $$;
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
-    unnest('{adopt, unadopt, adoption_column, adoption_preset, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
+    unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
+    unnest('{lint_adoptions}'::name[]), '1.1.0';
 
--- ---- sql/update/68-definitions.sql
+-- ---- sql/install/enqueue/health.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
+
+-- ---- sql/install/monitor/status.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
+    unnest('{status, relay_counters, group_counters, code_counters, latency_figures, latency_buckets,
+             minute_counts, stats_reset_at}'::name[]);
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{stat_relays, stat_streams, stat_aggregate_types, stat_errors, latency, throughput}'::name[]);
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
+
+-- ---- sql/install/relay/pending.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
+
+-- ---- sql/install/relay/dead_letters.sql
+
+COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
+'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_relays, chosen_dead_letters}'::name[]);
+
+-- ---- sql/install/relay/failures.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);
+
+-- ---- sql/install/relay/duplicates.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
+
+-- ---- sql/install/relay/pauses.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
+
+-- ---- sql/install/relay/routes.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
+    ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
+    ('reader', 'SELECT', 'route_partitions', '1.1.0'), ('reader', 'EXECUTE', 'template_subjects', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{routing, route_complaint, check_route, check_route_fits, subjects_collide, warn_of_old_streams}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'warn_of_overtaking', '1.2.0');
+
+-- ---- sql/install/relay/audit.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
+
+-- ---- sql/install/relay/streams.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
+
+-- ---- sql/install/relay/stream_status.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
+    ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
+
+-- ---- sql/install/relay/outside_relays.sql
+
+INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
+
+-- ---- sql/install/relay/health.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_findings');
+
+-- ---- sql/install/retention/clock.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
+
+-- ---- sql/install/retention/dumps.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
+
+-- ---- sql/install/retention/ranges.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
+             retention_cutoffs}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
+
+-- ---- sql/install/retention/purge.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
+
+-- ---- sql/install/retention/archive.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
+    '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
+
+-- ---- sql/install/replay/jobs.sql
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{replay_job, tell_replayers, require_replay}'::name[]);
+
+-- ---- sql/install/replay/filters.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
+
+-- ---- sql/install/replay/replay.sql
+
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{subject_matches, subject_of, replay_query, replay_survey, check_replay, is_nats_url,
+             is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);
+
+-- ---- sql/install/verify/stream_losses.sql
+
+COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
+COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
+COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
+COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
+COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
+COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
+COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
+COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
+COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
+COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last time';
+COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
+COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
+COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
+                                removed_before_loss}'::name[]), '1.2.0';
+
+-- ---- sql/install/verify/verify.sql
+
+COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
+COMMENT ON COLUMN outbox.verify_runs.stream IS 'the stream that acknowledged the events';
+COMMENT ON COLUMN outbox.verify_runs.started_at IS 'when the run began; it covers the events that were published by then';
+COMMENT ON COLUMN outbox.verify_runs.finished_at IS 'when it reached its end, repair included; null if it is running, has failed or was cancelled';
+COMMENT ON COLUMN outbox.verify_runs.from_time IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.to_time IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.from_position IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.to_position IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.repair IS 'as given';
+COMMENT ON COLUMN outbox.verify_runs.last_position IS 'the highest position that the run covers';
+COMMENT ON COLUMN outbox.verify_runs.stream_created IS 'when the stream was created, as NATS writes it; null if it was not read or did not exist';
+COMMENT ON COLUMN outbox.verify_runs.last_sequence IS 'the stream''s last sequence after it was read, and before the repair';
+COMMENT ON COLUMN outbox.verify_runs.checked IS 'published events that were looked for; all counts are null until the comparison is done';
+COMMENT ON COLUMN outbox.verify_runs.missing IS 'events that the stream did not have, although its limits would have kept them';
+COMMENT ON COLUMN outbox.verify_runs.expired IS 'events that the stream''s own limits have removed';
+COMMENT ON COLUMN outbox.verify_runs.unverifiable IS 'events that were not seen, and of which it is unknown whether they should be there';
+COMMENT ON COLUMN outbox.verify_runs.duplicated IS 'events that are stored more than once, not counting replays';
+COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored after a later event of their aggregate, not counting replays';
+COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
+COMMENT ON COLUMN outbox.verify_runs.replayed IS 'events that were found only as a copy from a replay or an earlier repair';
+COMMENT ON COLUMN outbox.verify_runs.unpublished IS 'pending, dead and discarded events of the range, which are not checked';
+COMMENT ON COLUMN outbox.verify_findings.finding IS 'missing, expired, unverifiable, duplicated or out_of_order';
+COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of the message that is out of order';
+COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
+COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
+COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
+
+-- ---- sql/install/capture/locks.sql
+
+CREATE FUNCTION outbox.lock_table_tree(target regclass, mode integer) RETURNS void
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_lock_table'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'lock_table_tree' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.lock_table_tree(regclass, integer) IS
+'part of outbox.lock_table(): what it does if the library has the version of the SQL objects';
+CREATE FUNCTION outbox.lock_table(target regclass, mode text) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    number integer := array_position('{SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE}'::text[], mode) + 5;
+BEGIN
+    IF number IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a lock mode that keeps writers out', mode);
+    ELSIF outbox.library_fits() THEN
+        PERFORM outbox.lock_table_tree(target, number);
+    ELSE
+        EXECUTE format('LOCK TABLE %s IN %s MODE', target, mode);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
+'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
+
+-- ---- sql/install/capture/rules.sql
+
+CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    waiting record;
+BEGIN
+    IF NOT outbox.library_fits()
+       OR NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+        RETURN;
+    END IF;
+    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
+    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+    FOR waiting IN
+        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
+        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
+        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
+    LOOP
+        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
+        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
+    END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
+    END IF;
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
+
+    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    RETURN rule_id;
+END $$;
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
+    unnest('{rule_save, rule_check, rule_primary_key, rule_trigger_prefix}'::name[]);
+INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'rule_trigger_prefix');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_seq}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'rule_definition', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables,
+             rule_enable, rule_write, rule_carry, rule_complete, rule_follow_trigger,
+             rule_drop_triggers, rule_remove, rule_save_for}'::name[]);
+
+-- ---- sql/install/capture/follow_ddl.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);
+
+-- ---- sql/install/capture/conditions.sql
+
+CREATE OR REPLACE FUNCTION outbox.confine_conditions()
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers pg_trigger[] := ARRAY(
+        SELECT t FROM pg_trigger t JOIN unnest(outbox.unconfined_conditions()) u ON u = t.oid);
+BEGIN
+    PERFORM outbox.lock_table(t.tgrelid, 'SHARE ROW EXCLUSIVE') FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.confine_condition(t.tgrelid, t.tgname) FROM unnest(triggers) t WHERE t.tgparentid = 0;
+    PERFORM outbox.rule_enable(t.oid, t.tgenabled) FROM unnest(triggers) t;
+    RETURN cardinality(triggers);
+END $$;
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{is_unconfined, confine_condition, unconfined_conditions, confine_conditions}'::name[]);
+
+-- ---- sql/install/capture/capture.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
+    unnest('{capture, uncapture, capture_projection, capture_check, capture_has_truncate_event}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'captures'), ('monitor', 'EXECUTE', 'rule_state');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL, '1.2.0'),
+    ('producer', 'SELECT', 'captures',
+     '{captured, name, aggregate_type, aggregate_id, insert_event, update_event, delete_event, truncate_event,
+       condition, changed, columns, except_columns, projection, old_values, unchanged_updates, subject_column,
+       header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
+     '1.2.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'money_locale', NULL, '1.2.0');
+
+-- ---- sql/install/capture/guard.sql
+
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
+    '{guarded, aggregate_type, aggregate_id, event, on_missing, exempt_roles, state, id}', '1.2.0');
+
+-- ---- sql/install/capture/backfill.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE',
+    unnest('{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture,
+             backfill_check, backfill_enqueue, backfill_is_running, backfill_lock, backfill_queue,
+             backfill_require_owner, backfill_room, backfill_row, backfill_save, backfill_start}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'backfill_is_running', NULL, '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{backfill_job, backfill_lock_for, backfill_save_for}'::name[]), '1.2.0';
+
+-- ---- sql/install/capture/backfill_progress.sql
+
+COMMENT ON COLUMN outbox.backfills.captured IS 'the table';
+COMMENT ON COLUMN outbox.backfills.name IS 'the name of the capture';
+COMMENT ON COLUMN outbox.backfills.event_type IS 'the type of the events';
+COMMENT ON COLUMN outbox.backfills.condition IS 'the condition that selects rows, or null';
+COMMENT ON COLUMN outbox.backfills.state IS 'running, waiting for backlog, waiting for locks, interrupted or done';
+COMMENT ON COLUMN outbox.backfills.rows_read IS 'the rows read so far, including those that the condition rejects';
+COMMENT ON COLUMN outbox.backfills.rows_skipped IS 'the rows that other transactions were changing; they come later';
+COMMENT ON COLUMN outbox.backfills.events IS 'the events enqueued so far';
+COMMENT ON COLUMN outbox.backfills.percent IS 'the share of the table that has been read, by the planner''s estimate';
+COMMENT ON COLUMN outbox.backfills.time_left IS 'an estimate from the speed of the current call; null if there is none';
+COMMENT ON COLUMN outbox.backfills.started_at IS 'when the backfill began';
+COMMENT ON COLUMN outbox.backfills.updated_at IS 'when its progress was last stored';
+COMMENT ON COLUMN outbox.backfills.pid IS 'the process that runs it, or null';
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'backfill_report', NULL, '1.2.0');
+INSERT INTO outbox.privileges VALUES
+    ('producer', 'SELECT', 'backfills', '{captured, name, event_type, condition, state, rows_read, rows_skipped, events,
+                                          percent, time_left, started_at, updated_at, pid}', '1.2.0'),
+    ('monitor', 'SELECT', 'backfills', NULL, '1.2.0');
+
+-- ---- sql/install/capture/backfill_read.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'producer', 'EXECUTE',
+    unnest('{backfill_key, backfill_measure, backfill_query, backfill_read, backfill_source}'::name[]), '1.2.0';
+
+-- ---- sql/install/capture/health.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_rules');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'rule_findings');
+
+-- ---- sql/update/1.3.0/conditions.sql
+
+-- Conditions of 1.0.0 run as the table's owner from now on. Earlier updates skip this step under a later library.
+-- Under an older library, outbox.lint() reports them instead.
+DO $$
+BEGIN
+    IF outbox.library_fits() THEN
+        PERFORM outbox.confine_conditions();
+    END IF;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
+        USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
+END $$;
+
+-- ---- sql/update/1.3.0/definitions.sql
 
 -- Definitions move into their triggers. A writer of such a table may be waiting for this update, so waiting for the
 -- table could be a deadlock. outbox.lint() reports the tables that are left out.
@@ -842,35 +880,103 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/update/68-erase-stream.sql
+-- ---- sql/install/consume/inbox.sql
 
--- It has a new result column.
-DROP FUNCTION outbox.erase_stream;
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
+    unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments}'::name[]);
 
--- ---- sql/install/68-rights.sql
+-- ---- sql/install/consume/inbox_retention.sql
 
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);
 
--- ---- sql/install/68-subscribe-alter.sql
+-- ---- sql/install/consume/tables.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{subscription, subscription_position, subscription_failure, parked_message,
+             tell_consumers, subscription_changed, subscription_loss}'::name[]);
+
+-- ---- sql/install/consume/views.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
+INSERT INTO outbox.privileges VALUES
+    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
+    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
+    ('consumer', 'SELECT', 'subscriptions',
+     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
+       poison_policy, inbox, skip_markers, lag, waiting, rate}',
+     '1.2.0');
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
+    '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
+      last_error, parked_at, retry}');
+
+-- ---- sql/install/consume/subscribe.sql
+
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
+    unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE',
+    unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
+             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
+             unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);
+
+-- ---- sql/install/consume/alter.sql
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
 
--- ---- sql/install/68-subscribe-partitions.sql
+-- ---- sql/install/consume/partitions.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
 
--- ---- sql/install/68-subscribe-policies.sql
+-- ---- sql/install/consume/parked.sql
+
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, discard_parked_for}'::name[]);
+
+-- ---- sql/install/consume/missed.sql
+
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
+
+-- ---- sql/install/consume/handled_by.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
+
+-- ---- sql/install/consume/worker.sql
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{consumer_account, consumer_missed, consumer_failure, consumer_failed,
+             consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+
+-- ---- sql/install/consume/policies.sql
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
              consumer_retry_message}'::name[]);
 
--- ---- sql/install/69-bridge.sql
+-- ---- sql/install/bridge/bridge.sql
 
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
@@ -891,18 +997,18 @@ COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_request,
-    bridge_answer, bridge_identity, substitute_id, bridge_repeated, bridge_finished, bridge_advance,
-    bridge_findings, removed_bridge}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL',
+    unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_findings,
+             removed_bridge}'::name[]), '1.2.0';
 
--- ---- sql/install/69-citus.sql
+-- ---- sql/install/bridge/worker.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);
+SELECT 'owner', 'ALL',
+    unnest('{bridge_request, bridge_answer, bridge_identity, substitute_id, bridge_repeated,
+             bridge_finished, bridge_advance}'::name[]), '1.2.0';
 
--- ---- sql/install/69-erase.sql
+-- ---- sql/install/erase/erasures.sql
 
 COMMENT ON COLUMN outbox.erasures.aggregate_type IS 'as given';
 COMMENT ON COLUMN outbox.erasures.aggregate_id IS 'as given';
@@ -912,6 +1018,12 @@ COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
 COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');
+
+-- ---- sql/install/erase/aggregate.sql
+
 CREATE FUNCTION outbox.id_time(event_id uuid) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_timestamp(('x' || left(hex, 12))::bit(48)::bigint / 1000.0)
@@ -975,6 +1087,20 @@ BEGIN
           AND outbox.id_time(event_id) - interval '1 day' <= stored_at
           AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
 END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL',
+    unnest('{erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+             percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
+
+-- ---- sql/install/erase/database.sql
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';
+
+-- ---- sql/install/erase/bridge.sql
+
 CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -1016,6 +1142,16 @@ BEGIN
         END IF;
     END LOOP;
 END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+
+-- ---- sql/update/1.3.0/erase_stream.sql
+
+-- It has a new result column.
+DROP FUNCTION outbox.erase_stream;
+
+-- ---- sql/install/erase/erase.sql
+
 CREATE OR REPLACE FUNCTION outbox.erase_stream(
     step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -1156,22 +1292,13 @@ A message is proven to be this database''s in these cases:
 If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
 a current template. A template without {aggregate_type} counts only if no other type shares its stream';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('operator', 'EXECUTE', 'erase', '1.2.0'), ('monitor', 'SELECT', 'erasures', '1.2.0');
+VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{erased_from, erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
-    percent_encoded, subject_hash, erase_judge, erase_parked, erase_record, erase_data, erase_step, bridge_erasures,
-    bridge_erased, erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream, erase_streams,
-    erase_elsewhere, erase_stop_senders, erase_start, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
+SELECT 'owner', 'ALL',
+    unnest('{erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream,
+             erase_streams, erase_elsewhere, erase_stop_senders, erase_start}'::name[]), '1.2.0';
 
--- ---- sql/install/69-handled-by.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
-
--- ---- sql/install/70-reset.sql
+-- ---- sql/install/log/reset.sql
 
 COMMENT ON FUNCTION outbox.reset() IS
 'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
@@ -1184,7 +1311,7 @@ COMMENT ON FUNCTION outbox.reset() IS
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
--- ---- sql/install/71-typed-ids.sql
+-- ---- sql/install/enqueue/typed_ids.sql
 
 DO $$
 DECLARE
@@ -1215,55 +1342,59 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/install/89-duplicates.sql
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
-
--- ---- sql/install/89-invalid-settings.sql
+-- ---- sql/install/monitor/invalid_settings.sql
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, setting_findings}'::name[]);
 
--- ---- sql/install/89-workers.sql
+-- ---- sql/install/monitor/workers.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
 
--- ---- sql/install/90-health.sql
+-- ---- sql/install/monitor/transactions.sql
 
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'EXECUTE', 'trouble'), ('monitor', 'SELECT', 'health_reasons');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, lag_limit, remedy_text, event_findings, failure_findings, relay_findings, rule_findings, transaction_findings}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 
--- ---- sql/install/91-report.sql
+-- ---- sql/install/monitor/lint.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
+
+-- ---- sql/install/monitor/health.sql
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'SELECT', 'health_reasons');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, event_findings}'::name[]);
+
+-- ---- sql/install/monitor/report_figures.sql
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, report_subject}'::name[]);
 
--- ---- sql/install/92-report-html.sql
+-- ---- sql/install/monitor/report_sections.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table,
+             html_section, html_name, html_error, html_health, html_tile, html_tiles, html_scale,
+             html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked,
+             html_relays, html_setting, html_settings}'::name[]);
 
--- ---- sql/install/93-report-page.sql
+-- ---- sql/install/monitor/report_page.sql
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table, html_section, html_name, html_error, html_health, html_tile,
-             html_tiles, html_scale, html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked, html_relays, html_setting,
-             html_settings, html_style, html_script, html_header}'::name[]);
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
 
--- ---- sql/install/95-privileges.sql
+-- ---- sql/install/access/rights.sql
 
-DO $$
-DECLARE
-    query text := pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
-BEGIN
-    -- The update runs this again.
-    IF query IS DISTINCT FROM pg_catalog.pg_get_viewdef(pg_catalog.to_regclass('outbox.own_events')) THEN
-        EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
-    END IF;
-END $$;
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
+
+-- ---- sql/install/access/grants.sql
+
 DO $$
 DECLARE
     kind record;
@@ -1288,12 +1419,20 @@ BEGIN
         INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);
     END LOOP;
 END $$;
-INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'grants'), ('monitor', 'EXECUTE', 'role_holds');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{privileges_of, check_grantee, grant_kind, grant_new, revoke_kind}'::name[]);
 
--- ---- sql/install/96-tenants.sql
+-- ---- sql/install/access/tenants.sql
 
+DO $$
+DECLARE
+    query text := pg_catalog.pg_get_viewdef('outbox.events'::pg_catalog.regclass);
+BEGIN
+    -- The update runs this again.
+    IF query IS DISTINCT FROM pg_catalog.pg_get_viewdef(pg_catalog.to_regclass('outbox.own_events')) THEN
+        EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
+    END IF;
+END $$;
 CREATE FUNCTION outbox.follow_grants() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -1312,8 +1451,9 @@ CREATE EVENT TRIGGER outbox_follow_grants ON ddl_command_end WHEN TAG IN ('GRANT
 ALTER EVENT TRIGGER outbox_follow_grants ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_grants IS 'enables row-level security when a restore brings tenants';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
+INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
 
--- ---- sql/install/97-fixed-settings.sql
+-- ---- sql/install/fixed_settings.sql
 
 DO $$
 -- The update runs this again.
@@ -1331,9 +1471,10 @@ BEGIN
         EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
     END LOOP;
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{fixed_settings, lint_adoptions}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
+    unnest('{fixed_settings}'::name[]), '1.1.0';
 
--- ---- sql/install/98-columns.sql
+-- ---- sql/install/columns.sql
 
 DO $$
 DECLARE
@@ -1621,7 +1762,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/update/99-functions.sql
+-- ---- sql/update/new_functions.sql
 
 -- New functions are not for PUBLIC. Those of the release keep the grants that they have.
 DO $$
@@ -1635,7 +1776,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/install/99-privileges.sql
+-- ---- sql/install/access/defaults.sql
 
 DO $$
 DECLARE
@@ -1647,7 +1788,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- ---- sql/update/99-roles.sql
+-- ---- sql/update/roles.sql
 
 SELECT outbox.grant_new('1.2.0');
 
@@ -1686,7 +1827,7 @@ WITH ours AS (
 UPDATE pg_catalog.pg_init_privs i SET initprivs = k.items FROM kept k
 WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AND k.items NOT IN ('{}', k.usual) AND i.initprivs <> k.items;
 
--- ---- sql/update/99-timeouts.sql
+-- ---- sql/update/usual_timeouts.sql
 
 SELECT pg_catalog.set_config(name, pg_catalog.current_setting(pg_catalog.concat('outbox_update.', name)), true)
 FROM pg_catalog.unnest('{deadlock_timeout, lock_timeout}'::pg_catalog.text[]) name;

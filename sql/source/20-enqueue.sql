@@ -81,7 +81,7 @@ END $$ $function$, f.name, f.type, f.kind, f.bytes);
     END LOOP;
 END $do$;
 
--- @from 21-overloads.sql
+-- @from enqueue/overloads.sql
 
 CREATE OR REPLACE FUNCTION outbox.enqueue_many(
     aggregate_type text[], aggregate_id text[], event_type text[], payload jsonb[],

@@ -1,6 +1,6 @@
 -- ------------------------------------------------------------ privileges
 
--- @from 95-privileges.sql privileges_of role_holds check_grantee revoke_kind
+-- @from access/grants.sql privileges_of role_holds check_grantee revoke_kind
 
 CREATE OR REPLACE FUNCTION outbox.grant_kind(role name, kind text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

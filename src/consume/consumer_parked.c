@@ -2,7 +2,7 @@
  * consumer_parked.c
  *	  Messages that leave the worker's memory for outbox.parked_message.
  *
- * The functions of sql/install/68-subscribe-policies.sql apply the poison policy. They decide
+ * The functions of sql/install/consume/policies.sql apply the poison policy. They decide
  * whether a message is parked or waits for another attempt, and which one is retried next.
  */
 #include "consume/consumer_store.h"

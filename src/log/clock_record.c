@@ -4,7 +4,7 @@
  *
  * A clock that is set back and corrected again leaves no trace but rows that look
  * old. So the transaction that stores such a timestamp also stores the jump.
- * sql/install/48-clock.sql says how retention uses it.
+ * sql/install/retention/clock.sql says how retention uses it.
  */
 #include "log/clock_record.h"
 

@@ -16,7 +16,7 @@ typedef struct OutboxRetention
 	Oid			sequence;		/* tells the extension's lives in this database apart */
 	int64		run;
 	bool		patient;		/* outbox.purge() waits a moment for a range that is in use */
-	TimestampTz now;			/* these three are steady times, see sql/install/48-clock.sql */
+	TimestampTz now;			/* these three are steady times, see sql/install/retention/clock.sql */
 	TimestampTz before;			/* what was published up to then may go */
 	TimestampTz dead_before;	/* what failed up to then; DT_NOBEGIN: nothing of it */
 } OutboxRetention;

@@ -1,6 +1,6 @@
 /*
  * meter.c
- *	  Counts and measures in shared memory, for the views of 35-status.sql.
+ *	  Counts and measures in shared memory, for the views of sql/install/monitor/status.sql.
  *
  * Writers use atomic operations and never wait, so commit callbacks may call
  * outbox_meter_time() and outbox_meter_flow(): they allocate nothing and raise

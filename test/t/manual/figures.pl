@@ -18,7 +18,7 @@ cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words o
 my $root = checkout();
 my (undef, @older) = page_text('CHANGELOG.md') =~ /^## ([\d.]+),/mg;
 my $older = join('|', map { quotemeta } @older);
-my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/*.md $root/docs/man/* $root/sql/install/*.sql");
+my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
 my @naming;
 
 foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' } @files)

@@ -59,7 +59,7 @@ is_deeply([ grep { m{^docs/} && $_ ne 'docs/README.md' && !$linked{$_} } @pages 
 
 # ------------------------------------------------- messages and docs/failures.md
 
-sub sources { return map { slurp_file($_) } glob("$root/src/*.[ch] $root/src/*/*.[ch] $root/sql/install/*.sql") }
+sub sources { return map { slurp_file($_) } glob("$root/src/*.[ch] $root/src/*/*.[ch] $root/sql/install/{,*/}*.sql") }
 
 my %named = map { $_ => 1 } map { (/See docs\/failures\.md, \\?"([A-Z][^"\\]*)\\?"/g, /SEE\("([^"]+)"\)/g,
 	/^ +\('[a-z_]+', '(?:critical|warning)', '([^']+)',/mg) } sources();

@@ -1,0 +1,179 @@
+-- ------------------------------------ captures and guards that are broken
+
+-- Captures and guards whose settings no longer fit.
+CREATE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state FROM guards g),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
+                ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           'Call outbox.capture() again.', 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, call outbox.' || r.kind || '() again.', 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           'Call outbox.' || r.kind || '() for the child, too.', 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           'Call outbox.guard() again.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ..., for each trigger outbox_*.', 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+        SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+               'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+        FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lint_rules() IS
+'part of outbox.lint(): captures and guards that no longer fit their tables; outbox.health() tells of its errors';
+
+CREATE FUNCTION outbox.rule_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
+    IF EXISTS (SELECT FROM outbox.rule_triggers) OR EXISTS (SELECT FROM outbox.rules) THEN
+        RETURN QUERY
+            SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
+            FROM outbox.lint_rules() l WHERE l.severity = 'error';
+    END IF;
+    RETURN QUERY
+        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
+        FROM outbox.adoptions a WHERE NOT a.enabled;
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.rule_findings() IS 'captures, guards, adoptions and subscriptions that don''t work, for outbox.health()';
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_rules');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'rule_findings');

@@ -1,0 +1,55 @@
+-- -------------------------------------------------------- missed messages
+
+CREATE FUNCTION outbox.forget_missed_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    DELETE FROM outbox.subscription_loss l WHERE l.subscription = ANY (own);
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION outbox.forget_missed_for IS 'what outbox.forget_missed() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.forget_missed(stream text, durable text) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record.
+
+The record is in two columns of outbox.subscriptions:
+
+- `missed` counts certain losses: messages that vanished after they were received, and, for a subscription without a
+  `subject` filter, every gap in the stream''s sequence. That includes deliberate removals, such as a scheduled
+  message that has fired.
+- `doubts` counts possible losses. The stream was recreated or restored, or it removed messages while a subscription
+  with `subject` was stopped or behind. A mirror''s losses are always doubts.
+
+In a key-value bucket, a replaced value is no loss. If the bucket''s values expire, it can be a doubt.
+
+Some losses cannot be detected:
+
+- a purge of a bucket that then gets new values;
+- removals from the middle of a bucket, or of a mirror while the subscription is stopped;
+- with `subject`, messages that a burst pushes out of a small stream;
+- with `subject`, removals from the middle of a stream that has more than 10,000 gaps in its sequence, while the
+  subscription is stopped or behind;
+- with `subject` on an interest or work-queue stream, removals from the middle, and expiry or a purge while the
+  subscription is stopped;
+- a restore of the stream, if the subscription had not yet received any of the lost messages;
+- a restore of the stream, if the stream has since removed the messages that would show it';
+
+CREATE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE WHEN l.missed > 0 THEN 'messages_missed' ELSE 'messages_in_doubt' END,
+               format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
+                      CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
+                          ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               format('Replay the messages from their source, then run SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
+END $$;
+COMMENT ON FUNCTION outbox.loss_findings() IS 'messages that subscriptions have missed, for outbox.health()';
+
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);

@@ -1,0 +1,49 @@
+-- -------------------------------- retrying and discarding parked messages
+
+CREATE FUNCTION outbox.retry_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+    chosen bigint;
+BEGIN
+    UPDATE outbox.parked_message p SET retry = true
+    WHERE p.subscription = ANY (own) AND NOT p.retry AND (id IS NULL OR p.id = id OR p.holds AND EXISTS (
+        SELECT FROM outbox.parked_message c
+        WHERE c.id = id AND c.holds AND c.subscription = p.subscription AND c.order_key IN (p.order_key, -1)));
+    GET DIAGNOSTICS chosen = ROW_COUNT;
+    PERFORM outbox.tell_consumers(false);
+    RETURN chosen;
+END $$;
+COMMENT ON FUNCTION outbox.retry_parked_for IS 'what outbox.retry_parked() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.retry_parked(stream text, durable text, id bigint DEFAULT NULL) RETURNS bigint
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.retry_parked IS
+'has a subscription handle one parked message again, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
+
+CREATE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+    chosen bigint;
+BEGIN
+    chosen := outbox.discard_messages(own, id, false);
+    -- Other messages may have waited for these. Without the library there is no worker to tell.
+    IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+    RETURN chosen;
+END $$;
+COMMENT ON FUNCTION outbox.discard_parked_for IS 'what outbox.discard_parked() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.discard_parked(stream text, durable text, id bigint DEFAULT NULL) RETURNS bigint
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.discard_parked IS 'removes one parked message of a subscription, or all of them if id is null, and returns their number';
+
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, discard_parked_for}'::name[]);

@@ -1,0 +1,268 @@
+-- ------------------------------------------------------------ subscribing
+
+-- May the one run code as the other? An error if there is no such role.
+CREATE FUNCTION outbox.may_act_as(caller oid, role name) RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    -- since 16 a member may be one that can't SET ROLE
+    SELECT pg_has_role($1, $2, CASE WHEN current_setting('server_version_num')::integer < 160000 THEN 'MEMBER' ELSE 'SET' END);
+END;
+COMMENT ON FUNCTION outbox.may_act_as(oid, name) IS 'whether a role may become another one';
+
+CREATE FUNCTION outbox.owns_subscription(caller oid, run_as name) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce((SELECT outbox.may_act_as($1, r.rolname) FROM pg_roles r WHERE r.rolname = $2),
+                    (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = $1))
+$$;
+COMMENT ON FUNCTION outbox.owns_subscription IS
+'whether the caller may change the subscriptions of a role; those of a role that has gone belong to the superusers';
+
+CREATE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
+        OR length(stream) + length(durable) > 250 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'streams and consumers have names of ASCII characters without blanks, dots, wildcards and slashes',
+            DETAIL = 'Both together have at most 250.';
+    END IF;
+    IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
+    END IF;
+    -- libnats writes these into JSON without escaping them.
+    IF concat(stream, durable, subject) ~ E'["\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream, durable and subject must not contain a double quote or a backslash',
+            DETAIL = 'The NATS client cannot send them to the server.', HINT = 'In a subject, match such a token with *.';
+    END IF;
+    IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
+            DETAIL = 'max_attempts: 1 and more; batch_size: 1 to 1000; ack_wait: 1 second to 1 hour.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_subscription IS 'refuses the names and limits that a subscription cannot have';
+
+CREATE FUNCTION outbox.check_handler_role(caller oid, run_as name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.may_act_as(caller, run_as) THEN
+        RAISE insufficient_privilege
+            USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
+    END IF;
+    IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE invalid_authorization_specification
+            USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
+            HINT = 'The handler runs in a session of that role. Choose another one by run_as.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_handler_role IS 'refuses a role that the caller cannot choose for a handler';
+
+CREATE FUNCTION outbox.checked_handler(handler regproc, run_as name) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    f record;
+BEGIN
+    SELECT p.*, n.nspname INTO f FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid = handler;
+    IF NOT FOUND OR f.prokind <> 'f' OR f.pronargs <> 1 OR f.proargtypes[0] <> 'outbox.message'::regtype THEN
+        RAISE invalid_function_definition USING MESSAGE = format('%s is not a handler', handler),
+            HINT = 'A handler is a function with one argument of type outbox.message.';
+    END IF;
+    IF (SELECT NOT has_function_privilege(r.oid, handler::oid, 'EXECUTE')
+            OR NOT has_schema_privilege(r.oid, f.pronamespace, 'USAGE') FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" may not execute %s', run_as, handler);
+    END IF;
+    RETURN format('%I.%I', f.nspname, f.proname);
+END $$;
+COMMENT ON FUNCTION outbox.checked_handler IS
+'the full name of a handler; an error if the function is no handler, or if the role exists and may not call it';
+
+CREATE FUNCTION outbox.subscribe_stream(
+    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
+    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+    PERFORM outbox.check_handler_role(caller, run_as);
+    -- Messages that another filter no longer lets through are not missed.
+    PERFORM FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
+    UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
+    WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
+    INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    OVERRIDING SYSTEM VALUE
+    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
+            outbox.checked_handler(handler, run_as), run_as,
+            from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
+        revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
+        ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
+        paused = false
+        WHERE outbox.owns_subscription(caller, s.run_as);
+    IF NOT FOUND THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.subscribe_stream IS 'part of outbox.subscribe(): checks and stores the subscription of one stream';
+
+CREATE FUNCTION outbox.subscribe_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.subscribe_partitions_for(caller, stream, durable, handler, NULL, subject, from_now, ordered, max_attempts, ack_wait, batch_size, run_as);
+END $$;
+COMMENT ON FUNCTION outbox.subscribe_for IS 'what outbox.subscribe() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.subscribe(
+    stream text, durable text, handler regproc, subject text DEFAULT NULL, from_now boolean DEFAULT false, ordered boolean DEFAULT true,
+    max_attempts integer DEFAULT 10, ack_wait interval DEFAULT '30 s', batch_size integer DEFAULT 100, run_as name DEFAULT NULL)
+RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.subscribe IS
+'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
+
+- `durable` names the NATS consumer, which the subscription creates.
+- `handler` is a function that takes one outbox.message.
+- `subject` is a filter for the messages.
+- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
+- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
+- `max_attempts` is the number of failures after which a message is parked.
+- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
+- `batch_size` is the most messages in one transaction.
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it.
+
+A subscription holds up to three times `batch_size` messages (at least 64). If half that many, or 64 MB, wait for
+retries, they move to a table. While a thousand failed messages wait there, it takes no more from the stream. A low
+`max_ack_pending` in NATS makes its transactions smaller.
+
+While a subscription recreates its consumer on an `interest` stream, a second consumer named
+`<durable>_outbox_keeper` keeps the messages. `max_consumers` and the permissions must allow it';
+
+CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    s record;
+BEGIN
+    SELECT t.* INTO s FROM outbox.subscription t WHERE t.stream = stream AND t.durable = durable;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('there is no subscription of consumer "%s" to stream "%s"', durable, stream);
+    END IF;
+    IF NOT outbox.owns_subscription(caller, s.run_as) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    END IF;
+    RETURN s.id;
+END $$;
+COMMENT ON FUNCTION outbox.own_subscription(oid, text, text) IS 'the id of a subscription that the caller may change; else an error';
+
+CREATE FUNCTION outbox.own_subscriptions(caller oid, stream text, durable text) RETURNS integer[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(array_agg(outbox.own_subscription($1, s.stream, $3)), ARRAY[outbox.own_subscription($1, $2, $3)])
+    FROM outbox.subscription s WHERE s.route = $2 AND s.durable = $3
+$$;
+COMMENT ON FUNCTION outbox.own_subscriptions(oid, text, text) IS
+'the ids of the subscriptions that a name stands for, one for each partition; an error unless the caller may change them';
+
+-- EXECUTE on this function is the privilege to manage the subscriptions of all roles. It runs as a superuser only
+-- within the functions that ask it, so calling it directly gains nothing.
+CREATE FUNCTION outbox.managed_subscriptions(caller oid, stream text, durable text) RETURNS integer[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.own_subscriptions(
+        CASE WHEN has_function_privilege($1, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE')
+             THEN (SELECT r.oid FROM pg_roles r WHERE r.rolname = current_user) ELSE $1 END, $2, $3)
+$$;
+COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
+'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
+
+CREATE FUNCTION outbox.inbox_of(subscription outbox.subscription) RETURNS text
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable)
+$$;
+COMMENT ON FUNCTION outbox.inbox_of IS 'a subscription''s name in the inbox';
+
+CREATE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+BEGIN
+    -- A consumer locks its row here before it writes to any of the other tables.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    IF forget THEN
+        PERFORM outbox.discard_messages(own, NULL, true);
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'They were taken from the stream, and would not come again.',
+            HINT = 'Repair the handler, or say forget => true.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
+            HINT = 'Deal with them by outbox.retry_parked() or outbox.discard_parked(), or say forget => true.';
+    END IF;
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.unsubscribe_for IS 'what outbox.unsubscribe() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.unsubscribe(stream text, durable text, forget boolean DEFAULT false) RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.unsubscribe IS
+'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
+The call is refused while the subscription has parked messages. `forget => true` removes those and the inbox entries,
+unless the inbox is shared or was chosen by name';
+
+CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    UPDATE outbox.subscription s SET paused = true WHERE s.id = ANY (own) AND NOT s.paused;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_consumers(true);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.pause_subscription_for IS 'what outbox.pause_subscription() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.pause_subscription(stream text, durable text) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.pause_subscription(text, text) IS
+'stops a subscription, whose messages then wait in the stream. Returns false if it was already paused';
+
+CREATE FUNCTION outbox.resume_subscription_for(caller oid, stream text, durable text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    UPDATE outbox.subscription s SET paused = false, revision = s.revision + 1
+    WHERE s.id = ANY (own) AND s.paused;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_consumers(true);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.resume_subscription_for IS 'what outbox.resume_subscription() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.resume_subscription(stream text, durable text) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.resume_subscription(text, text) IS 'continues a paused subscription. Returns false if it was not paused';
+
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
+    unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'operator', 'EXECUTE',
+    unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
+             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
+             unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);

@@ -1,0 +1,102 @@
+-- --------------------------------------------- the state of subscriptions
+
+CREATE FUNCTION outbox.subscription_states(
+    OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint, OUT duplicates bigint,
+    OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint, OUT last_error text)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_states';
+COMMENT ON FUNCTION outbox.subscription_states() IS
+'what shared memory knows of the subscriptions that the caller may see; counters since the server started';
+
+CREATE FUNCTION outbox.subscription_progress(
+    OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint,
+    OUT duplicates bigint, OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint,
+    OUT last_error text, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_subscription_progress';
+COMMENT ON FUNCTION outbox.subscription_progress() IS 'outbox.subscription_states() with the lag and the rate';
+
+-- A query looks up its C functions even if it does not call them, so an older library would fail the whole view.
+CREATE FUNCTION outbox.known_progress(OUT id integer, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE sql VOLATILE ROWS 32 SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT p.id, p.lag, p.rate FROM outbox.subscription_progress() p;
+END;
+COMMENT ON FUNCTION outbox.known_progress() IS 'outbox.subscription_progress(), looked up only when it is called';
+
+-- An error's message can quote the data, so only those who may read the message get it.
+CREATE FUNCTION outbox.shown_failure(error text, error_code text, run_as name, handler text, stream_sequence bigint)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
+BEGIN ATOMIC
+    SELECT CASE WHEN $1 IS NOT NULL AND (outbox.has_privileges_of($3) OR (
+                    SELECT pg_catalog.has_table_privilege(c.oid, 'SELECT') FROM pg_catalog.pg_class c
+                    WHERE c.relnamespace = 'outbox'::pg_catalog.regnamespace AND c.relname = 'parked_messages')) THEN $1
+                ELSE pg_catalog.format('%s in %s, at sequence %s', coalesce('SQLSTATE ' || $2, 'an error'), $4, $5) END;
+END;
+COMMENT ON FUNCTION outbox.shown_failure IS
+'a handler''s error if it is given and the current role may see the data, or else its SQLSTATE and place';
+
+CREATE VIEW outbox.subscriptions WITH (security_barrier) AS
+SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
+       CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+           ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       greatest(g.lag, (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                        FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                        ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
+       g.rate
+FROM outbox.subscription s
+LEFT JOIN (SELECT * FROM outbox.known_progress() WHERE outbox.library_fits() OFFSET 0) g ON g.id = s.id
+LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
+COMMENT ON VIEW outbox.subscriptions IS
+'the subscriptions of this database, with their arguments, state and counters. A consumer sees its own';
+
+CREATE VIEW outbox.parked_messages AS
+SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
+       (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
+       p.attempts, p.error_code,
+       outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
+           COLLATE "default" AS last_error,
+       p.parked_at, p.retry
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;
+COMMENT ON VIEW outbox.parked_messages IS
+'the messages that subscriptions have set aside because their handler failed too often on them, or on an earlier message';
+
+CREATE VIEW outbox.own_parked_messages WITH (security_barrier) AS
+SELECT p.* FROM outbox.parked_messages p
+JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
+WHERE outbox.has_privileges_of(s.run_as) OFFSET 0;
+COMMENT ON VIEW outbox.own_parked_messages IS
+'like outbox.parked_messages, for consumers. It shows only the subscriptions whose role''s privileges the reader has';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
+-- subscription_states() is called from within the view with the rights of whoever reads it.
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
+INSERT INTO outbox.privileges VALUES
+    ('public', 'EXECUTE', 'shown_failure', NULL, '1.2.0'),
+    ('consumer', 'EXECUTE', 'subscription_states', NULL, '1.2.0'),
+    ('consumer', 'SELECT', 'subscriptions',
+     '{stream, durable, subject, handler, run_as, ordered, max_attempts, ack_wait, batch_size, state, since, pid,
+       server, position, pending, held, applied, duplicates, failures, parked, last_error, missed, doubts, route,
+       poison_policy, inbox, skip_markers, lag, waiting, rate}',
+     '1.2.0');
+-- All but headers, payload and data.
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
+    '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at, attempts, error_code,
+      last_error, parked_at, retry}');

@@ -1,0 +1,82 @@
+-- ------------------------------------------------- what a consumer calls
+
+-- Every batch calls this. It is PL/pgSQL, because the statements of an SQL function would be planned each time.
+CREATE FUNCTION outbox.consumer_account(subscription integer, stream_created_ns bigint, stream_sequence bigint, reached bigint, delivery bigint, open bigint[],
+    mark_sequence bigint, mark_stored_ns bigint)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    INSERT INTO outbox.subscription_position VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+    ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
+        reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
+        mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns;
+    -- A message that was reached and is not open is done, set aside or gone.
+    DELETE FROM outbox.subscription_failure f
+    WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);
+END $$;
+COMMENT ON FUNCTION outbox.consumer_account IS 'for a subscription''s worker: records its position and the later messages that it has received';
+
+CREATE FUNCTION outbox.consumer_missed(subscription integer, missed bigint, doubts bigint, first_sequence bigint, last_sequence bigint)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    INSERT INTO outbox.subscription_loss AS l (subscription, missed, doubts, first_sequence, last_sequence) VALUES ($1, $2, $3, $4, $5)
+    ON CONFLICT (subscription) DO UPDATE SET missed = l.missed + EXCLUDED.missed, doubts = l.doubts + EXCLUDED.doubts, last_at = EXCLUDED.last_at,
+        first_sequence = least(l.first_sequence, EXCLUDED.first_sequence), last_sequence = greatest(l.last_sequence, EXCLUDED.last_sequence);
+    -- A message that is gone gets no further attempt.
+    DELETE FROM outbox.subscription_failure f USING outbox.subscription_position p
+    WHERE f.subscription = $1 AND p.subscription = $1 AND f.stream_sequence BETWEEN $4 AND $5 AND f.stream_sequence <> ALL (p.open);
+END;
+COMMENT ON FUNCTION outbox.consumer_missed IS 'for a subscription''s worker: records a range of messages that were missed, or may have been';
+
+CREATE FUNCTION outbox.consumer_failure(
+    subscription integer, stream_sequence bigint, counts boolean, error_code text, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    INSERT INTO outbox.subscription_failure AS f (subscription, stream_sequence, attempts, error_code, last_error)
+    VALUES ($1, $2, $3::integer, $4, $5)
+    ON CONFLICT (subscription, stream_sequence) DO UPDATE
+    SET attempts = f.attempts + EXCLUDED.attempts, error_code = EXCLUDED.error_code, failed_at = EXCLUDED.failed_at,
+        -- The text of outbox.erase() stays, because a new one could quote the message again.
+        last_error = CASE WHEN f.last_error = 'erased' THEN f.last_error ELSE EXCLUDED.last_error END;
+END;
+COMMENT ON FUNCTION outbox.consumer_failure IS
+'for a subscription''s worker: counts an attempt that has failed or is about to begin';
+
+CREATE FUNCTION outbox.consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text)
+RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN outbox.consumer_failure($1, $2, $3, NULL, $4);
+COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
+'unused; the grants in a dump of an earlier version may name it';
+
+CREATE FUNCTION outbox.consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    DELETE FROM outbox.subscription_failure f WHERE f.subscription = $1 AND f.stream_sequence = $2;
+END;
+COMMENT ON FUNCTION outbox.consumer_recovered(integer, bigint) IS
+'unused; the grants in a dump of an earlier version may name it';
+
+CREATE FUNCTION outbox.handler_is_usable(role oid, handler text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT coalesce(bool_and(has_function_privilege($1, p.oid, 'EXECUTE') AND has_schema_privilege($1, p.pronamespace, 'USAGE')), false)
+    FROM pg_proc p WHERE p.oid = to_regprocedure($2 || '(outbox.message)');
+END;
+COMMENT ON FUNCTION outbox.handler_is_usable(oid, text) IS 'for a subscription''s worker: whether its handler exists and the role may call it';
+
+CREATE FUNCTION outbox.consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text, error text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- As if it were done: a repetition is a duplicate.
+    IF outbox.inbox_accept(consumer, message.event_id) THEN
+        INSERT INTO outbox.parked_message (id, subscription, message, attempts, error_code, last_error) OVERRIDING SYSTEM VALUE
+        VALUES (outbox.unused_id('parked_message'), subscription, message, attempts, error_code, error);
+    END IF;
+    PERFORM outbox.consumer_recovered(subscription, message.stream_sequence);
+END $$;
+COMMENT ON FUNCTION outbox.consumer_park IS 'unused; the grants in a dump of an earlier version may name it';
+
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{consumer_account, consumer_missed, consumer_failure, consumer_failed,
+             consumer_recovered, handler_is_usable, consumer_park}'::name[]);

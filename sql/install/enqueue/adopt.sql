@@ -1,0 +1,322 @@
+-- ----------------------------------------------- adoption of outbox tables
+
+-- The call of an enqueue function for a row "r", as text: of the backlog, and in the trigger.
+CREATE FUNCTION outbox.adoption_call(
+    "table" regclass, aggregate_type text, aggregate_id text, event_type text, payload text, event_id text, occurred_at text, not_before text,
+    headers text, content_type text, subject text)
+RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    type regtype;
+    call text;
+    part record;
+BEGIN
+    EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
+    call := CASE type
+        WHEN 'jsonb'::regtype THEN format('outbox.enqueue(payload => coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('outbox.enqueue_text(payload => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('outbox.enqueue_text(payload => coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('outbox.enqueue_text(payload => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('outbox.enqueue_bytes(payload => coalesce(%s, '''')', payload)
+    END;
+    IF call IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
+            HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
+    END IF;
+    FOR part IN
+        SELECT * FROM (VALUES ('aggregate_type', aggregate_type, 'text'), ('aggregate_id', aggregate_id, 'text'), ('event_type', event_type, 'text'),
+            ('event_id', event_id, 'uuid'), ('occurred_at', occurred_at, 'timestamptz'), ('not_before', not_before, 'timestamptz'),
+            ('headers', headers, 'jsonb'), ('content_type', content_type, 'text'), ('subject', subject, 'text')) p(name, expression, wanted)
+        WHERE expression IS NOT NULL
+    LOOP
+        EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', part.expression, "table") INTO type;
+        -- an id that is no uuid can't be kept
+        CONTINUE WHEN part.name = 'event_id' AND type <> 'uuid'::regtype;
+        -- times without a zone are UTC here, not the session's; a column that is NULL is no header
+        call := call || format(CASE WHEN part.wanted = 'timestamptz' AND type = 'timestamp'::regtype THEN ', %s => (%s) AT TIME ZONE ''UTC'''
+                                    WHEN part.wanted <> 'text' AND type IN ('text'::regtype, 'varchar'::regtype) THEN ', %s => nullif(%s, '''')::' || part.wanted
+                                    WHEN part.wanted = 'jsonb' THEN ', %s => jsonb_strip_nulls((%s)::jsonb)'
+                                    ELSE ', %s => (%s)::' || part.wanted END, part.name, part.expression);
+    END LOOP;
+    RETURN call || ', on_conflict => ''return'')';
+END $$;
+COMMENT ON FUNCTION outbox.adoption_call IS 'the call that enqueues a row of an adopted table, as text';
+
+-- What is done with a row once it is forwarded, as a statement for the rows that the condition means; NULL: nothing.
+CREATE FUNCTION outbox.adoption_marking("table" regclass, mark text, condition text)
+RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coalesce($2, '') = '' THEN NULL
+                WHEN $2 = 'delete' THEN format('DELETE FROM %s r WHERE %s', $1, $3)
+                ELSE format('UPDATE %s r SET %s WHERE %s', $1, $2, $3) END;
+$$;
+COMMENT ON FUNCTION outbox.adoption_marking(regclass, text, text) IS 'the statement that marks forwarded rows, as text; NULL: they stay as they are';
+
+-- The columns of NEW that expressions name, as a select list. Only these, each by its name: of NEW.* a session would go on
+-- to take a column that was dropped for NULL. All, if the row is used as a whole.
+CREATE FUNCTION outbox.adoption_columns("table" regclass, expressions text)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN count(*) = 0 OR $2 ~ E'(?<![\\w"])r(?![\\w".])' THEN 'NEW.*'
+                ELSE string_agg(format('NEW.%1$I AS %1$I', a.attname), ', ' ORDER BY a.attnum) END
+    FROM pg_attribute a
+    WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+      AND $2 ~* (E'(?<!\\w)' || regexp_replace(a.attname, E'(\\W)', E'\\\\\\1', 'g') || E'(?!\\w)');
+$$;
+COMMENT ON FUNCTION outbox.adoption_columns(regclass, text) IS 'the columns of NEW that expressions over an adopted table name, as a select list';
+
+-- The trigger and its function. They belong to who adopts, and writers need no right on anything of outbox.
+CREATE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    key text;
+    copied_key text;
+    marking text;
+    function_name text;
+    forwarding text;
+    taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+    FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+    WHERE i.indrelid = "table" AND i.indisprimary;
+    marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
+    IF marking IS NOT NULL AND key IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+    END IF;
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", call || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
+                   format($body$DECLARE
+    outbox_table text := TG_RELID::regclass;
+BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, "table", marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+END $$;
+COMMENT ON FUNCTION outbox.adoption_install(regclass, text, text, text, text) IS
+'makes the trigger of outbox.adopt() and its function, with the rights of the caller; note: the trigger''s comment, which outbox.adoptions reads';
+
+CREATE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taken bigint;
+    is_known boolean;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
+                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                END IF;
+            END IF;
+            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
+            EXIT;
+        EXCEPTION WHEN deadlock_detected THEN
+            IF NOT has_table OR tries_left = 0 THEN
+                RAISE;
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
+    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
+        EXECUTE outbox.adoption_marking("table", mark, backlog);
+    END IF;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    RETURN taken;
+END $$;
+COMMENT ON FUNCTION outbox.adopt IS
+'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md.
+
+The arguments after `preset` are SQL expressions over the table''s columns, or the whole row `r`. They run under the fixed settings of docs/capture.md.
+Most correspond to those of outbox.enqueue(), and a preset supplies those that are omitted.
+
+- `aggregate_id` decides the order. If a preset''s table has no aggregate, rows are unordered until you set this.
+- `payload` is sent unchanged if it is text, json or bytea. NULL becomes JSON null, or an empty bytea.
+- `event_id` is kept if it is a uuid, and a known id adds no event.
+- `occurred_at` and `not_before` take a timestamp without time zone as UTC.
+- `condition` selects the existing and new rows to forward.
+- `backlog` further restricts the existing rows. It is required if rows do not show whether they are published.
+- `sort` orders the existing rows. The default is their physical order.
+- `mark` holds the assignments with which a forwarded row is updated, or `delete` to delete it. Both need a primary key. An empty string leaves the row alone';
+
+CREATE FUNCTION outbox.unadopt("table" regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    function_name text;
+BEGIN
+    SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+    END IF;
+    -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
+    PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
+    FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
+    PERFORM outbox.lock_table("table", 'ACCESS EXCLUSIVE');
+    EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
+    -- A copy of the trigger on another table still needs the function.
+    IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = function_name::regprocedure) THEN
+        EXECUTE format('DROP FUNCTION %s', function_name);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.unadopt(regclass) IS 'stops forwarding the rows of an adopted table. Events that were already enqueued stay';
+
+-- The trigger is the adoption: whatever happens to the table, this tells what is.
+CREATE VIEW outbox.adoptions AS
+SELECT t.tgrelid::pg_catalog.regclass AS "table",
+       nullif(substring(c.comment FROM 'preset "([a-z-]*)"'), '') AS preset,
+       pg_catalog.to_timestamp(substring(c.comment FROM E'since epoch (\\d{1,11})')::bigint) AS since,
+       substring(c.comment FROM E'a backlog of (\\d{1,18})')::bigint AS backlog,
+       p.proowner::pg_catalog.regrole AS adopted_by,
+       p.oid::pg_catalog.regprocedure AS function,
+       t.tgenabled IN ('O', 'A') AS enabled
+FROM pg_catalog.pg_trigger t
+JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
+CROSS JOIN LATERAL (SELECT pg_catalog.obj_description(t.oid, 'pg_trigger')) c(comment)
+WHERE t.tgname = 'outbox_adopted' AND NOT t.tgisinternal AND t.tgparentid = 0 AND p.proname LIKE E'outbox\\_adopted\\_%';
+COMMENT ON VIEW outbox.adoptions IS 'the tables whose rows outbox.adopt() forwards';
+
+CREATE FUNCTION outbox.lint_adoptions(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a."table"::text, 'was adopted by version 1.0.0', 'Its events depend on settings of the writer, such as extra_float_digits and bytea_output.',
+           format('ALTER FUNCTION %s %s;', a.function, translate(outbox.fixed_settings(), E'\n', ' ')), 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE ('bytea_output=hex' = ANY (p.proconfig)) IS NOT TRUE
+    UNION ALL
+    SELECT a."table"::text, 'shares the function of an adoption that marks the rows of one table only',
+           'Rows of the other table are forwarded but not marked.',
+           'Call outbox.unadopt() for both tables, and then outbox.adopt() for each.', 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
+      AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
+      AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
+$$;
+COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';
+
+-- They run as their caller.
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
+    unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
+INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
+INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
+    unnest('{lint_adoptions}'::name[]), '1.1.0';

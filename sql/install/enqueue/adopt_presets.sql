@@ -1,0 +1,109 @@
+-- ------------------------------------- the columns of known outbox tables
+
+-- A preset finds its columns by name, whatever their case and underscores: "OccurredOnUtc" is occurred_on_utc.
+CREATE FUNCTION outbox.adoption_column("table" regclass, VARIADIC names text[])
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT quote_ident(a.attname)
+    FROM unnest($2) WITH ORDINALITY n(name, nr)
+    JOIN pg_attribute a ON replace(lower(a.attname), '_', '') = n.name
+    WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+    ORDER BY n.nr, a.attnum LIMIT 1;
+$$;
+COMMENT ON FUNCTION outbox.adoption_column(regclass, text[]) IS
+'the table''s first column with one of these names, which are in lower case without underscores, quoted; NULL if there is none';
+
+-- What each project's rows mean, as expressions over the columns; NULL: not known from the row.
+CREATE FUNCTION outbox.adoption_preset(
+    "table" regclass, preset text,
+    OUT aggregate_type text, OUT aggregate_id text, OUT event_type text, OUT payload text, OUT event_id text, OUT occurred_at text,
+    OUT not_before text, OUT content_type text, OUT condition text, OUT sort text, OUT mark text, OUT required text[], OUT sure boolean)
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    processed text;
+    name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
+BEGIN
+    IF preset IS NULL THEN
+        RETURN;
+    END IF;
+    -- whether a row that is there tells by itself that nobody has published it
+    sure := true;
+    event_id := outbox.adoption_column("table", 'id');
+    -- Where a row tells no aggregate, each is its own: writers of one aggregate wait for each other until they commit,
+    -- which an application that never had that doesn't expect.
+    CASE preset
+    WHEN 'debezium' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'timestamp', 'createdat');
+        sort := occurred_at;
+        sure := false;
+        required := ARRAY['aggregatetype', 'aggregateid', 'type', 'payload'];
+    WHEN 'ef-core' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'content', 'payload', 'data', 'eventdata');
+        occurred_at := outbox.adoption_column("table", 'occurredonutc', 'occurredon', 'occurredatutc', 'occurredat', 'createdonutc', 'createdatutc',
+                                              'createdutc', 'createdat', 'creationdate');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'processedonutc', 'processedon', 'processedatutc', 'processedat', 'processeddate', 'sentutc', 'sentat');
+        required := ARRAY['id', 'type', 'content', 'processed_on_utc'];
+    WHEN 'masstransit' THEN
+        aggregate_type := name;
+        -- the unit in which MassTransit keeps the order
+        aggregate_id := 'coalesce(' || outbox.adoption_column("table", 'outboxid') || ', ' || outbox.adoption_column("table", 'inboxmessageid') || ')';
+        event_type := 'left(split_part(' || outbox.adoption_column("table", 'messagetype') || ', '';'', 1), 255)';
+        payload := outbox.adoption_column("table", 'body');
+        content_type := outbox.adoption_column("table", 'contenttype');
+        event_id := outbox.adoption_column("table", 'messageid');
+        occurred_at := outbox.adoption_column("table", 'senttime');
+        not_before := outbox.adoption_column("table", 'enqueuetime');
+        sort := outbox.adoption_column("table", 'sequencenumber');
+        mark := 'delete';
+        required := ARRAY['outbox_id', 'inbox_message_id', 'message_type', 'body'];
+    WHEN 'wolverine' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'body');
+        mark := 'delete';
+        required := ARRAY['id', 'message_type', 'body'];
+    WHEN 'spring-modulith' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'eventtype');
+        payload := outbox.adoption_column("table", 'serializedevent');
+        occurred_at := outbox.adoption_column("table", 'publicationdate');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'completiondate');
+        -- a row for each listener of an event: those of others are none of our business
+        condition := outbox.adoption_column("table", 'listenerid') || ' LIKE ''org.springframework.modulith.events.support.%Externalizer.externalize(%''';
+        required := ARRAY['id', 'listener_id', 'event_type', 'serialized_event', 'completion_date'];
+    WHEN 'pg-transactional-outbox' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'createdat');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'processedat');
+        condition := outbox.adoption_column("table", 'abandonedat') || ' IS NULL';
+        required := ARRAY['aggregate_type', 'aggregate_id', 'message_type', 'payload', 'processed_at'];
+    ELSE
+        RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
+            HINT = 'Presets are debezium, ef-core, masstransit, wolverine, spring-modulith and pg-transactional-outbox; or map the columns yourself.';
+    END CASE;
+    IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
+        condition := concat_ws(' AND ', processed || ' IS NULL', condition);
+        mark := processed || ' = pg_catalog.clock_timestamp()';
+        sure := processed IS NOT NULL;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_preset(regclass, text) IS
+'what outbox.adopt() takes a preset''s columns for: expressions over a row; required: columns that such a table has';
+
+-- They run as their caller.
+INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);

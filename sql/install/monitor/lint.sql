@@ -1,0 +1,140 @@
+-- ------------------------------------------------------------------ lint
+
+-- The source of a function, one in SQL's own syntax included.
+CREATE FUNCTION outbox.lint_source(function oid)
+RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+AS $$SELECT CASE WHEN p.prosqlbody IS NULL THEN p.prosrc ELSE pg_get_functiondef(p.oid) END FROM pg_proc p WHERE p.oid = $1$$;
+COMMENT ON FUNCTION outbox.lint_source(oid) IS 'part of outbox.lint(): what a function does, in its language';
+
+-- Functions of users: not the system's, and no extension's.
+CREATE VIEW outbox.lint_functions AS
+SELECT p.oid, p.oid::regprocedure::text AS name,
+       pg_catalog.regexp_replace(pg_catalog.regexp_replace(outbox.lint_source(p.oid), E'--[^\\n]*', '', 'g'), E'/\\*.*?\\*/', '', 'g') AS source
+FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
+WHERE l.lanname NOT IN ('c', 'internal') AND p.prokind IN ('f', 'p')
+  AND p.pronamespace NOT IN ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)
+  AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e');
+COMMENT ON VIEW outbox.lint_functions IS 'part of outbox.lint(): functions of users, with their source without comments';
+
+-- What keeps a change from becoming an event.
+CREATE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
+    tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
+           'If a trigger is disabled or passes a change over, the change is committed without an event.',
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
+      AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
+    UNION ALL
+    SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',
+           'The row is then not written, and there is no event, without an error.',
+           'Raise an error in ' || f.name || ' instead, if the writer should know.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgtype & 3 = 3
+         JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
+    UNION ALL
+    SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
+           'What the table doesn''t see makes no event.', 'Use a trigger instead of the rule.', 'warning'
+    FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
+    UNION ALL
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'What it did for the row, it doesn''t do any more; events tell what is stored.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
+    UNION ALL
+    SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
+           'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
+           || 'server, go unnoticed.',
+           'Call outbox.' || r.kind || '() on the server that stores the rows, and here only for the local partitions.',
+           'warning'
+    FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+         JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
+    UNION ALL
+    SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
+           'The log of one server means nothing to another, which publishes nothing any more once rows of it come: see outbox.arm().',
+           'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
+    FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
+    UNION ALL
+    SELECT 'event trigger outbox_follow_ddl', 'is disabled', 'Captures don''t follow renamed columns, and TRUNCATE of new partitions goes unnoticed.',
+           'ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_ddl' AND e.evtenabled <> 'A'
+    UNION ALL
+    SELECT 'event trigger outbox_follow_triggers', 'is disabled', 'Conditions of new captures run with the rights of the writer.',
+           'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
+$$;
+COMMENT ON FUNCTION outbox.lint_tables() IS 'part of outbox.lint(): what keeps changes of captured tables from becoming events';
+
+-- Code that publishes past the outbox, or loses its errors.
+CREATE FUNCTION outbox.lint_code(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT f.name, 'publishes by ' || w.how, w.reason, 'Call outbox.enqueue(), or let outbox.capture() make the event.', w.severity
+    FROM outbox.lint_functions f JOIN (VALUES
+        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'Who doesn''t listen at that moment never gets it.', 'warning'),
+        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself: it stays when this transaction rolls back.', 'warning'),
+        ('HTTP', E'(\\mhttp(_get|_post|_put|_delete|_patch|_head)?\\s*\\()|(\\mnet\\.http_\\w+\\s*\\()|(\\murllib)|(\\mrequests\\.(get|post|put|patch|delete)\\s*\\()|(\\mLWP::)',
+         'The request isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
+        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
+        ('another broker''s functions', E'(\\mamqp\\.publish\\s*\\()|(\\mkafka\\w*\\.\\w*produce\\w*\\s*\\()|(\\mpublish_to_(kafka|rabbitmq)\\w*\\s*\\()',
+         'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
+        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once: it stays when this transaction rolls back.', 'warning')
+    ) w (how, pattern, reason, severity) ON f.source ~* w.pattern
+    UNION ALL
+    SELECT f.name, 'catches all errors around outbox.enqueue()', 'An event that is refused is lost, and the transaction goes on without it.',
+           'Let the error through, or catch only what you can deal with.', 'error'
+    FROM outbox.lint_functions f
+    WHERE f.source ~* E'\\moutbox\\.(enqueue\\w*\\s*\\(|events\\M)' AND f.source ~* E'\\mexception\\M.*\\mwhen\\s+others\\M'
+$$;
+COMMENT ON FUNCTION outbox.lint_code() IS 'part of outbox.lint(): functions that publish past the outbox, or lose its errors; by their text, so it may err';
+
+CREATE FUNCTION outbox.lint_periods(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT p.name, format('is only %s seconds', trim_scale(extract(epoch FROM p.period))),
+           'A number without a unit is in seconds. Nothing is kept for longer.', 'Give a unit, as in ' || p.example || '.',
+           'warning'
+    FROM (SELECT 'setting ' || s.name, s.setting::integer * interval '1 s', s.name || ' = ''30d'''
+          FROM pg_settings s WHERE s.name IN ('outbox.retention', 'outbox.dead_letter_retention')
+          UNION ALL
+          SELECT format('retention of inbox "%s"', c.consumer), c.retention,
+                 format('outbox.inbox_configure(%L, retention => ''30 days'')', c.consumer)
+          FROM outbox.inbox_consumer c
+          UNION ALL
+          SELECT 'keep of the bridge', b.keep, 'keep => ''3 days'' of outbox.bridge()' FROM outbox.bridge_source b
+    ) p (name, period, example)
+    WHERE p.period > '0' AND p.period < '1 min';
+END $$;
+COMMENT ON FUNCTION outbox.lint_periods() IS 'part of outbox.lint(): periods that are so short that a unit may be missing';
+
+CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log() UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()) f
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem
+$$;
+COMMENT ON FUNCTION outbox.lint() IS
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or info). A monitor may call it. It reports:
+
+- disabled or broken captures and guards, and unsuitable keys;
+- triggers and rules that suppress changes;
+- functions that publish directly, or that enqueue and catch all errors;
+- publications, triggers and row-level security on the extension''s tables;
+- periods of retention below a minute, which may lack a unit;
+- unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
+
+It judges functions by their text, so it can be wrong';
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');

@@ -1,0 +1,94 @@
+-- ---------------------------------------------------------------- status
+-- Everything here reads shared memory only. Members of pg_monitor may see all of it. Health is in a part of its own.
+
+CREATE FUNCTION outbox.status(
+    OUT database name, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT stream text,
+    OUT backlog bigint, OUT oldest_pending_age interval, OUT in_flight bigint, OUT published bigint, OUT last_error text,
+    OUT relay integer, OUT slots integer)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_status';
+COMMENT ON FUNCTION outbox.status() IS
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
+
+- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
+- `published` counts events since the server started.
+- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+
+CREATE FUNCTION outbox.relay_counters(
+    OUT relay integer, OUT pid integer, OUT late_since timestamptz, OUT published bigint, OUT bytes bigint, OUT failed bigint,
+    OUT dead_letters bigint, OUT settles bigint, OUT batches bigint, OUT connects bigint, OUT last_published timestamptz)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_relay_counters';
+COMMENT ON FUNCTION outbox.relay_counters() IS 'what outbox.stat_relays shows';
+
+CREATE FUNCTION outbox.group_counters(
+    kind "char", OUT name text, OUT published bigint, OUT bytes bigint, OUT failed bigint, OUT dead_letters bigint,
+    OUT last_published timestamptz)
+RETURNS SETOF record LANGUAGE c VOLATILE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_group_counters';
+COMMENT ON FUNCTION outbox.group_counters("char") IS 'what outbox.stat_streams (kind s) and outbox.stat_aggregate_types (kind t) show';
+
+CREATE FUNCTION outbox.code_counters(
+    OUT class text, OUT source text, OUT code integer, OUT count bigint, OUT last_at timestamptz, OUT last_error text)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_code_counters';
+COMMENT ON FUNCTION outbox.code_counters() IS 'what outbox.stat_errors shows';
+
+CREATE FUNCTION outbox.latency_figures(
+    OUT stage text, OUT samples bigint, OUT mean_ms double precision, OUT p50_ms double precision, OUT p95_ms double precision,
+    OUT p99_ms double precision, OUT max_ms double precision)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_latency_figures';
+COMMENT ON FUNCTION outbox.latency_figures() IS 'what outbox.latency shows';
+
+CREATE FUNCTION outbox.latency_buckets(
+    OUT stage text, OUT le double precision[], OUT bucket bigint[], OUT sum double precision, OUT count bigint)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_latency_buckets';
+COMMENT ON FUNCTION outbox.latency_buckets() IS
+'latencies as cumulative histograms for metrics: bucket[i] samples took less than le[i] seconds; sum in seconds';
+
+CREATE FUNCTION outbox.minute_counts(OUT minute timestamptz, OUT enqueued bigint, OUT published bigint, OUT failed bigint)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_minute_counts';
+COMMENT ON FUNCTION outbox.minute_counts() IS 'what outbox.throughput shows';
+
+CREATE FUNCTION outbox.stats_reset_at() RETURNS timestamptz LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stats_reset_at';
+COMMENT ON FUNCTION outbox.stats_reset_at() IS 'when outbox.reset_stats() was called last in this database; NULL: not since the server started';
+
+CREATE FUNCTION outbox.reset_stats() RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_reset_stats';
+COMMENT ON FUNCTION outbox.reset_stats() IS
+'sets this database''s counters, latencies and throughput to zero. It does not affect outbox.status() or outbox.error_counts()';
+
+CREATE VIEW outbox.stat_relays AS
+SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, c.settles, c.batches, c.connects, c.last_published,
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
+FROM outbox.relay_counters() c
+LEFT JOIN outbox.status() s ON s.database = pg_catalog.current_database() AND s.relay = c.relay;
+COMMENT ON VIEW outbox.stat_relays IS 'counters for each relay of this database';
+
+CREATE VIEW outbox.stat_streams AS
+SELECT g.name AS stream, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
+FROM outbox.group_counters('s') g;
+COMMENT ON VIEW outbox.stat_streams IS 'counters for each stream. Events that outside relays published are not counted';
+
+CREATE VIEW outbox.stat_aggregate_types AS
+SELECT g.name AS aggregate_type, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
+FROM outbox.group_counters('t') g;
+COMMENT ON VIEW outbox.stat_aggregate_types IS
+'counters for each aggregate type. The first 126 types get a row each, and the rest share the row "(others)". Names are cut to 127 bytes';
+
+CREATE VIEW outbox.stat_errors AS
+SELECT c.class, c.source, c.code, c.count, c.last_at, c.last_error,
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
+FROM outbox.code_counters() c;
+COMMENT ON VIEW outbox.stat_errors IS
+'failed attempts since stats_reset, by class, source and code. The class duplicate counts events that the stream dropped the first time they were sent';
+
+CREATE VIEW outbox.latency AS SELECT * FROM outbox.latency_figures();
+COMMENT ON VIEW outbox.latency IS
+'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles may be an eighth too high';
+
+CREATE VIEW outbox.throughput AS SELECT * FROM outbox.minute_counts();
+COMMENT ON VIEW outbox.throughput IS 'one row for each minute of the last six hours. The last row is for the current minute';
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
+    unnest('{status, relay_counters, group_counters, code_counters, latency_figures, latency_buckets,
+             minute_counts, stats_reset_at}'::name[]);
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{stat_relays, stat_streams, stat_aggregate_types, stat_errors, latency, throughput}'::name[]);
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');

@@ -1,0 +1,53 @@
+-- ----------------------------------------------------------------- pauses
+
+CREATE TABLE outbox.pauses (
+    aggregate_type text,
+    subject        text,
+    reason         text,
+    paused_by      name        NOT NULL DEFAULT session_user,
+    paused_at      timestamptz NOT NULL DEFAULT clock_timestamp()
+);
+CREATE UNIQUE INDEX pauses_of ON outbox.pauses ((aggregate_type IS NULL), coalesce(aggregate_type, ''), (subject IS NULL), coalesce(subject, ''));
+-- There is no key to tell rows by in a publication of all tables.
+ALTER TABLE outbox.pauses REPLICA IDENTITY FULL;
+COMMENT ON TABLE outbox.pauses IS
+'the pauses that outbox.pause() has created. A row without an aggregate type and a subject pauses the whole database';
+SELECT pg_catalog.pg_extension_config_dump('outbox.pauses', '');
+
+CREATE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+        OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
+            DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
+    END IF;
+    PERFORM outbox.check_filter(subject);
+    INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
+    ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.pause IS
+'stops publishing for an aggregate type, for a subject filter, or without either for the whole database. Enqueueing continues. Returns false if that pause already exists';
+
+CREATE FUNCTION outbox.resume(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    DELETE FROM outbox.pauses p
+    WHERE p.aggregate_type IS NOT DISTINCT FROM aggregate_type AND p.subject IS NOT DISTINCT FROM subject;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.resume IS 'ends the pause that has the same aggregate type and subject filter. Returns false if there is none';
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);

@@ -1,0 +1,133 @@
+-- ------------------------------------------------------------ replay jobs
+
+-- Not part of a dump: a copy of the database must not replay anything.
+CREATE TABLE outbox.replay_job (
+    batch_id         uuid        PRIMARY KEY DEFAULT pg_catalog.gen_random_uuid(),
+    requested_by     name        NOT NULL DEFAULT session_user,
+    requested_at     timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    source           text        NOT NULL CHECK (source IN ('log', 'query', 'archive', 'clickhouse', 'verify')),
+    source_text      text,                          -- the query, the directory, the URL
+    subject          text,
+    event_type       text,
+    aggregate_type   text,
+    aggregate_id     text,
+    from_time        timestamptz NOT NULL,
+    to_time          timestamptz NOT NULL,
+    from_position    bigint      NOT NULL,
+    to_position      bigint      NOT NULL,
+    target_url       text,
+    target_stream    text,
+    target_prefix    text,
+    rate             integer,
+    state            text        NOT NULL DEFAULT 'queued' CHECK (state IN ('queued', 'running', 'done', 'stopped', 'cancelled')),
+    total            bigint,
+    done             bigint      NOT NULL DEFAULT 0,
+    run_done         bigint      NOT NULL DEFAULT 0, -- done when the current run began
+    repeated         bigint      NOT NULL DEFAULT 0,
+    ahead            bigint      NOT NULL DEFAULT 0, -- stored, but behind position_reached: the next run repeats them
+    runs             integer     NOT NULL DEFAULT 0,
+    position_reached bigint      NOT NULL DEFAULT 0,
+    time_reached     timestamptz,
+    last_error       text,
+    started_at       timestamptz,                   -- the current run
+    updated_at       timestamptz,
+    finished_at      timestamptz,
+    has_start        boolean     NOT NULL DEFAULT false, -- from_position or from_time was given
+    ranges           bigint[]                       -- the generations that the log had when the replay was asked for
+);
+COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
+
+CREATE FUNCTION outbox.tell_replayers() RETURNS void LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_tell_replayers';
+COMMENT ON FUNCTION outbox.tell_replayers() IS 'when the transaction commits, replays that were asked for begin, and running ones look whether they are cancelled';
+
+CREATE FUNCTION outbox.replay_cancel(batch_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE outbox.replay_job j SET state = 'cancelled', finished_at = clock_timestamp()
+    WHERE j.batch_id = batch_id AND j.state IN ('queued', 'running', 'stopped');
+    IF NOT FOUND THEN
+        PERFORM outbox.require_replay(batch_id);
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_replayers();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.replay_cancel(uuid) IS
+'cancels a replay, and returns false if it has already ended. Events that were sent are not recalled. outbox.replay_resume() can continue the replay';
+
+CREATE FUNCTION outbox.require_replay(batch_id uuid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id) THEN
+        RAISE undefined_object USING MESSAGE = format('there is no replay %s', batch_id), HINT = 'See outbox.replays.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.require_replay(uuid) IS 'an error if there is no such replay';
+
+CREATE FUNCTION outbox.replay_resume(batch_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    PERFORM outbox.require_armed();
+    IF EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id AND j.source = 'verify') THEN
+        RAISE NOTICE USING MESSAGE = 'a verify cannot be resumed',
+            DETAIL = 'What it has found may no longer be true.', HINT = 'Call outbox.verify() again.';
+        RETURN false;
+    END IF;
+    UPDATE outbox.replay_job j SET state = 'queued', finished_at = NULL
+    WHERE j.batch_id = batch_id AND j.state IN ('stopped', 'cancelled') RETURNING j.* INTO job;
+    IF NOT FOUND THEN
+        PERFORM outbox.require_replay(batch_id);
+        RETURN false;
+    END IF;
+    RAISE NOTICE USING MESSAGE = format('the replay goes on behind position %s', job.position_reached),
+        DETAIL = format('%s events behind it are stored already and are sent again, under the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
+    PERFORM outbox.tell_replayers();
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.replay_resume(uuid) IS
+'continues a stopped or cancelled replay after the position that it has reached. A few events may be sent twice, which outbox.replays counts as repeated.
+Returns false if the job is running, is done, or belongs to outbox.verify()';
+
+-- An error of a source that only superusers can give may quote its data. The worker puts the SQLSTATE before it.
+CREATE FUNCTION outbox.without_source_text(error text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+RETURN pg_catalog.regexp_replace(error, '^(SQLSTATE [0-9A-Za-z]+): .*',
+                                 E'\\1; a superuser sees the text in outbox.replays');
+COMMENT ON FUNCTION outbox.without_source_text(text) IS 'a replay''s error as monitors see it';
+
+-- source_text: for superusers, who alone can give one. A URL's password begins at "//" and ends at its last "@".
+CREATE VIEW outbox.replays AS
+SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
+            THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
+       j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
+       nullif(j.from_time, '-infinity') AS from_time, nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
+       pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
+       coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
+       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
+            ELSE outbox.without_source_text(j.last_error) END AS last_error,
+       j.started_at, j.updated_at, j.finished_at
+FROM outbox.replay_job j;
+COMMENT ON VIEW outbox.replays IS 'all replays, with their source, filters, target and progress';
+
+CREATE VIEW outbox.replay_progress AS
+SELECT p.batch_id, p.state, p.done, p.total, p.rate,
+       CASE WHEN p.state IN ('queued', 'running') AND p.rate > 0
+            THEN pg_catalog.make_interval(secs => greatest(p.total - p.done, 0)::double precision / p.rate) END AS eta,
+       p.position_reached, p.time_reached, p.repeated,
+       (SELECT r.last_error FROM outbox.replays r WHERE r.batch_id = p.batch_id) AS last_error, p.updated_at
+FROM (SELECT j.batch_id, j.state, j.done, j.total, j.position_reached, j.time_reached, j.repeated, j.updated_at,
+             pg_catalog.round((j.done - j.run_done) / nullif(extract(epoch FROM coalesce(j.finished_at, j.updated_at) - j.started_at), 0), 1) AS speed
+      FROM outbox.replay_job j) q,
+     LATERAL (SELECT q.batch_id, q.state, q.done, q.total, q.speed AS rate, q.position_reached, q.time_reached, q.repeated, q.updated_at) p;
+COMMENT ON VIEW outbox.replay_progress IS 'the progress of each replay';
+
+INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
+INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{replay_job, tell_replayers, require_replay}'::name[]);

@@ -1,0 +1,276 @@
+-- ---------------------------------------------------------------- replay
+
+CREATE FUNCTION outbox.subject_matches(pattern text, subject text)
+RETURNS boolean LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_subject_matches';
+COMMENT ON FUNCTION outbox.subject_matches(text, text) IS 'whether a NATS subject matches a pattern: "*" stands for one token, ">" as the last one for one or more';
+
+CREATE FUNCTION outbox.subject_of(aggregate_type text, aggregate_id text, event_type text, subject text DEFAULT NULL)
+RETURNS text LANGUAGE c STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_subject_of';
+COMMENT ON FUNCTION outbox.subject_of IS 'where an event is published: its own subject, or that of its route, or that of outbox.subject_template';
+
+-- The events of a replay as a query, in which position is a column; for sources that SQL can read.
+CREATE FUNCTION outbox.replay_query(job outbox.replay_job) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    statement text;
+BEGIN
+    IF job.source = 'log' THEN
+        -- Scalar sub-selects: by index, whatever statistics say.
+        statement := 'SELECT l.* FROM outbox.log l
+            WHERE coalesce((SELECT d.state = ''d'' FROM outbox.delivery d WHERE d.position = l.position), outbox.settled_at(l.position) IS NOT NULL)
+              AND l.refusal IS NULL';
+        IF job.aggregate_id IS NOT NULL THEN
+            statement := statement || format(' AND l.agg_key = ANY (%L)', outbox.aggregate_keys(job.aggregate_type, job.aggregate_id, job.from_position));
+        END IF;
+    ELSE
+        statement := format(E'SELECT l.* FROM (%s\n) l WHERE true', job.source_text);
+    END IF;
+    -- Unless positions were asked for, a row of a query that has no valid one is an error and must not be passed over.
+    IF job.source = 'log' OR job.from_position <> 1 OR job.to_position < 9223372036854775807 THEN
+        statement := statement || format(' AND l.position BETWEEN %s AND %s', job.from_position, job.to_position);
+    END IF;
+    IF job.from_time > '-infinity' OR job.to_time < 'infinity' THEN
+        statement := statement || format(' AND l.created_at BETWEEN %L AND %L', job.from_time, job.to_time);
+    END IF;
+    IF job.event_type IS NOT NULL THEN
+        statement := statement || format(' AND l.event_type = %L', job.event_type);
+    END IF;
+    IF job.aggregate_type IS NOT NULL THEN
+        statement := statement || format(' AND l.aggregate_type = %L', job.aggregate_type);
+    END IF;
+    IF job.aggregate_id IS NOT NULL THEN
+        statement := statement || format(' AND l.aggregate_id = %L', job.aggregate_id);
+    END IF;
+    IF job.subject IS NOT NULL THEN
+        statement := statement || format(' AND outbox.subject_matches(%L, outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject))', job.subject);
+    END IF;
+    RETURN statement;
+END $$;
+COMMENT ON FUNCTION outbox.replay_query(outbox.replay_job) IS 'the events of a replay from the log or from a query, as SQL';
+
+CREATE FUNCTION outbox.replay_survey(
+    job outbox.replay_job,
+    OUT event_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_replay_survey';
+COMMENT ON FUNCTION outbox.replay_survey(outbox.replay_job) IS
+'what a replay would send: one row for each event type, and first one for all of them (event_type null)';
+
+CREATE FUNCTION outbox.check_replay(job outbox.replay_job, caller oid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given text;
+BEGIN
+    FOREACH given IN ARRAY ARRAY[job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.target_url, job.target_stream, job.target_prefix, job.source_text] LOOP
+        IF given = '' THEN
+            RAISE invalid_parameter_value USING MESSAGE = 'an argument of a replay must not be empty',
+                HINT = 'Leave it out, or give null.';
+        END IF;
+    END LOOP;
+    IF job.from_time > job.to_time THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the time range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_time, job.to_time);
+    END IF;
+    IF job.from_position > job.to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the position range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_position, job.to_position);
+    END IF;
+    IF job.aggregate_id IS NOT NULL AND job.aggregate_type IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
+            DETAIL = 'Ids are unique within a type only.';
+    END IF;
+    IF job.subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND job.subject <> '>' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', job.subject),
+            DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
+    END IF;
+    IF job.target_prefix !~ E'^[^\\s.*>$]+(\\.[^\\s.*>]+)*$' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('target_prefix "%s" is not the beginning of a subject', job.target_prefix),
+            DETAIL = 'It consists of tokens without blanks and wildcards, with dots between them and none at the end.';
+    END IF;
+    IF job.target_stream !~ '^[!-~]{1,255}$' OR job.target_stream ~ E'[.*>/\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', job.target_stream);
+    END IF;
+    IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
+    END IF;
+    IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',
+            HINT = 'Example: https://clickhouse.example.com:8443/database/table';
+    END IF;
+    IF job.rate < 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message in a second', HINT = 'Leave it out for no limit.';
+    END IF;
+    -- What reads files, calls other servers or runs SQL does so with the server's rights.
+    IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_replay(outbox.replay_job, oid) IS 'an error if the arguments of outbox.replay() make no sense, or are not for the caller';
+
+CREATE FUNCTION outbox.is_nats_url(list text)
+RETURNS boolean LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_is_nats_url';
+COMMENT ON FUNCTION outbox.is_nats_url(text) IS 'whether a text may be a value of outbox.nats_url';
+
+CREATE FUNCTION outbox.is_clickhouse_url(url text)
+RETURNS boolean LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_is_clickhouse_url';
+COMMENT ON FUNCTION outbox.is_clickhouse_url(text) IS 'whether a text may be a value of outbox.archive_url';
+
+-- The part of the log in which events of a time range are, so that nothing else is read.
+CREATE FUNCTION outbox.positions_between(INOUT from_position bigint, INOUT to_position bigint, from_time timestamptz, to_time timestamptz)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    lo bigint;
+    hi bigint;
+BEGIN
+    -- Numbers that are drawn and not visible yet are no part of it.
+    SELECT least(to_position, max(l.position)) INTO to_position FROM outbox.log l;
+    IF from_time > '-infinity' OR to_time < 'infinity' THEN
+        SELECT min(p), max(p) INTO lo, hi
+        FROM (SELECT l.position AS p FROM outbox.log l WHERE l.created_at BETWEEN from_time AND to_time OFFSET 0) found;
+        from_position := greatest(from_position, lo);
+        to_position := least(to_position, hi);
+        IF lo IS NULL THEN
+            to_position := from_position - 1;
+        END IF;
+    END IF;
+    to_position := coalesce(to_position, from_position - 1);
+END $$;
+COMMENT ON FUNCTION outbox.positions_between IS 'narrows a range of positions to where the log has events of a time range';
+
+-- The bounds of a range include events that were carried over, so it is also checked that some position between them is gone.
+CREATE FUNCTION outbox.removed_between(from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, ranges bigint[] DEFAULT NULL)
+RETURNS text LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    lo bigint;
+    hi bigint;
+BEGIN
+    SELECT min(greatest(p.first_position, from_position)), max(least(p.last_position, to_position)) INTO lo, hi
+    FROM outbox.purges p
+    WHERE p.events > 0 AND from_position <= to_position AND p.last_position >= from_position AND p.first_position <= to_position
+      AND coalesce(p.newest, p.at) >= from_time AND p.oldest <= to_time
+      AND (ranges IS NULL OR p.generation = ANY (ranges) OR p.generation > (SELECT max(g) FROM unnest(ranges) g));
+    IF lo IS NULL OR (SELECT count(*) FROM outbox.log l WHERE l.position BETWEEN lo AND hi) > hi - lo THEN
+        RETURN NULL;
+    END IF;
+    RETURN format('retention has removed events between positions %s and %s', lo, hi);
+END $$;
+COMMENT ON FUNCTION outbox.removed_between IS
+'says which events of these positions and times retention may have removed, or returns null if none; with ranges, only removals of these and later ranges count';
+
+CREATE FUNCTION outbox.report_removed(job outbox.replay_job, dry_run boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    removed text := outbox.removed_between(job.from_position, job.to_position, job.from_time, job.to_time);
+    remedy constant text := 'Have a superuser replay those from the archive, and give a from_position after them.';
+BEGIN
+    IF removed IS NULL THEN
+        RETURN;
+    ELSIF NOT job.has_start THEN
+        RAISE NOTICE USING MESSAGE = removed, DETAIL = 'The replay covers what the log still has.';
+    ELSIF dry_run THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'The replay would be incomplete, and would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = removed, DETAIL = 'The replay would be incomplete.', HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_removed IS 'refuses a replay of the log that starts among removed events; a dry run, and a replay without a start, are only told';
+
+CREATE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    END IF;
+    IF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
+COMMENT ON FUNCTION outbox.replay_for IS 'what outbox.replay() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.replay(
+    subject text DEFAULT NULL, event_type text DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL,
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    target_stream text DEFAULT NULL, target_prefix text DEFAULT NULL, target_url text DEFAULT NULL, rate integer DEFAULT NULL,
+    query text DEFAULT NULL, archive text DEFAULT NULL, clickhouse text DEFAULT NULL, dry_run boolean DEFAULT NULL,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.replay IS
+'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
+With `dry_run => true`, the call only counts, and returns one row for the total and one for each event type.
+It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md.
+
+- `target_url` does not use the configured login, domain, API prefix or outbox.tls_handshake_first.
+- `query` runs in UTC, and again after each interruption. Qualify its names with their schemas. It must return a unique
+  positive `position`, `event_id`, `aggregate_type`, `aggregate_id` and `event_type`. It must also return one of
+  `payload`, `payload_text` and `payload_bytes`, and `occurred_at` or `created_at`. It may add `subject`, `headers`,
+  `content_type`, `dataschema`, `aggregate_version` and `payload_kind`.
+
+An archive is refused as the work of two servers if its files have unrelated `id_keys`. It is also refused if their
+ranges overlap, and events after a jump of the positions are over ten minutes older than those before it.
+
+Only the database that wrote an archive can notice that its newest file or some ClickHouse rows are missing, and only
+if the call names the same directory or URL. After a failover, the command outbox-replay can also overlook a missing
+file if the former primary has archived a range with the same number.
+
+Jobs are not dumped. A superuser may delete finished jobs from the table outbox.replay_job';
+
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{subject_matches, subject_of, replay_query, replay_survey, check_replay, is_nats_url,
+             is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);

@@ -1,0 +1,101 @@
+-- -------------------------------------------------------- removing ranges
+
+-- What retention has removed: one row for each range.
+CREATE TABLE outbox.purges (
+    at             timestamptz NOT NULL DEFAULT clock_timestamp(),
+    run            bigint      NOT NULL,          -- the same for all ranges that went together
+    child          smallint    NOT NULL,
+    generation     bigint      NOT NULL,
+    first_position bigint,
+    last_position  bigint,
+    events         bigint      NOT NULL,          -- removed
+    bytes          bigint      NOT NULL,
+    carried_over   bigint      NOT NULL,          -- events that were kept, in the current child
+    oldest         timestamptz,                   -- when the first event was enqueued
+    newest         timestamptz                    -- when the last one was published
+);
+CREATE INDEX purges_generation ON outbox.purges (generation);
+COMMENT ON TABLE outbox.purges IS 'one row for each range that retention or outbox.purge() has removed';
+SELECT pg_catalog.pg_extension_config_dump('outbox.purges', '');
+
+CREATE FUNCTION outbox.run_cleaner(before timestamptz) RETURNS bigint
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_run_cleaner';
+COMMENT ON FUNCTION outbox.run_cleaner(timestamptz) IS 'starts the cleaner and waits for its end; outbox.purge() calls it';
+
+CREATE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so it must be said what to remove',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 10000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
+END $$;
+COMMENT ON FUNCTION outbox.purge IS
+'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
+It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing.
+
+- It needs READ COMMITTED and a background worker, and a rollback does not undo it. If no worker is free within 5 seconds, it fails with SQLSTATE 53000.
+- If its worker fails, it raises the worker''s error. Ranges that were removed before are in outbox.purges.
+- It fails with SQLSTATE 55P03 if the worker waits a second for a lock, such as one of the calling transaction.
+- It waits up to a second for a range that another session is reading, and then keeps that range.
+- It returns when the disk space has been freed. If it is cancelled, the space of ranges that are already removed is freed at once.
+- `before` counts back from the clock as it is set now, so `now() - interval ''1 day''` means one day ago even if the clock is wrong';
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
+INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
