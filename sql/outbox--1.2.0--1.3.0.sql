@@ -71,25 +71,41 @@ ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 SELECT pg_catalog.set_config('outbox_update.functions', pg_catalog.array_agg(oid)::text, true)
 FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace;
 
--- ---- sql/update/column_comments.sql
+-- ---- sql/install/access/privileges.sql
 
--- A column may have a new comment, and columns.sql describes only those that have none.
-DO $$
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'privileges');
+
+-- ---- sql/install/fixed_settings.sql
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'fixed_settings', NULL, '1.1.0');
+
+-- ---- sql/install/helpers.sql
+
+-- --------------------------------------------------- helpers of the parts
+-- They exist only while the script runs: drop_helpers.sql removes them. An update makes each CALL again.
+-- The update runs this part again.
+
+-- For a function that writes values as text, counts in days, or takes expressions of its caller. Others are spared
+-- the cost.
+CREATE PROCEDURE outbox.fix_settings(function regproc) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    EXECUTE format('ALTER FUNCTION %s %s', function::regprocedure, outbox.fixed_settings());
+END $$;
+
+-- Gives columns the comments of their namesakes in another relation. A later COMMENT ON COLUMN replaces one.
+CREATE PROCEDURE outbox.copy_comments(source regclass, target regclass)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     c record;
 BEGIN
     FOR c IN
-        SELECT k.relname, a.attname
-        FROM pg_catalog.pg_class k JOIN pg_catalog.pg_attribute a ON a.attrelid = k.oid AND a.attnum > 0
-        WHERE k.relnamespace = 'outbox'::pg_catalog.regnamespace AND pg_catalog.col_description(k.oid, a.attnum) IS NOT NULL
+        SELECT attname, col_description(source, s.attnum) AS comment
+        FROM pg_attribute s JOIN pg_attribute t USING (attname)
+        WHERE s.attrelid = source AND t.attrelid = target AND s.attnum > 0
     LOOP
-        EXECUTE pg_catalog.format('COMMENT ON COLUMN outbox.%I.%I IS NULL', c.relname, c.attname);
+        EXECUTE format('COMMENT ON COLUMN %s.%I IS %L', target, c.attname, c.comment);
     END LOOP;
 END $$;
-
--- ---- sql/install/access/privileges.sql
-
-INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'privileges');
 
 -- ---- sql/install/access/own_rows.sql
 
@@ -114,6 +130,7 @@ UPDATE outbox.identity SET version = '1.3.0' WHERE version = '1.2.0';
 
 -- ---- sql/install/log/identity.sql
 
+CALL outbox.fix_settings('outbox.not_armed_because');
 CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     reason text;
@@ -191,6 +208,33 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'public', 
 
 -- ---- sql/install/log/events.sql
 
+COMMENT ON COLUMN outbox.events.position IS
+'the event''s number in the log, sent as ce-sequence; it rises within an aggregate';
+COMMENT ON COLUMN outbox.events.event_id IS 'the event''s id, sent as ce-id and Nats-Msg-Id';
+COMMENT ON COLUMN outbox.events.aggregate_type IS 'the type of the aggregate';
+COMMENT ON COLUMN outbox.events.aggregate_id IS 'the id of the aggregate';
+COMMENT ON COLUMN outbox.events.event_type IS 'the type of the event, sent as ce-type';
+COMMENT ON COLUMN outbox.events.subject IS 'the subject that was given at enqueue; null if a template supplies it';
+COMMENT ON COLUMN outbox.events.payload IS 'the payload if it is jsonb, otherwise null';
+COMMENT ON COLUMN outbox.events.payload_text IS 'the payload if it is text, otherwise null';
+COMMENT ON COLUMN outbox.events.payload_bytes IS 'the payload if it is bytea, otherwise null';
+COMMENT ON COLUMN outbox.events.headers IS 'the event''s own headers as an object of strings, or null';
+COMMENT ON COLUMN outbox.events.occurred_at IS
+'when the event happened, sent as ce-time; by default when it was enqueued';
+COMMENT ON COLUMN outbox.events.created_at IS 'when the event was enqueued';
+COMMENT ON COLUMN outbox.events.priority IS '-100 to 100; one step is worth one second of waiting';
+COMMENT ON COLUMN outbox.events.not_before IS 'the earliest time at which the event is published';
+COMMENT ON COLUMN outbox.events.content_type IS
+'the payload''s media type; null means application/json, or application/octet-stream for bytea';
+COMMENT ON COLUMN outbox.events.dataschema IS 'the URI of the payload''s schema';
+COMMENT ON COLUMN outbox.events.aggregate_version IS 'the aggregate''s version, if the producer gave one';
+COMMENT ON COLUMN outbox.events.publish_state IS
+'pending, processing (sent to NATS), published, or failed (a dead letter, or discarded)';
+COMMENT ON COLUMN outbox.events.published_at IS 'when the acknowledgement was recorded';
+COMMENT ON COLUMN outbox.events.attempts IS 'how often the event itself was refused, plus one if it was published';
+COMMENT ON COLUMN outbox.events.next_attempt_at IS 'the earliest time at which a failed event is tried again';
+COMMENT ON COLUMN outbox.events.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.events.agg_key IS 'the key of the index on aggregates; outbox.history() uses it';
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
@@ -246,6 +290,7 @@ END $$;
 
 -- ---- sql/install/enqueue/insert.sql
 
+CALL outbox.copy_comments('outbox.events', 'outbox.inserted_events');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);
 
@@ -255,6 +300,7 @@ INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_co
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CALL outbox.fix_settings('outbox.adoption_marking');
 CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -328,6 +374,7 @@ $mark$, "table", marking,
     EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
     EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
 END $$;
+CALL outbox.fix_settings('outbox.adoption_install');
 CREATE OR REPLACE FUNCTION outbox.adopt(
     "table" regclass, preset text DEFAULT NULL,
     aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
@@ -433,6 +480,7 @@ BEGIN
                floor(extract(epoch FROM clock_timestamp())), taken));
     RETURN taken;
 END $$;
+CALL outbox.fix_settings('outbox.adopt');
 CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -453,6 +501,14 @@ BEGIN
         EXECUTE format('DROP FUNCTION %s', function_name);
     END IF;
 END $$;
+CALL outbox.fix_settings('outbox.unadopt');
+COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
+COMMENT ON COLUMN outbox.adoptions.preset IS 'the preset that it was adopted with';
+COMMENT ON COLUMN outbox.adoptions.since IS 'when it was adopted';
+COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that were enqueued then';
+COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
+COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
+COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
@@ -465,6 +521,43 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
 
 -- ---- sql/install/monitor/status.sql
 
+COMMENT ON COLUMN outbox.stat_relays.relay IS 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it';
+COMMENT ON COLUMN outbox.stat_relays.pid IS 'the worker''s process id; null if it is not running';
+COMMENT ON COLUMN outbox.stat_relays.state IS 'as in outbox.status()';
+COMMENT ON COLUMN outbox.stat_relays.published IS 'events acknowledged';
+COMMENT ON COLUMN outbox.stat_relays.bytes IS 'payload bytes published';
+COMMENT ON COLUMN outbox.stat_relays.failed IS 'attempts that failed';
+COMMENT ON COLUMN outbox.stat_relays.dead_letters IS 'events that became dead letters';
+COMMENT ON COLUMN outbox.stat_relays.settles IS 'transactions that recorded outcomes';
+COMMENT ON COLUMN outbox.stat_relays.batches IS 'atomic batches';
+COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
+COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
+COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
+CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_streams');
+COMMENT ON COLUMN outbox.stat_streams.stream IS 'the JetStream stream';
+CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_aggregate_types');
+COMMENT ON COLUMN outbox.stat_aggregate_types.aggregate_type IS 'the aggregate type, or "(others)"';
+COMMENT ON COLUMN outbox.stat_errors.class IS 'the class of the error; see docs/delivery.md';
+COMMENT ON COLUMN outbox.stat_errors.source IS
+'who reported the error: JetStream, NATS server, NATS client or outbox relay';
+COMMENT ON COLUMN outbox.stat_errors.code IS 'the error code of JetStream, or 0 if the error has none';
+COMMENT ON COLUMN outbox.stat_errors.count IS 'how often the error occurred';
+COMMENT ON COLUMN outbox.stat_errors.last_at IS 'when it last occurred';
+COMMENT ON COLUMN outbox.stat_errors.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
+COMMENT ON COLUMN outbox.latency.stage IS
+'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
+'is recorded)';
+COMMENT ON COLUMN outbox.latency.samples IS 'the number of measurements';
+COMMENT ON COLUMN outbox.latency.mean_ms IS 'the mean, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p50_ms IS 'the median, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p95_ms IS 'the 95th percentile, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p99_ms IS 'the 99th percentile, in milliseconds';
+COMMENT ON COLUMN outbox.latency.max_ms IS 'the maximum, in milliseconds';
+COMMENT ON COLUMN outbox.throughput.minute IS 'the start of the minute';
+COMMENT ON COLUMN outbox.throughput.enqueued IS 'events committed, without those of prepared transactions';
+COMMENT ON COLUMN outbox.throughput.published IS 'events acknowledged';
+COMMENT ON COLUMN outbox.throughput.failed IS 'attempts that failed';
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
     unnest('{status, relay_counters, group_counters, code_counters, latency_figures, latency_buckets,
              minute_counts, stats_reset_at}'::name[]);
@@ -478,9 +571,28 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 
 -- ---- sql/install/relay/dead_letters.sql
 
+CALL outbox.copy_comments('outbox.events', 'outbox.dead_letters');
+COMMENT ON COLUMN outbox.dead_letters.error_code IS 'the error code of JetStream, or 0 if the error has none';
+COMMENT ON COLUMN outbox.dead_letters.failed_at IS 'when the event became a dead letter';
+COMMENT ON COLUMN outbox.dead_letters.state IS
+'the effect on the aggregate''s later events: skipped (they go on), blocks its aggregate (they wait), or parked '
+'(they become dead letters too)';
+COMMENT ON COLUMN outbox.dead_letters.agg_hash IS 'the hash by which relays identify the aggregate';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
 'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+CALL outbox.copy_comments('outbox.dead_letters', 'outbox.discarded_events');
+COMMENT ON COLUMN outbox.discarded_events.discarded_at IS 'when the event was discarded';
+COMMENT ON COLUMN outbox.discarded_events.discarded_by IS 'the session user who discarded it';
+COMMENT ON COLUMN outbox.discarded_events.discard_reason IS 'the reason that was given';
 COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+CALL outbox.copy_comments('outbox.events', 'outbox.blocked_aggregates');
+COMMENT ON COLUMN outbox.blocked_aggregates.head_position IS 'the position of the event that the aggregate waits for';
+COMMENT ON COLUMN outbox.blocked_aggregates.head_event_id IS 'the id of that event';
+COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
+'retrying, which ends by itself; or blocked or parked, which need an operator';
+COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
+COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
+COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -497,11 +609,32 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
 
+COMMENT ON COLUMN outbox.pauses.aggregate_type IS 'the paused aggregate type; null for all types';
+COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; null for all subjects';
+COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
+COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
+COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
 
 -- ---- sql/install/relay/routes.sql
 
+COMMENT ON COLUMN outbox.route_partitions.aggregate_type IS 'the type of the aggregate';
+COMMENT ON COLUMN outbox.route_partitions.partition IS 'the partition''s number, from 0';
+COMMENT ON COLUMN outbox.route_partitions.partitions IS 'the number of partitions of the route';
+COMMENT ON COLUMN outbox.route_partitions.stream IS 'the stream of this partition';
+COMMENT ON COLUMN outbox.route_partitions.subject_template IS 'the template, with the number in place of {partition}';
+COMMENT ON COLUMN outbox.route_partitions.subjects IS 'the subjects that the stream takes if the relay creates it';
+COMMENT ON COLUMN outbox.route_partitions.stream_config IS 'the stream_config of any route to this stream that has one';
+COMMENT ON COLUMN outbox.routes.aggregate_type IS 'the type whose events take this route';
+COMMENT ON COLUMN outbox.routes.stream IS 'as given to outbox.route()';
+COMMENT ON COLUMN outbox.routes.subject_template IS 'subject of the events that were enqueued without one';
+COMMENT ON COLUMN outbox.routes.partitions IS 'over how many streams the aggregates are spread';
+COMMENT ON COLUMN outbox.routes.streams IS 'the names of those streams';
+COMMENT ON COLUMN outbox.routes.stream_config IS
+'fields that replace those of outbox.stream_config when a stream is created';
+COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
+COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -523,6 +656,13 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats
 
 -- ---- sql/install/relay/stream_status.sql
 
+CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
+COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
+COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
+COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
+COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'age of the oldest of them';
+COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
+COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
@@ -549,6 +689,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, run
 
 -- ---- sql/install/retention/ranges.sql
 
+CALL outbox.fix_settings('outbox.ranges');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
@@ -558,12 +699,39 @@ SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
 
 -- ---- sql/install/retention/purge.sql
 
+COMMENT ON COLUMN outbox.purges.at IS 'when the range was removed';
+COMMENT ON COLUMN outbox.purges.run IS 'a number that is the same for all ranges that were removed together';
+COMMENT ON COLUMN outbox.purges.child IS 'the number of the table outbox.log_N that held the range';
+COMMENT ON COLUMN outbox.purges.generation IS 'the range''s number, which grows by one with each range';
+COMMENT ON COLUMN outbox.purges.first_position IS 'the lowest position in the range';
+COMMENT ON COLUMN outbox.purges.last_position IS 'the highest position in the range';
+COMMENT ON COLUMN outbox.purges.events IS 'the number of events';
+COMMENT ON COLUMN outbox.purges.bytes IS 'the range''s size on disk';
+COMMENT ON COLUMN outbox.purges.carried_over IS
+'the number of events that had to be kept, and moved to the current range';
+COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
+COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
+CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
 
 -- ---- sql/install/retention/archive.sql
 
+COMMENT ON COLUMN outbox.archive_files.range IS 'the range''s number, which grows by one with each range';
+COMMENT ON COLUMN outbox.archive_files.directory IS 'the directory to which the file was written';
+COMMENT ON COLUMN outbox.archive_files.file IS 'the file''s name';
+COMMENT ON COLUMN outbox.archive_files.first_position IS 'the lowest position in the range';
+COMMENT ON COLUMN outbox.archive_files.last_position IS 'the highest position in the range';
+COMMENT ON COLUMN outbox.archive_files.first_time IS 'lowest created_at';
+COMMENT ON COLUMN outbox.archive_files.last_time IS 'highest created_at';
+COMMENT ON COLUMN outbox.archive_files.events IS 'the number of events';
+COMMENT ON COLUMN outbox.archive_files.text_bytes IS 'the size before compression';
+COMMENT ON COLUMN outbox.archive_files.file_bytes IS 'the size after compression';
+COMMENT ON COLUMN outbox.archive_files.sha256 IS 'the checksum of the compressed file';
+COMMENT ON COLUMN outbox.archive_files.archived_at IS 'when the file was safely on disk';
+COMMENT ON COLUMN outbox.archive_files.removed_at IS 'when the events were removed from the log';
+CALL outbox.fix_settings('outbox.verify_archive');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
@@ -572,6 +740,38 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/replay/jobs.sql
 
+COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
+COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
+COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
+COMMENT ON COLUMN outbox.replays.requested_at IS 'when the replay was requested';
+COMMENT ON COLUMN outbox.replays.source IS 'log, query, archive, clickhouse, verify';
+COMMENT ON COLUMN outbox.replays.source_text IS 'the query, the directory, or the URL without its password';
+COMMENT ON COLUMN outbox.replays.subject IS 'the subject filter';
+COMMENT ON COLUMN outbox.replays.event_type IS 'the event type to replay; null for all';
+COMMENT ON COLUMN outbox.replays.aggregate_type IS 'the aggregate type to replay; null for all';
+COMMENT ON COLUMN outbox.replays.aggregate_id IS 'the aggregate id to replay; null for all';
+COMMENT ON COLUMN outbox.replays.from_time IS 'the earliest created_at to replay';
+COMMENT ON COLUMN outbox.replays.to_time IS 'the latest created_at to replay';
+COMMENT ON COLUMN outbox.replays.from_position IS 'the lowest position to replay';
+COMMENT ON COLUMN outbox.replays.to_position IS
+'the highest position to replay; events that were enqueued after the call are left out';
+COMMENT ON COLUMN outbox.replays.target_url IS 'other NATS servers, without passwords; null: outbox.nats_url';
+COMMENT ON COLUMN outbox.replays.target_stream IS 'the stream that must acknowledge; null: that of each event''s route';
+COMMENT ON COLUMN outbox.replays.target_prefix IS 'the prefix of each subject';
+COMMENT ON COLUMN outbox.replays.rate IS 'the maximum number of events per second';
+COMMENT ON COLUMN outbox.replays.total IS 'the number of events to send; null while they are being counted';
+COMMENT ON COLUMN outbox.replays.done IS 'events sent and acknowledged';
+COMMENT ON COLUMN outbox.replays.repeated IS 'messages that were sent twice because an earlier run was interrupted';
+COMMENT ON COLUMN outbox.replays.runs IS 'how often the job has started';
+COMMENT ON COLUMN outbox.replays.position_reached IS 'the position up to which all events are acknowledged';
+COMMENT ON COLUMN outbox.replays.time_reached IS 'created_at of that event';
+COMMENT ON COLUMN outbox.replays.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.replays.started_at IS 'when the current run began';
+COMMENT ON COLUMN outbox.replays.updated_at IS 'when these figures were recorded';
+COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
+CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
+COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
+COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
@@ -583,6 +783,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', '
 
 -- ---- sql/install/replay/replay.sql
 
+CALL outbox.fix_settings('outbox.replay_query');
+CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -591,11 +793,17 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/verify/stream_losses.sql
 
+COMMENT ON COLUMN outbox.former_marks.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.former_marks.to_position IS
+'the highest position to replay; events that were enqueued after the call are left out';
 COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
 COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
 COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
 COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
 COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
+COMMENT ON COLUMN outbox.absence_losses.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.absence_losses.to_position IS
+'the highest position to replay; events that were enqueued after the call are left out';
 COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
 COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
@@ -636,6 +844,10 @@ COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored aft
 COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
 COMMENT ON COLUMN outbox.verify_runs.replayed IS 'events that were found only as a copy from a replay or an earlier repair';
 COMMENT ON COLUMN outbox.verify_runs.unpublished IS 'pending, dead and discarded events of the range, which are not checked';
+COMMENT ON COLUMN outbox.verify_findings.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.verify_findings.position IS
+'the event''s number in the log, sent as ce-sequence; it rises within an aggregate';
+COMMENT ON COLUMN outbox.verify_findings.event_id IS 'the event''s id, sent as ce-id and Nats-Msg-Id';
 COMMENT ON COLUMN outbox.verify_findings.finding IS 'missing, expired, unverifiable, duplicated or out_of_order';
 COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of the message that is out of order';
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
@@ -674,6 +886,18 @@ SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '
 
 -- ---- sql/install/capture/rules.sql
 
+COMMENT ON COLUMN outbox.rule_triggers.oid IS 'the trigger''s OID';
+COMMENT ON COLUMN outbox.rule_triggers.target IS 'the table that has the trigger';
+COMMENT ON COLUMN outbox.rule_triggers.kind IS 'capture or guard';
+COMMENT ON COLUMN outbox.rule_triggers.id IS 'the id of the capture or guard';
+COMMENT ON COLUMN outbox.rule_triggers.for_each_row IS 'whether it is a row trigger';
+COMMENT ON COLUMN outbox.rule_triggers.arguments IS 'its arguments, if they include a definition';
+COMMENT ON COLUMN outbox.rules.kind IS 'capture or guard';
+COMMENT ON COLUMN outbox.rules.id IS 'the number by which the triggers refer to it';
+COMMENT ON COLUMN outbox.rules.target IS 'the captured or guarded table';
+COMMENT ON COLUMN outbox.rules.name IS 'its name';
+COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
+COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
 CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
 RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -748,6 +972,7 @@ BEGIN
     PERFORM outbox.rule_carry(target);
     RETURN rule_id;
 END $$;
+CALL outbox.fix_settings('outbox.rule_check');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{rule_save, rule_check, rule_primary_key, rule_trigger_prefix}'::name[]);
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{capture_row, capture_cross, guard_row}'::name[]);
@@ -784,6 +1009,35 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/capture/capture.sql
 
+CALL outbox.fix_settings('outbox.capture');
+CALL outbox.fix_settings('outbox.trigger_definition');
+COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
+COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
+COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';
+COMMENT ON COLUMN outbox.captures.aggregate_id IS 'the columns that form the aggregate id';
+COMMENT ON COLUMN outbox.captures.insert_event IS 'event type for INSERT; null: not captured';
+COMMENT ON COLUMN outbox.captures.update_event IS 'event type for UPDATE; null: not captured';
+COMMENT ON COLUMN outbox.captures.delete_event IS 'event type for DELETE; null: not captured';
+COMMENT ON COLUMN outbox.captures.truncate_event IS 'event type for TRUNCATE; null: TRUNCATE is refused';
+COMMENT ON COLUMN outbox.captures.condition IS 'the condition that a change must meet; null for all changes';
+COMMENT ON COLUMN outbox.captures.changed IS 'an update is an event only if one of these columns differs';
+COMMENT ON COLUMN outbox.captures.columns IS 'columns of the payload; null: all';
+COMMENT ON COLUMN outbox.captures.except_columns IS 'columns that are not in the payload';
+COMMENT ON COLUMN outbox.captures.projection IS 'the function that computes the events';
+COMMENT ON COLUMN outbox.captures.old_values IS 'whether the payload has both the old and the new row';
+COMMENT ON COLUMN outbox.captures.unchanged_updates IS 'whether an update that changes nothing is an event';
+COMMENT ON COLUMN outbox.captures.subject_column IS 'column that has the subject';
+COMMENT ON COLUMN outbox.captures.header_columns IS 'headers and the columns that have their values';
+COMMENT ON COLUMN outbox.captures.version_column IS 'column that has aggregate_version';
+COMMENT ON COLUMN outbox.captures.dataschema IS 'the URI of the payload''s schema';
+COMMENT ON COLUMN outbox.captures.on_key_change IS
+'what an update of the aggregate id creates: split (a delete and an insert event) or update';
+COMMENT ON COLUMN outbox.captures.on_truncate IS 'what TRUNCATE causes: error or event';
+COMMENT ON COLUMN outbox.captures.on_drift IS 'what a write raises after a named column was dropped: warning or error';
+COMMENT ON COLUMN outbox.captures.replicated IS 'whether rows that come by logical replication make events';
+COMMENT ON COLUMN outbox.captures.state IS
+'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+COMMENT ON COLUMN outbox.captures.id IS 'the number by which the triggers refer to the capture; a copy has the same';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{capture, uncapture, capture_projection, capture_check, capture_has_truncate_event}'::name[]);
@@ -798,6 +1052,17 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'money_locale', NULL,
 
 -- ---- sql/install/capture/guard.sql
 
+CALL outbox.fix_settings('outbox.guard');
+COMMENT ON COLUMN outbox.guards.guarded IS 'the guarded table';
+COMMENT ON COLUMN outbox.guards.aggregate_type IS 'the aggregate type of the expected events';
+COMMENT ON COLUMN outbox.guards.aggregate_id IS 'the columns that form the aggregate id';
+COMMENT ON COLUMN outbox.guards.event IS
+'which event satisfies the guard: aggregate (one of the row''s aggregate) or any';
+COMMENT ON COLUMN outbox.guards.on_missing IS 'what a change without an event raises: error or warning';
+COMMENT ON COLUMN outbox.guards.exempt_roles IS 'roles whose changes need no event';
+COMMENT ON COLUMN outbox.guards.state IS
+'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+COMMENT ON COLUMN outbox.guards.id IS 'the number by which the triggers refer to the guard; a copy has the same';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
@@ -805,6 +1070,11 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
 
 -- ---- sql/install/capture/backfill.sql
 
+CALL outbox.fix_settings('outbox.backfill_require_owner');
+CALL outbox.fix_settings('outbox.backfill_basis');
+CALL outbox.fix_settings('outbox.backfill_capture');
+CALL outbox.fix_settings('outbox.backfill_start');
+CALL outbox.fix_settings('outbox.backfill_batch');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE',
     unnest('{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture,
@@ -837,6 +1107,9 @@ INSERT INTO outbox.privileges VALUES
 
 -- ---- sql/install/capture/backfill_read.sql
 
+CALL outbox.fix_settings('outbox.backfill_key');
+CALL outbox.fix_settings('outbox.backfill_source');
+CALL outbox.fix_settings('outbox.backfill_measure');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE',
     unnest('{backfill_key, backfill_measure, backfill_query, backfill_read, backfill_source}'::name[]), '1.2.0';
@@ -890,12 +1163,31 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/inbox_retention.sql
 
+CALL outbox.fix_settings('outbox.inbox_warning');
+CALL outbox.fix_settings('outbox.inbox_configure');
+COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
+COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
+COMMENT ON COLUMN outbox.inbox_consumers.stream_age IS 'how long its stream keeps messages, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.retry_cap IS
+'the longest delay before the producer sends an event again, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.replay_range IS 'how far back the producer can replay, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.warning IS 'why the retention is too short';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);
 
 -- ---- sql/install/consume/tables.sql
 
+CALL outbox.copy_comments('outbox.events', 'outbox.message');
+COMMENT ON COLUMN outbox.message.event_id IS 'the id by which the inbox recognizes the message; see docs/consuming.md';
+COMMENT ON COLUMN outbox.message.payload IS 'the body as jsonb; null if it is not JSON';
+COMMENT ON COLUMN outbox.message.data IS 'the body, byte for byte';
+COMMENT ON COLUMN outbox.message.headers IS 'all headers, an object of strings';
+COMMENT ON COLUMN outbox.message.subject IS 'the message''s subject';
+COMMENT ON COLUMN outbox.message.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.message.stream_sequence IS 'the message''s sequence number in its stream';
+COMMENT ON COLUMN outbox.message.published_at IS 'when the stream stored the message';
+COMMENT ON COLUMN outbox.message.attempt IS 'the number of this attempt, from 1';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -904,6 +1196,57 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/views.sql
 
+COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
+COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
+COMMENT ON COLUMN outbox.subscriptions.handler IS 'the function that is called for each message';
+COMMENT ON COLUMN outbox.subscriptions.run_as IS 'the role that runs the handler';
+COMMENT ON COLUMN outbox.subscriptions.ordered IS 'whether an aggregate''s messages are handled one after the other';
+COMMENT ON COLUMN outbox.subscriptions.max_attempts IS 'failures after which a message is parked';
+COMMENT ON COLUMN outbox.subscriptions.ack_wait IS 'the acknowledgement timeout of the durable consumer';
+COMMENT ON COLUMN outbox.subscriptions.batch_size IS 'the most messages in one transaction';
+COMMENT ON COLUMN outbox.subscriptions.state IS 'active, not connected, paused, not running, frozen';
+COMMENT ON COLUMN outbox.subscriptions.since IS 'when this state began';
+COMMENT ON COLUMN outbox.subscriptions.pid IS 'the worker''s process id; null if it is not running';
+COMMENT ON COLUMN outbox.subscriptions.server IS 'the NATS server it is connected to, without credentials';
+COMMENT ON COLUMN outbox.subscriptions.position IS 'everything up to this sequence number of the stream is done';
+COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that have not been received yet';
+COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
+COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
+COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS 'failed attempts since the server started';
+COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
+COMMENT ON COLUMN outbox.subscriptions.last_error IS
+'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '
+'the SQLSTATE and the place';
+COMMENT ON COLUMN outbox.subscriptions.missed IS
+'messages that the stream removed before they were handled, since outbox.forget_missed()';
+COMMENT ON COLUMN outbox.subscriptions.doubts IS
+'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()';
+COMMENT ON COLUMN outbox.subscriptions.route IS
+'the name under which all partitions were subscribed together; null without partitions';
+COMMENT ON COLUMN outbox.subscriptions.poison_policy IS
+'what a failing message does to the later ones of its aggregate: skip, park or block';
+COMMENT ON COLUMN outbox.subscriptions.inbox IS 'the subscription''s name in the inbox';
+COMMENT ON COLUMN outbox.subscriptions.skip_markers IS
+'whether the markers that NATS leaves for removed messages are skipped';
+COMMENT ON COLUMN outbox.subscriptions.lag IS
+'the age of the oldest message that is neither handled nor parked; zero if there is none, and null if that is not '
+'known';
+COMMENT ON COLUMN outbox.subscriptions.waiting IS
+'messages that are known to wait, in the stream, in memory or for a retry';
+COMMENT ON COLUMN outbox.subscriptions.rate IS 'messages handled per second, over the last few seconds';
+CALL outbox.copy_comments('outbox.message', 'outbox.parked_messages');
+COMMENT ON COLUMN outbox.parked_messages.id IS 'the id that outbox.retry_parked() and outbox.discard_parked() take';
+COMMENT ON COLUMN outbox.parked_messages.durable IS 'name of the durable consumer';
+COMMENT ON COLUMN outbox.parked_messages.attempts IS
+'how often its handler failed; 0 if it was parked behind another message';
+COMMENT ON COLUMN outbox.parked_messages.error_code IS 'SQLSTATE of the last failure';
+COMMENT ON COLUMN outbox.parked_messages.last_error IS
+'text of the last failure; a monitor sees only its SQLSTATE and place';
+COMMENT ON COLUMN outbox.parked_messages.parked_at IS 'when the message was parked';
+COMMENT ON COLUMN outbox.parked_messages.retry IS 'whether outbox.retry_parked() has asked for another attempt';
+CALL outbox.copy_comments('outbox.parked_messages', 'outbox.own_parked_messages');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
@@ -922,6 +1265,7 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 
 -- ---- sql/install/consume/subscribe.sql
 
+CALL outbox.fix_settings('outbox.subscribe_for');
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -940,6 +1284,7 @@ SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_
 
 -- ---- sql/install/consume/partitions.sql
 
+CALL outbox.fix_settings('outbox.subscribe_partitions_for');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
@@ -1358,6 +1703,10 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 
 -- ---- sql/install/monitor/lint.sql
 
+COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
+COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
+COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
+CALL outbox.fix_settings('outbox.lint');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
@@ -1365,6 +1714,12 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/monitor/health.sql
 
+COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
+COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
+COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
+CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, event_findings}'::name[]);
 
@@ -1386,6 +1741,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/monitor/report_page.sql
 
+CALL outbox.fix_settings('outbox.report_html');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
 
@@ -1395,6 +1751,9 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes,
 
 -- ---- sql/install/access/grants.sql
 
+COMMENT ON COLUMN outbox.grants.role IS 'the role';
+COMMENT ON COLUMN outbox.grants.kind IS 'producer, consumer, relay, reader, tenant, monitor, operator';
+COMMENT ON COLUMN outbox.grants.missing IS 'the privileges of this kind that the role lacks; null if it has all';
 DO $$
 DECLARE
     kind record;
@@ -1433,6 +1792,7 @@ BEGIN
         EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
     END IF;
 END $$;
+CALL outbox.copy_comments('outbox.events', 'outbox.own_events');
 CREATE FUNCTION outbox.follow_grants() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -1453,314 +1813,12 @@ COMMENT ON EVENT TRIGGER outbox_follow_grants IS 'enables row-level security whe
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
 INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
 
--- ---- sql/install/fixed_settings.sql
+-- ---- sql/install/drop_helpers.sql
 
-DO $$
--- The update runs this again.
-DECLARE
-    routine pg_catalog.regprocedure;
-BEGIN
-    FOR routine IN
-        SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
-        AND proname = ANY ('{adopt, adoption_install, adoption_marking, capture, guard, health, inbox_configure, inbox_warning, lint,
-                             not_armed_because, purge, ranges, replay_for, replay_query, report_html, rule_check, subscribe_for,
-                             subscribe_partitions_for, trigger_definition, unadopt, verify_archive,
-                             backfill_basis, backfill_batch, backfill_capture, backfill_key, backfill_measure,
-                             backfill_require_owner, backfill_source, backfill_start}')
-    LOOP
-        EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
-    END LOOP;
-END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
-    unnest('{fixed_settings}'::name[]), '1.1.0';
+-- ------------------------------------------------- the end of the helpers
+-- The update runs this part again.
 
--- ---- sql/install/columns.sql
-
-DO $$
-DECLARE
-    c record;
-BEGIN
-    -- The update runs this again.
-    FOR c IN
-        WITH meanings (name, meaning) AS (VALUES
-            -- the event
-            ('position', 'the event''s number in the log, sent as ce-sequence; it rises within an aggregate'),
-            ('event_id', 'the event''s id, sent as ce-id and Nats-Msg-Id'),
-            ('aggregate_type', 'the type of the aggregate'),
-            ('aggregate_id', 'the id of the aggregate'),
-            ('event_type', 'the type of the event, sent as ce-type'),
-            ('subject', 'the subject that was given at enqueue; null if a template supplies it'),
-            ('payload', 'the payload if it is jsonb, otherwise null'),
-            ('payload_text', 'the payload if it is text, otherwise null'),
-            ('payload_bytes', 'the payload if it is bytea, otherwise null'),
-            ('headers', 'the event''s own headers as an object of strings, or null'),
-            ('occurred_at', 'when the event happened, sent as ce-time; by default when it was enqueued'),
-            ('created_at', 'when the event was enqueued'),
-            ('priority', '-100 to 100; one step is worth one second of waiting'),
-            ('not_before', 'the earliest time at which the event is published'),
-            ('content_type', 'the payload''s media type; null means application/json, or application/octet-stream for bytea'),
-            ('dataschema', 'the URI of the payload''s schema'),
-            ('aggregate_version', 'the aggregate''s version, if the producer gave one'),
-            ('publish_state', 'pending, processing (sent to NATS), published, or failed (a dead letter, or discarded)'),
-            ('published_at', 'when the acknowledgement was recorded'),
-            ('attempts', 'how often the event itself was refused, plus one if it was published'),
-            ('next_attempt_at', 'the earliest time at which a failed event is tried again'),
-            ('last_error', 'the source, code and text of the last failure'),
-            ('agg_key', 'the key of the index on aggregates; outbox.history() uses it'),
-            ('agg_hash', 'the hash by which relays identify the aggregate'),
-            -- dead letters
-            ('error_code', 'the error code of JetStream, or 0 if the error has none'),
-            ('failed_at', 'when the event became a dead letter'),
-            ('dead_letters.state', 'the effect on the aggregate''s later events: skipped (they go on), blocks its aggregate (they wait), or parked (they become dead letters too)'),
-            ('discarded_at', 'when the event was discarded'),
-            ('discarded_by', 'the session user who discarded it'),
-            ('discard_reason', 'the reason that was given'),
-            ('head_position', 'the position of the event that the aggregate waits for'),
-            ('head_event_id', 'the id of that event'),
-            ('blocked_aggregates.reason', 'retrying, which ends by itself; or blocked or parked, which need an operator'),
-            ('age', 'the time since that event was enqueued'),
-            ('depth', 'the number of later events of the aggregate'),
-            ('routes.aggregate_type', 'the type whose events take this route'),
-            ('routes.stream', 'as given to outbox.route()'),
-            ('routes.subject_template', 'subject of the events that were enqueued without one'),
-            ('routes.partitions', 'over how many streams the aggregates are spread'),
-            ('routes.streams', 'the names of those streams'),
-            ('routes.stream_config', 'fields that replace those of outbox.stream_config when a stream is created'),
-            ('routes.routed_by', 'who called outbox.route()'),
-            ('routes.routed_at', 'when the route was made or last changed'),
-            ('route_partitions.partition', 'the partition''s number, from 0'),
-            ('route_partitions.partitions', 'the number of partitions of the route'),
-            ('route_partitions.stream', 'the stream of this partition'),
-            ('route_partitions.subject_template', 'the template, with the number in place of {partition}'),
-            ('route_partitions.subjects', 'the subjects that the stream takes if the relay creates it'),
-            ('route_partitions.stream_config', 'the stream_config of any route to this stream that has one'),
-            ('pauses.aggregate_type', 'the paused aggregate type; null for all types'),
-            ('pauses.subject', 'the filter of the paused subjects; null for all subjects'),
-            ('pauses.reason', 'as given to outbox.pause()'),
-            ('paused_by', 'the session user who called outbox.pause()'),
-            ('paused_at', 'when the pause began'),
-            -- retention and archive
-            ('at', 'when the range was removed'),
-            ('run', 'a number that is the same for all ranges that were removed together'),
-            ('child', 'the number of the table outbox.log_N that held the range'),
-            ('generation', 'the range''s number, which grows by one with each range'),
-            ('range', 'the range''s number, which grows by one with each range'),
-            ('first_position', 'the lowest position in the range'),
-            ('last_position', 'the highest position in the range'),
-            ('events', 'the number of events'),
-            ('bytes', 'the range''s size on disk'),
-            ('carried_over', 'the number of events that had to be kept, and moved to the current range'),
-            ('oldest', 'when the first event was enqueued'),
-            ('newest', 'when the last event was published'),
-            ('directory', 'the directory to which the file was written'),
-            ('file', 'the file''s name'),
-            ('first_time', 'lowest created_at'),
-            ('last_time', 'highest created_at'),
-            ('text_bytes', 'the size before compression'),
-            ('file_bytes', 'the size after compression'),
-            ('sha256', 'the checksum of the compressed file'),
-            ('archived_at', 'when the file was safely on disk'),
-            ('removed_at', 'when the events were removed from the log'),
-            -- replay
-            ('batch_id', 'the id that outbox.replay() returned, sent as x-replay-batch-id'),
-            ('replays.state', 'queued, running, done, stopped (see last_error), cancelled'),
-            ('replay_progress.state', 'queued, running, done, stopped (see last_error), cancelled'),
-            ('requested_by', 'the session user who requested the replay'),
-            ('requested_at', 'when the replay was requested'),
-            ('replays.source', 'log, query, archive, clickhouse, verify'),
-            ('source_text', 'the query, the directory, or the URL without its password'),
-            ('replays.subject', 'the subject filter'),
-            ('replays.event_type', 'the event type to replay; null for all'),
-            ('replays.aggregate_type', 'the aggregate type to replay; null for all'),
-            ('replays.aggregate_id', 'the aggregate id to replay; null for all'),
-            ('from_time', 'the earliest created_at to replay'),
-            ('to_time', 'the latest created_at to replay'),
-            ('from_position', 'the lowest position to replay'),
-            ('to_position', 'the highest position to replay; events that were enqueued after the call are left out'),
-            ('target_url', 'other NATS servers, without passwords; null: outbox.nats_url'),
-            ('target_stream', 'the stream that must acknowledge; null: that of each event''s route'),
-            ('target_prefix', 'the prefix of each subject'),
-            ('replays.rate', 'the maximum number of events per second'),
-            ('replay_progress.rate', 'events per second of the current run'),
-            ('total', 'the number of events to send; null while they are being counted'),
-            ('done', 'events sent and acknowledged'),
-            ('eta', 'time left at that rate'),
-            ('repeated', 'messages that were sent twice because an earlier run was interrupted'),
-            ('runs', 'how often the job has started'),
-            ('position_reached', 'the position up to which all events are acknowledged'),
-            ('time_reached', 'created_at of that event'),
-            ('started_at', 'when the current run began'),
-            ('updated_at', 'when these figures were recorded'),
-            ('finished_at', 'when the job ended'),
-            -- capture and guard
-            ('captured', 'the captured table'),
-            ('guarded', 'the guarded table'),
-            ('captures.name', 'name of the capture: a table may have several'),
-            ('captures.aggregate_type', 'the aggregate type of the events'),
-            ('captures.aggregate_id', 'the columns that form the aggregate id'),
-            ('guards.aggregate_type', 'the aggregate type of the expected events'),
-            ('guards.aggregate_id', 'the columns that form the aggregate id'),
-            ('insert_event', 'event type for INSERT; null: not captured'),
-            ('update_event', 'event type for UPDATE; null: not captured'),
-            ('delete_event', 'event type for DELETE; null: not captured'),
-            ('truncate_event', 'event type for TRUNCATE; null: TRUNCATE is refused'),
-            ('condition', 'the condition that a change must meet; null for all changes'),
-            ('changed', 'an update is an event only if one of these columns differs'),
-            ('captures.columns', 'columns of the payload; null: all'),
-            ('except_columns', 'columns that are not in the payload'),
-            ('projection', 'the function that computes the events'),
-            ('old_values', 'whether the payload has both the old and the new row'),
-            ('unchanged_updates', 'whether an update that changes nothing is an event'),
-            ('subject_column', 'column that has the subject'),
-            ('header_columns', 'headers and the columns that have their values'),
-            ('version_column', 'column that has aggregate_version'),
-            ('captures.dataschema', 'the URI of the payload''s schema'),
-            ('on_key_change', 'what an update of the aggregate id creates: split (a delete and an insert event) or update'),
-            ('on_truncate', 'what TRUNCATE causes: error or event'),
-            ('on_drift', 'what a write raises after a named column was dropped: warning or error'),
-            ('replicated', 'whether rows that come by logical replication make events'),
-            ('captures.state', 'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing'),
-            ('guards.state', 'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing'),
-            ('event', 'which event satisfies the guard: aggregate (one of the row''s aggregate) or any'),
-            ('on_missing', 'what a change without an event raises: error or warning'),
-            ('exempt_roles', 'roles whose changes need no event'),
-            ('captures.id', 'the number by which the triggers refer to the capture; a copy has the same'),
-            ('guards.id', 'the number by which the triggers refer to the guard; a copy has the same'),
-            ('rule_triggers.oid', 'the trigger''s OID'),
-            ('rule_triggers.target', 'the table that has the trigger'),
-            ('rule_triggers.kind', 'capture or guard'),
-            ('rule_triggers.id', 'the id of the capture or guard'),
-            ('rule_triggers.for_each_row', 'whether it is a row trigger'),
-            ('rule_triggers.arguments', 'its arguments, if they include a definition'),
-            ('rules.kind', 'capture or guard'),
-            ('rules.id', 'the number by which the triggers refer to it'),
-            ('rules.target', 'the captured or guarded table'),
-            ('rules.name', 'its name'),
-            ('rules.definition', 'what outbox.capture() or outbox.guard() was told'),
-            ('rules.carrier', 'the trigger that has the definition; null if it is still in a table'),
-            ('lint_functions.oid', 'the function''s OID'),
-            ('lint_functions.name', 'its signature'),
-            ('lint_functions.source', 'its text without comments'),
-            -- inbox and subscriptions
-            ('consumer', 'the consumer''s name'),
-            ('retention', 'how long the inbox remembers its events'),
-            ('stream_age', 'how long its stream keeps messages, as configured'),
-            ('retry_cap', 'the longest delay before the producer sends an event again, as configured'),
-            ('replay_range', 'how far back the producer can replay, as configured'),
-            ('warning', 'why the retention is too short'),
-            ('stream', 'the JetStream stream'),
-            ('durable', 'name of the durable consumer'),
-            ('subscriptions.subject', 'the subject filter; null for all subjects'),
-            ('handler', 'the function that is called for each message'),
-            ('run_as', 'the role that runs the handler'),
-            ('ordered', 'whether an aggregate''s messages are handled one after the other'),
-            ('max_attempts', 'failures after which a message is parked'),
-            ('poison_policy', 'what a failing message does to the later ones of its aggregate: skip, park or block'),
-            ('inbox', 'the subscription''s name in the inbox'),
-            ('skip_markers', 'whether the markers that NATS leaves for removed messages are skipped'),
-            ('ack_wait', 'the acknowledgement timeout of the durable consumer'),
-            ('batch_size', 'the most messages in one transaction'),
-            ('subscriptions.state', 'active, not connected, paused, not running, frozen'),
-            ('since', 'when this state began'),
-            ('pid', 'the worker''s process id; null if it is not running'),
-            ('server', 'the NATS server it is connected to, without credentials'),
-            ('subscriptions.position', 'everything up to this sequence number of the stream is done'),
-            ('pending', 'messages in the stream that have not been received yet'),
-            ('subscriptions.lag', 'the age of the oldest message that is neither handled nor parked; '
-                                  'zero if there is none, and null if that is not known'),
-            ('subscriptions.waiting', 'messages that are known to wait, in the stream, in memory or for a retry'),
-            ('subscriptions.rate', 'messages handled per second, over the last few seconds'),
-            ('held', 'messages in memory'),
-            ('applied', 'messages handled since the server started'),
-            ('duplicates', 'messages that the inbox has skipped since the server started'),
-            ('failures', 'failed attempts since the server started'),
-            ('parked', 'messages parked since the server started'),
-            ('subscriptions.missed', 'messages that the stream removed before they were handled, since outbox.forget_missed()'),
-            ('subscriptions.doubts', 'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()'),
-            ('subscriptions.route', 'the name under which all partitions were subscribed together; null without partitions'),
-            ('subscriptions.last_error', 'the last error of the connection, or of a message that is being retried. '
-                                         'Of a handler''s error, a monitor sees only the SQLSTATE and the place'),
-            ('parked_messages.id', 'the id that outbox.retry_parked() and outbox.discard_parked() take'),
-            ('parked_messages.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
-            ('stream_sequence', 'the message''s sequence number in its stream'),
-            ('parked_messages.subject', 'the message''s subject'),
-            ('message.subject', 'the message''s subject'),
-            ('parked_messages.headers', 'all headers, an object of strings'),
-            ('message.headers', 'all headers, an object of strings'),
-            ('parked_messages.payload', 'the body as jsonb; null if it is not JSON'),
-            ('message.payload', 'the body as jsonb; null if it is not JSON'),
-            ('data', 'the body, byte for byte'),
-            ('parked_messages.published_at', 'when the stream stored the message'),
-            ('message.published_at', 'when the stream stored the message'),
-            ('message.event_id', 'the id by which the inbox recognizes the message; see docs/consuming.md'),
-            ('attempt', 'the number of this attempt, from 1'),
-            ('parked_messages.attempts', 'how often its handler failed; 0 if it was parked behind another message'),
-            ('parked_messages.error_code', 'SQLSTATE of the last failure'),
-            ('parked_messages.last_error', 'text of the last failure; a monitor sees only its SQLSTATE and place'),
-            ('parked_at', 'when the message was parked'),
-            ('retry', 'whether outbox.retry_parked() has asked for another attempt'),
-            -- adoption
-            ('table', 'the adopted table'),
-            ('preset', 'the preset that it was adopted with'),
-            ('adoptions.since', 'when it was adopted'),
-            ('backlog', 'the number of existing rows that were enqueued then'),
-            ('adopted_by', 'the role with whose rights rows are forwarded'),
-            ('function', 'the trigger''s function'),
-            ('enabled', 'whether the trigger is enabled'),
-            -- counters
-            ('relay', 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it'),
-            ('stat_relays.state', 'as in outbox.status()'),
-            ('published', 'events acknowledged'),
-            ('stat_relays.bytes', 'payload bytes published'),
-            ('stat_streams.bytes', 'payload bytes published'),
-            ('stream_status.bytes', 'payload bytes published'),
-            ('stream_status.state', 'as in outbox.status(), or refusing, or unknown'),
-            ('stream_status.backlog', 'pending events; with routes, only those that the relays have read'),
-            ('stream_status.oldest_pending_age', 'age of the oldest of them'),
-            ('stream_status.in_flight', 'events sent and not yet answered'),
-            ('stat_aggregate_types.bytes', 'payload bytes published'),
-            ('failed', 'attempts that failed'),
-            ('dead_letters', 'events that became dead letters'),
-            ('settles', 'transactions that recorded outcomes'),
-            ('batches', 'atomic batches'),
-            ('connects', 'connections opened to NATS'),
-            ('last_published', 'when the last event was published'),
-            ('stats_reset', 'when counting began'),
-            ('stat_aggregate_types.aggregate_type', 'the aggregate type, or "(others)"'),
-            ('class', 'the class of the error; see docs/delivery.md'),
-            ('stat_errors.source', 'who reported the error: JetStream, NATS server, NATS client or outbox relay'),
-            ('code', 'the error code of JetStream, or 0 if the error has none'),
-            ('count', 'how often the error occurred'),
-            ('last_at', 'when it last occurred'),
-            ('stage', 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement is recorded)'),
-            ('samples', 'the number of measurements'),
-            ('mean_ms', 'the mean, in milliseconds'),
-            ('p50_ms', 'the median, in milliseconds'),
-            ('p95_ms', 'the 95th percentile, in milliseconds'),
-            ('p99_ms', 'the 99th percentile, in milliseconds'),
-            ('max_ms', 'the maximum, in milliseconds'),
-            ('minute', 'the start of the minute'),
-            ('enqueued', 'events committed, without those of prepared transactions'),
-            -- health
-            ('reason', 'the reason''s name'),
-            ('verdict', 'critical if events are stuck or lost, otherwise warning'),
-            ('meaning', 'what the reason means'),
-            ('remedy', 'what to do'),
-            ('section', 'the section of docs/failures.md that explains it'),
-            -- rights
-            ('role', 'the role'),
-            ('kind', 'producer, consumer, relay, reader, tenant, monitor, operator'),
-            ('missing', 'the privileges of this kind that the role lacks; null if it has all'))
-        SELECT k.relname, a.attname,
-               coalesce((SELECT m.meaning FROM meanings m WHERE m.name = pg_catalog.regexp_replace(k.relname, '^own_', '') || '.' || a.attname),
-                        (SELECT m.meaning FROM meanings m WHERE m.name = a.attname)) AS meaning
-        FROM pg_catalog.pg_class k JOIN pg_catalog.pg_attribute a ON a.attrelid = k.oid AND a.attnum > 0 AND NOT a.attisdropped
-        WHERE k.relnamespace = 'outbox'::pg_catalog.regnamespace AND (k.relkind IN ('v', 'c') OR k.relname IN ('purges', 'pauses'))
-          AND pg_catalog.col_description(k.oid, a.attnum) IS NULL
-    LOOP
-        EXECUTE pg_catalog.format('COMMENT ON COLUMN outbox.%I.%I IS %L', c.relname, c.attname, c.meaning);
-    END LOOP;
-END $$;
+DROP PROCEDURE outbox.fix_settings, outbox.copy_comments;
 
 -- ---- sql/update/new_functions.sql
 

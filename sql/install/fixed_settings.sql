@@ -9,23 +9,4 @@ SET transform_null_equals = off SET lc_monetary = 'C' SET lc_numeric = 'C' SET l
 END;
 COMMENT ON FUNCTION outbox.fixed_settings() IS 'the SET clauses that make a function read and write values in the same way in every session';
 
--- These functions write values as text, count in days, or take expressions of their caller. Others are spared the cost.
-DO $$
--- The update runs this again.
-DECLARE
-    routine pg_catalog.regprocedure;
-BEGIN
-    FOR routine IN
-        SELECT oid FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace
-        AND proname = ANY ('{adopt, adoption_install, adoption_marking, capture, guard, health, inbox_configure, inbox_warning, lint,
-                             not_armed_because, purge, ranges, replay_for, replay_query, report_html, rule_check, subscribe_for,
-                             subscribe_partitions_for, trigger_definition, unadopt, verify_archive,
-                             backfill_basis, backfill_batch, backfill_capture, backfill_key, backfill_measure,
-                             backfill_require_owner, backfill_source, backfill_start}')
-    LOOP
-        EXECUTE pg_catalog.format('ALTER FUNCTION %s %s', routine, outbox.fixed_settings());
-    END LOOP;
-END $$;
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
-    unnest('{fixed_settings}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'fixed_settings', NULL, '1.1.0');

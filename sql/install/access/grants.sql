@@ -43,6 +43,9 @@ HAVING pg_catalog.bool_or(h.held AND NOT EXISTS (
     SELECT FROM outbox.privileges o
     WHERE o.kind <> g.kind AND o.privilege = g.privilege AND o.object = g.object AND o.columns IS NOT DISTINCT FROM g.columns));
 COMMENT ON VIEW outbox.grants IS 'the kinds of access that each role has';
+COMMENT ON COLUMN outbox.grants.role IS 'the role';
+COMMENT ON COLUMN outbox.grants.kind IS 'producer, consumer, relay, reader, tenant, monitor, operator';
+COMMENT ON COLUMN outbox.grants.missing IS 'the privileges of this kind that the role lacks; null if it has all';
 
 CREATE FUNCTION outbox.check_grantee(role name) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$

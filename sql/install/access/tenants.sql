@@ -11,6 +11,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON VIEW outbox.own_events IS 'like outbox.events, for tenants: the rows that the policies of outbox.log let the role see';
+CALL outbox.copy_comments('outbox.events', 'outbox.own_events');
 
 -- A dump has the tenants' grants, but neither their policies nor the switch of row-level security. That switch can't be
 -- on for everybody, because pg_read_all_data could then make no dump. So it follows the grants. A tenant may read the

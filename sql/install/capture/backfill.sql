@@ -44,6 +44,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.backfill_require_owner IS 'part of outbox.backfill(): fails unless the role owns the table';
+CALL outbox.fix_settings('outbox.backfill_require_owner');
 
 CREATE FUNCTION outbox.backfill_lock(target regclass, name text, event_type text, condition text)
 RETURNS outbox.backfill_job LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
@@ -138,6 +139,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.backfill_basis IS
 'part of outbox.backfill(): names the triggers and the key, which must stay the same until it is done';
+CALL outbox.fix_settings('outbox.backfill_basis');
 
 CREATE FUNCTION outbox.backfill_capture(target regclass, name text, condition text)
 RETURNS outbox.captures LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -168,6 +170,7 @@ BEGIN
     RETURN capture;
 END $$;
 COMMENT ON FUNCTION outbox.backfill_capture IS 'part of outbox.backfill(): finds the capture, and checks it';
+CALL outbox.fix_settings('outbox.backfill_capture');
 
 CREATE FUNCTION outbox.backfill_check(target regclass, name text, event_type text, batch_size integer, rate integer)
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -217,6 +220,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.backfill_start IS
 'part of outbox.backfill(): begins a backfill, or takes up an unfinished one';
+CALL outbox.fix_settings('outbox.backfill_start');
 
 -- The limits leave most of outbox.max_pending and outbox.max_open_aggregates to the application, also if several
 -- backfills run at once, and if only the application's role has the setting.
@@ -342,6 +346,7 @@ BEGIN
     PERFORM outbox.backfill_save(job);
 END $$;
 COMMENT ON FUNCTION outbox.backfill_batch IS 'part of outbox.backfill(): one batch';
+CALL outbox.fix_settings('outbox.backfill_batch');
 
 -- A procedure that commits can't have a SET clause. So names are qualified until SET LOCAL has fixed the search_path.
 CREATE PROCEDURE outbox.backfill(

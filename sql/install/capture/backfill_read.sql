@@ -59,6 +59,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.backfill_key IS
 'part of outbox.backfill(): the columns of the key that it walks, as pieces of SQL';
+CALL outbox.fix_settings('outbox.backfill_key');
 
 -- The FROM item of a table. A child of plain inheritance has its own captures and keys.
 CREATE FUNCTION outbox.backfill_source(target regclass)
@@ -67,6 +68,7 @@ RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     FROM pg_class c WHERE c.oid = $1
 $$;
 COMMENT ON FUNCTION outbox.backfill_source IS 'part of outbox.backfill(): the table, as a query names it';
+CALL outbox.fix_settings('outbox.backfill_source');
 
 -- Rows that are inserted later have events of their own. Without an end, a backfill could follow them forever.
 CREATE FUNCTION outbox.backfill_measure(job outbox.backfill_job, OUT end_value text, OUT estimate bigint)
@@ -81,6 +83,7 @@ BEGIN
     estimate := (plan #>> '{0,Plan,Plan Rows}')::numeric;
 END $$;
 COMMENT ON FUNCTION outbox.backfill_measure IS 'part of outbox.backfill(): where the key ends, and the number of rows';
+CALL outbox.fix_settings('outbox.backfill_measure');
 
 -- The query returns the skipped rows first, and then the next rows in the key's order. A row comparison can't mix
 -- directions or operators of several schemas, so the rows after (1, 2) are read as "a = 1 AND b > 2", then "a > 1".

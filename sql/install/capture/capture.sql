@@ -157,6 +157,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `replicated` also captures rows that arrive by logical replication.
 - `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped.
 - `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
+CALL outbox.fix_settings('outbox.capture');
 
 CREATE FUNCTION outbox.capture_has_truncate_event(target regclass, name text)
 RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -193,6 +194,7 @@ BEGIN ATOMIC
     SELECT pg_catalog.pg_get_triggerdef($1);
 END;
 COMMENT ON FUNCTION outbox.trigger_definition(oid) IS 'pg_get_triggerdef() under the settings with which outbox.capture() reads a condition';
+CALL outbox.fix_settings('outbox.trigger_definition');
 
 CREATE VIEW outbox.captures WITH (security_barrier) AS
 SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
@@ -215,6 +217,33 @@ OFFSET 0;
 COMMENT ON VIEW outbox.captures IS
 'the captures, with the arguments of outbox.capture() and the state of their triggers.
 A producer sees those of its own tables';
+COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
+COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
+COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';
+COMMENT ON COLUMN outbox.captures.aggregate_id IS 'the columns that form the aggregate id';
+COMMENT ON COLUMN outbox.captures.insert_event IS 'event type for INSERT; null: not captured';
+COMMENT ON COLUMN outbox.captures.update_event IS 'event type for UPDATE; null: not captured';
+COMMENT ON COLUMN outbox.captures.delete_event IS 'event type for DELETE; null: not captured';
+COMMENT ON COLUMN outbox.captures.truncate_event IS 'event type for TRUNCATE; null: TRUNCATE is refused';
+COMMENT ON COLUMN outbox.captures.condition IS 'the condition that a change must meet; null for all changes';
+COMMENT ON COLUMN outbox.captures.changed IS 'an update is an event only if one of these columns differs';
+COMMENT ON COLUMN outbox.captures.columns IS 'columns of the payload; null: all';
+COMMENT ON COLUMN outbox.captures.except_columns IS 'columns that are not in the payload';
+COMMENT ON COLUMN outbox.captures.projection IS 'the function that computes the events';
+COMMENT ON COLUMN outbox.captures.old_values IS 'whether the payload has both the old and the new row';
+COMMENT ON COLUMN outbox.captures.unchanged_updates IS 'whether an update that changes nothing is an event';
+COMMENT ON COLUMN outbox.captures.subject_column IS 'column that has the subject';
+COMMENT ON COLUMN outbox.captures.header_columns IS 'headers and the columns that have their values';
+COMMENT ON COLUMN outbox.captures.version_column IS 'column that has aggregate_version';
+COMMENT ON COLUMN outbox.captures.dataschema IS 'the URI of the payload''s schema';
+COMMENT ON COLUMN outbox.captures.on_key_change IS
+'what an update of the aggregate id creates: split (a delete and an insert event) or update';
+COMMENT ON COLUMN outbox.captures.on_truncate IS 'what TRUNCATE causes: error or event';
+COMMENT ON COLUMN outbox.captures.on_drift IS 'what a write raises after a named column was dropped: warning or error';
+COMMENT ON COLUMN outbox.captures.replicated IS 'whether rows that come by logical replication make events';
+COMMENT ON COLUMN outbox.captures.state IS
+'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+COMMENT ON COLUMN outbox.captures.id IS 'the number by which the triggers refer to the capture; a copy has the same';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('public', 'EXECUTE', 'trigger_definition', '1.1.0');
 -- To capture a table of one's own is a way to enqueue. These run as their caller; rule_save() asks whose the table is.

@@ -34,6 +34,7 @@ COMMENT ON FUNCTION outbox.guard IS
 
 Updates that change nothing, replicated rows and sessions with `outbox.guard = off` need no event. A change that a capture''s condition skips still needs one.
 An update of the key needs an event for the old or the new aggregate, and for both if the row changes partitions. TRUNCATE needs an event with the id `*`';
+CALL outbox.fix_settings('outbox.guard');
 
 CREATE FUNCTION outbox.unguard(target regclass)
 RETURNS boolean LANGUAGE sql VOLATILE PARALLEL UNSAFE
@@ -52,6 +53,16 @@ OFFSET 0;
 COMMENT ON VIEW outbox.guards IS
 'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
 A producer sees its own tables';
+COMMENT ON COLUMN outbox.guards.guarded IS 'the guarded table';
+COMMENT ON COLUMN outbox.guards.aggregate_type IS 'the aggregate type of the expected events';
+COMMENT ON COLUMN outbox.guards.aggregate_id IS 'the columns that form the aggregate id';
+COMMENT ON COLUMN outbox.guards.event IS
+'which event satisfies the guard: aggregate (one of the row''s aggregate) or any';
+COMMENT ON COLUMN outbox.guards.on_missing IS 'what a change without an event raises: error or warning';
+COMMENT ON COLUMN outbox.guards.exempt_roles IS 'roles whose changes need no event';
+COMMENT ON COLUMN outbox.guards.state IS
+'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+COMMENT ON COLUMN outbox.guards.id IS 'the number by which the triggers refer to the guard; a copy has the same';
 
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');

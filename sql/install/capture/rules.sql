@@ -106,6 +106,12 @@ JOIN (VALUES ('outbox.capture_row'::pg_catalog.regproc, 'capture'), ('outbox.cap
 WHERE t.tgparentid = 0;
 COMMENT ON VIEW outbox.rule_triggers IS
 'part of outbox.captures and outbox.guards: their triggers, without the clones that partitions get from PostgreSQL';
+COMMENT ON COLUMN outbox.rule_triggers.oid IS 'the trigger''s OID';
+COMMENT ON COLUMN outbox.rule_triggers.target IS 'the table that has the trigger';
+COMMENT ON COLUMN outbox.rule_triggers.kind IS 'capture or guard';
+COMMENT ON COLUMN outbox.rule_triggers.id IS 'the id of the capture or guard';
+COMMENT ON COLUMN outbox.rule_triggers.for_each_row IS 'whether it is a row trigger';
+COMMENT ON COLUMN outbox.rule_triggers.arguments IS 'its arguments, if they include a definition';
 
 -- A restore of data alone can bring back the row of a rule that its trigger has by now.
 CREATE VIEW outbox.rules AS
@@ -123,6 +129,12 @@ WHERE EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = s.target)
   AND NOT EXISTS (SELECT FROM carried t WHERE t.kind = s.kind AND t.target = s.target
                                           AND (t.id = s.id OR t.definition ->> 'name' = s.name));
 COMMENT ON VIEW outbox.rules IS 'part of outbox.captures and outbox.guards: the definitions of both';
+COMMENT ON COLUMN outbox.rules.kind IS 'capture or guard';
+COMMENT ON COLUMN outbox.rules.id IS 'the number by which the triggers refer to it';
+COMMENT ON COLUMN outbox.rules.target IS 'the captured or guarded table';
+COMMENT ON COLUMN outbox.rules.name IS 'its name';
+COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
+COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
 
 -- The row triggers of an inheritance child may belong to a rule of its parent, as in a chunk of TimescaleDB.
 CREATE FUNCTION outbox.rule_is_defined(kind text, rule_id bigint, target regclass)
@@ -442,6 +454,7 @@ BEGIN
     RETURN key;
 END $$;
 COMMENT ON FUNCTION outbox.rule_check(regclass, text, text[], text[]) IS 'part of outbox.capture() and outbox.guard(): checks a table, its key and named columns; returns the key';
+CALL outbox.fix_settings('outbox.rule_check');
 
 -- These run as their caller; rule_save() asks whose the table is.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',

@@ -17,6 +17,7 @@ BEGIN
         CASE WHEN retention < replay_range THEN format('events of the last %s can be replayed', replay_range) END);
 END $$;
 COMMENT ON FUNCTION outbox.inbox_warning IS 'why a retention is too short: what may come a second time after it; empty if it isn''t';
+CALL outbox.fix_settings('outbox.inbox_warning');
 
 CREATE FUNCTION outbox.inbox_configure(
     consumer text, retention interval DEFAULT NULL, stream_age interval DEFAULT NULL, retry_cap interval DEFAULT NULL,
@@ -51,6 +52,7 @@ COMMENT ON FUNCTION outbox.inbox_configure IS
 - `stream_age` is how long the stream keeps messages.
 - `retry_cap` is the longest delay before the producer sends an event again. The default is this database''s outbox.retry_max_delay.
 - `replay_range` is how far back the producer can replay. The default is this database''s outbox.retention';
+CALL outbox.fix_settings('outbox.inbox_configure');
 
 -- The consumers are found by jumping from one to the next in the index.
 CREATE VIEW outbox.inbox_consumers AS
@@ -65,6 +67,13 @@ SELECT consumer, coalesce(c.retention, outbox.inbox_default_retention()) AS rete
 FROM (SELECT f.consumer FROM found f WHERE f.consumer IS NOT NULL) n
 FULL JOIN outbox.inbox_consumer c USING (consumer);
 COMMENT ON VIEW outbox.inbox_consumers IS 'the consumers that have used the inbox or were configured with outbox.inbox_configure()';
+COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
+COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
+COMMENT ON COLUMN outbox.inbox_consumers.stream_age IS 'how long its stream keeps messages, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.retry_cap IS
+'the longest delay before the producer sends an event again, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.replay_range IS 'how far back the producer can replay, as configured';
+COMMENT ON COLUMN outbox.inbox_consumers.warning IS 'why the retention is too short';
 
 -- A step of the cleaner's: bounded by pages, whatever is in them. Nothing to find old rows by is kept for it.
 CREATE FUNCTION outbox.inbox_sweep(first_page bigint, pages integer) RETURNS bigint

@@ -108,6 +108,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.subscribe_partitions_for IS 'what outbox.subscribe_partitions() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.subscribe_partitions_for');
 
 CREATE FUNCTION outbox.subscribe_partitions(
     stream text, durable text, handler regproc, partitions integer, subject text DEFAULT NULL, from_now boolean DEFAULT false, ordered boolean DEFAULT true,

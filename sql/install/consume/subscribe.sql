@@ -111,6 +111,7 @@ BEGIN
     PERFORM outbox.subscribe_partitions_for(caller, stream, durable, handler, NULL, subject, from_now, ordered, max_attempts, ack_wait, batch_size, run_as);
 END $$;
 COMMENT ON FUNCTION outbox.subscribe_for IS 'what outbox.subscribe() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.subscribe_for');
 
 CREATE FUNCTION outbox.subscribe(
     stream text, durable text, handler regproc, subject text DEFAULT NULL, from_now boolean DEFAULT false, ordered boolean DEFAULT true,

@@ -24,6 +24,16 @@ The first of these rules that applies gives a message its `event_id`:
 - A `Nats-Msg-Id` is used without a replay''s prefix if it is a UUID. Any other becomes `md5(subject || '' '' ||
   id)::uuid`.
 - A message without an id, such as a bare event that NATS has scheduled, gets a hash of stream, sequence and time';
+CALL outbox.copy_comments('outbox.events', 'outbox.message');
+COMMENT ON COLUMN outbox.message.event_id IS 'the id by which the inbox recognizes the message; see docs/consuming.md';
+COMMENT ON COLUMN outbox.message.payload IS 'the body as jsonb; null if it is not JSON';
+COMMENT ON COLUMN outbox.message.data IS 'the body, byte for byte';
+COMMENT ON COLUMN outbox.message.headers IS 'all headers, an object of strings';
+COMMENT ON COLUMN outbox.message.subject IS 'the message''s subject';
+COMMENT ON COLUMN outbox.message.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.message.stream_sequence IS 'the message''s sequence number in its stream';
+COMMENT ON COLUMN outbox.message.published_at IS 'when the stream stored the message';
+COMMENT ON COLUMN outbox.message.attempt IS 'the number of this attempt, from 1';
 
 -- A copy of this database has the rows, too, and takes no messages until outbox.arm().
 CREATE TABLE outbox.subscription (

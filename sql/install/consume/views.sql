@@ -64,6 +64,46 @@ LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
 WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON VIEW outbox.subscriptions IS
 'the subscriptions of this database, with their arguments, state and counters. A consumer sees its own';
+COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
+COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
+COMMENT ON COLUMN outbox.subscriptions.handler IS 'the function that is called for each message';
+COMMENT ON COLUMN outbox.subscriptions.run_as IS 'the role that runs the handler';
+COMMENT ON COLUMN outbox.subscriptions.ordered IS 'whether an aggregate''s messages are handled one after the other';
+COMMENT ON COLUMN outbox.subscriptions.max_attempts IS 'failures after which a message is parked';
+COMMENT ON COLUMN outbox.subscriptions.ack_wait IS 'the acknowledgement timeout of the durable consumer';
+COMMENT ON COLUMN outbox.subscriptions.batch_size IS 'the most messages in one transaction';
+COMMENT ON COLUMN outbox.subscriptions.state IS 'active, not connected, paused, not running, frozen';
+COMMENT ON COLUMN outbox.subscriptions.since IS 'when this state began';
+COMMENT ON COLUMN outbox.subscriptions.pid IS 'the worker''s process id; null if it is not running';
+COMMENT ON COLUMN outbox.subscriptions.server IS 'the NATS server it is connected to, without credentials';
+COMMENT ON COLUMN outbox.subscriptions.position IS 'everything up to this sequence number of the stream is done';
+COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that have not been received yet';
+COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
+COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
+COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS 'failed attempts since the server started';
+COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
+COMMENT ON COLUMN outbox.subscriptions.last_error IS
+'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '
+'the SQLSTATE and the place';
+COMMENT ON COLUMN outbox.subscriptions.missed IS
+'messages that the stream removed before they were handled, since outbox.forget_missed()';
+COMMENT ON COLUMN outbox.subscriptions.doubts IS
+'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()';
+COMMENT ON COLUMN outbox.subscriptions.route IS
+'the name under which all partitions were subscribed together; null without partitions';
+COMMENT ON COLUMN outbox.subscriptions.poison_policy IS
+'what a failing message does to the later ones of its aggregate: skip, park or block';
+COMMENT ON COLUMN outbox.subscriptions.inbox IS 'the subscription''s name in the inbox';
+COMMENT ON COLUMN outbox.subscriptions.skip_markers IS
+'whether the markers that NATS leaves for removed messages are skipped';
+COMMENT ON COLUMN outbox.subscriptions.lag IS
+'the age of the oldest message that is neither handled nor parked; zero if there is none, and null if that is not '
+'known';
+COMMENT ON COLUMN outbox.subscriptions.waiting IS
+'messages that are known to wait, in the stream, in memory or for a retry';
+COMMENT ON COLUMN outbox.subscriptions.rate IS 'messages handled per second, over the last few seconds';
 
 CREATE VIEW outbox.parked_messages AS
 SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
@@ -75,6 +115,16 @@ SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event
 FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;
 COMMENT ON VIEW outbox.parked_messages IS
 'the messages that subscriptions have set aside because their handler failed too often on them, or on an earlier message';
+CALL outbox.copy_comments('outbox.message', 'outbox.parked_messages');
+COMMENT ON COLUMN outbox.parked_messages.id IS 'the id that outbox.retry_parked() and outbox.discard_parked() take';
+COMMENT ON COLUMN outbox.parked_messages.durable IS 'name of the durable consumer';
+COMMENT ON COLUMN outbox.parked_messages.attempts IS
+'how often its handler failed; 0 if it was parked behind another message';
+COMMENT ON COLUMN outbox.parked_messages.error_code IS 'SQLSTATE of the last failure';
+COMMENT ON COLUMN outbox.parked_messages.last_error IS
+'text of the last failure; a monitor sees only its SQLSTATE and place';
+COMMENT ON COLUMN outbox.parked_messages.parked_at IS 'when the message was parked';
+COMMENT ON COLUMN outbox.parked_messages.retry IS 'whether outbox.retry_parked() has asked for another attempt';
 
 CREATE VIEW outbox.own_parked_messages WITH (security_barrier) AS
 SELECT p.* FROM outbox.parked_messages p
@@ -82,6 +132,7 @@ JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
 WHERE outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON VIEW outbox.own_parked_messages IS
 'like outbox.parked_messages, for consumers. It shows only the subscriptions whose role''s privileges the reader has';
+CALL outbox.copy_comments('outbox.parked_messages', 'outbox.own_parked_messages');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';

@@ -50,6 +50,7 @@ RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE SET search_path = pg_catalog, 
                 ELSE format('UPDATE %s r SET %s WHERE %s', $1, $2, $3) END;
 $$;
 COMMENT ON FUNCTION outbox.adoption_marking(regclass, text, text) IS 'the statement that marks forwarded rows, as text; NULL: they stay as they are';
+CALL outbox.fix_settings('outbox.adoption_marking');
 
 -- The columns of NEW that expressions name, as a select list. Only these, each by its name: of NEW.* a session would go on
 -- to take a column that was dropped for NULL. All, if the row is used as a whole.
@@ -139,6 +140,7 @@ $mark$, "table", marking,
 END $$;
 COMMENT ON FUNCTION outbox.adoption_install(regclass, text, text, text, text) IS
 'makes the trigger of outbox.adopt() and its function, with the rights of the caller; note: the trigger''s comment, which outbox.adoptions reads';
+CALL outbox.fix_settings('outbox.adoption_install');
 
 CREATE FUNCTION outbox.adopt(
     "table" regclass, preset text DEFAULT NULL,
@@ -259,6 +261,7 @@ Most correspond to those of outbox.enqueue(), and a preset supplies those that a
 - `backlog` further restricts the existing rows. It is required if rows do not show whether they are published.
 - `sort` orders the existing rows. The default is their physical order.
 - `mark` holds the assignments with which a forwarded row is updated, or `delete` to delete it. Both need a primary key. An empty string leaves the row alone';
+CALL outbox.fix_settings('outbox.adopt');
 
 CREATE FUNCTION outbox.unadopt("table" regclass)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -281,6 +284,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.unadopt(regclass) IS 'stops forwarding the rows of an adopted table. Events that were already enqueued stay';
+CALL outbox.fix_settings('outbox.unadopt');
 
 -- The trigger is the adoption: whatever happens to the table, this tells what is.
 CREATE VIEW outbox.adoptions AS
@@ -296,6 +300,13 @@ JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 CROSS JOIN LATERAL (SELECT pg_catalog.obj_description(t.oid, 'pg_trigger')) c(comment)
 WHERE t.tgname = 'outbox_adopted' AND NOT t.tgisinternal AND t.tgparentid = 0 AND p.proname LIKE E'outbox\\_adopted\\_%';
 COMMENT ON VIEW outbox.adoptions IS 'the tables whose rows outbox.adopt() forwards';
+COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
+COMMENT ON COLUMN outbox.adoptions.preset IS 'the preset that it was adopted with';
+COMMENT ON COLUMN outbox.adoptions.since IS 'when it was adopted';
+COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that were enqueued then';
+COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
+COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
+COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
 
 CREATE FUNCTION outbox.lint_adoptions(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -64,6 +64,33 @@ FROM outbox.log l
 LEFT JOIN outbox.delivery d ON d.position = l.position
 WHERE (SELECT outbox.snapshot_is_complete());
 COMMENT ON VIEW outbox.events IS 'one row for each event in the log. INSERT enqueues an event, and UPDATE and DELETE are refused';
+COMMENT ON COLUMN outbox.events.position IS
+'the event''s number in the log, sent as ce-sequence; it rises within an aggregate';
+COMMENT ON COLUMN outbox.events.event_id IS 'the event''s id, sent as ce-id and Nats-Msg-Id';
+COMMENT ON COLUMN outbox.events.aggregate_type IS 'the type of the aggregate';
+COMMENT ON COLUMN outbox.events.aggregate_id IS 'the id of the aggregate';
+COMMENT ON COLUMN outbox.events.event_type IS 'the type of the event, sent as ce-type';
+COMMENT ON COLUMN outbox.events.subject IS 'the subject that was given at enqueue; null if a template supplies it';
+COMMENT ON COLUMN outbox.events.payload IS 'the payload if it is jsonb, otherwise null';
+COMMENT ON COLUMN outbox.events.payload_text IS 'the payload if it is text, otherwise null';
+COMMENT ON COLUMN outbox.events.payload_bytes IS 'the payload if it is bytea, otherwise null';
+COMMENT ON COLUMN outbox.events.headers IS 'the event''s own headers as an object of strings, or null';
+COMMENT ON COLUMN outbox.events.occurred_at IS
+'when the event happened, sent as ce-time; by default when it was enqueued';
+COMMENT ON COLUMN outbox.events.created_at IS 'when the event was enqueued';
+COMMENT ON COLUMN outbox.events.priority IS '-100 to 100; one step is worth one second of waiting';
+COMMENT ON COLUMN outbox.events.not_before IS 'the earliest time at which the event is published';
+COMMENT ON COLUMN outbox.events.content_type IS
+'the payload''s media type; null means application/json, or application/octet-stream for bytea';
+COMMENT ON COLUMN outbox.events.dataschema IS 'the URI of the payload''s schema';
+COMMENT ON COLUMN outbox.events.aggregate_version IS 'the aggregate''s version, if the producer gave one';
+COMMENT ON COLUMN outbox.events.publish_state IS
+'pending, processing (sent to NATS), published, or failed (a dead letter, or discarded)';
+COMMENT ON COLUMN outbox.events.published_at IS 'when the acknowledgement was recorded';
+COMMENT ON COLUMN outbox.events.attempts IS 'how often the event itself was refused, plus one if it was published';
+COMMENT ON COLUMN outbox.events.next_attempt_at IS 'the earliest time at which a failed event is tried again';
+COMMENT ON COLUMN outbox.events.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.events.agg_key IS 'the key of the index on aggregates; outbox.history() uses it';
 
 CREATE FUNCTION outbox.history(aggregate_type text, aggregate_id text)
 RETURNS SETOF outbox.events LANGUAGE sql STABLE PARALLEL UNSAFE

@@ -28,6 +28,7 @@ SELECT pg_catalog.pg_extension_config_dump('outbox.identity', '');
 
 CREATE FUNCTION outbox.not_armed_because() RETURNS text LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_not_armed_because';
 COMMENT ON FUNCTION outbox.not_armed_because() IS 'returns the reason why this database is not armed, or null if it is armed. See outbox.arm()';
+CALL outbox.fix_settings('outbox.not_armed_because');
 
 CREATE FUNCTION outbox.require_armed() RETURNS void LANGUAGE c VOLATILE AS 'MODULE_PATHNAME', 'outbox_require_armed';
 COMMENT ON FUNCTION outbox.require_armed() IS 'an error if this database is not armed, or if library and SQL objects have different versions';

@@ -104,6 +104,11 @@ FROM (VALUES
      'Look for another reason in this list, and for a long transaction on the source.')
 ) r(reason, verdict, section, meaning, remedy);
 COMMENT ON VIEW outbox.health_reasons IS 'the reasons that outbox.health() can report';
+COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
+COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
+COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
 
 CREATE FUNCTION outbox.lag_limit() RETURNS interval LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -221,6 +226,7 @@ END $$;
 COMMENT ON FUNCTION outbox.health() IS
 'reports whether this database''s events flow. It returns one row with the verdict ok, or one row with a remedy for each problem, worst first.
 The verdict critical means that events are stuck or lost, and warning means that something needs attention. outbox.health_reasons lists all reasons';
+CALL outbox.fix_settings('outbox.health');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, event_findings}'::name[]);

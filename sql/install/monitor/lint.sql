@@ -15,6 +15,9 @@ WHERE l.lanname NOT IN ('c', 'internal') AND p.prokind IN ('f', 'p')
   AND p.pronamespace NOT IN ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)
   AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e');
 COMMENT ON VIEW outbox.lint_functions IS 'part of outbox.lint(): functions of users, with their source without comments';
+COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
+COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
+COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
 
 -- What keeps a change from becoming an event.
 CREATE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
@@ -133,6 +136,7 @@ COMMENT ON FUNCTION outbox.lint() IS
 - unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
 
 It judges functions by their text, so it can be wrong';
+CALL outbox.fix_settings('outbox.lint');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',

@@ -162,6 +162,7 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.report_html() IS
 'returns the state of this database''s outbox as one HTML page of bounded size. The page contains no payloads, and secrets are masked. See docs/monitoring.md';
+CALL outbox.fix_settings('outbox.report_html');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);

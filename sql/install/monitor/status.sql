@@ -59,12 +59,26 @@ SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, 
 FROM outbox.relay_counters() c
 LEFT JOIN outbox.status() s ON s.database = pg_catalog.current_database() AND s.relay = c.relay;
 COMMENT ON VIEW outbox.stat_relays IS 'counters for each relay of this database';
+COMMENT ON COLUMN outbox.stat_relays.relay IS 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it';
+COMMENT ON COLUMN outbox.stat_relays.pid IS 'the worker''s process id; null if it is not running';
+COMMENT ON COLUMN outbox.stat_relays.state IS 'as in outbox.status()';
+COMMENT ON COLUMN outbox.stat_relays.published IS 'events acknowledged';
+COMMENT ON COLUMN outbox.stat_relays.bytes IS 'payload bytes published';
+COMMENT ON COLUMN outbox.stat_relays.failed IS 'attempts that failed';
+COMMENT ON COLUMN outbox.stat_relays.dead_letters IS 'events that became dead letters';
+COMMENT ON COLUMN outbox.stat_relays.settles IS 'transactions that recorded outcomes';
+COMMENT ON COLUMN outbox.stat_relays.batches IS 'atomic batches';
+COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
+COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
+COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
 
 CREATE VIEW outbox.stat_streams AS
 SELECT g.name AS stream, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,
        coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
 FROM outbox.group_counters('s') g;
 COMMENT ON VIEW outbox.stat_streams IS 'counters for each stream. Events that outside relays published are not counted';
+CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_streams');
+COMMENT ON COLUMN outbox.stat_streams.stream IS 'the JetStream stream';
 
 CREATE VIEW outbox.stat_aggregate_types AS
 SELECT g.name AS aggregate_type, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,
@@ -72,6 +86,8 @@ SELECT g.name AS aggregate_type, g.published, g.bytes, g.failed, g.dead_letters,
 FROM outbox.group_counters('t') g;
 COMMENT ON VIEW outbox.stat_aggregate_types IS
 'counters for each aggregate type. The first 126 types get a row each, and the rest share the row "(others)". Names are cut to 127 bytes';
+CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_aggregate_types');
+COMMENT ON COLUMN outbox.stat_aggregate_types.aggregate_type IS 'the aggregate type, or "(others)"';
 
 CREATE VIEW outbox.stat_errors AS
 SELECT c.class, c.source, c.code, c.count, c.last_at, c.last_error,
@@ -79,13 +95,34 @@ SELECT c.class, c.source, c.code, c.count, c.last_at, c.last_error,
 FROM outbox.code_counters() c;
 COMMENT ON VIEW outbox.stat_errors IS
 'failed attempts since stats_reset, by class, source and code. The class duplicate counts events that the stream dropped the first time they were sent';
+COMMENT ON COLUMN outbox.stat_errors.class IS 'the class of the error; see docs/delivery.md';
+COMMENT ON COLUMN outbox.stat_errors.source IS
+'who reported the error: JetStream, NATS server, NATS client or outbox relay';
+COMMENT ON COLUMN outbox.stat_errors.code IS 'the error code of JetStream, or 0 if the error has none';
+COMMENT ON COLUMN outbox.stat_errors.count IS 'how often the error occurred';
+COMMENT ON COLUMN outbox.stat_errors.last_at IS 'when it last occurred';
+COMMENT ON COLUMN outbox.stat_errors.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
 
 CREATE VIEW outbox.latency AS SELECT * FROM outbox.latency_figures();
 COMMENT ON VIEW outbox.latency IS
 'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles may be an eighth too high';
+COMMENT ON COLUMN outbox.latency.stage IS
+'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
+'is recorded)';
+COMMENT ON COLUMN outbox.latency.samples IS 'the number of measurements';
+COMMENT ON COLUMN outbox.latency.mean_ms IS 'the mean, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p50_ms IS 'the median, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p95_ms IS 'the 95th percentile, in milliseconds';
+COMMENT ON COLUMN outbox.latency.p99_ms IS 'the 99th percentile, in milliseconds';
+COMMENT ON COLUMN outbox.latency.max_ms IS 'the maximum, in milliseconds';
 
 CREATE VIEW outbox.throughput AS SELECT * FROM outbox.minute_counts();
 COMMENT ON VIEW outbox.throughput IS 'one row for each minute of the last six hours. The last row is for the current minute';
+COMMENT ON COLUMN outbox.throughput.minute IS 'the start of the minute';
+COMMENT ON COLUMN outbox.throughput.enqueued IS 'events committed, without those of prepared transactions';
+COMMENT ON COLUMN outbox.throughput.published IS 'events acknowledged';
+COMMENT ON COLUMN outbox.throughput.failed IS 'attempts that failed';
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE',
     unnest('{status, relay_counters, group_counters, code_counters, latency_figures, latency_buckets,

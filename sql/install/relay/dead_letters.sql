@@ -25,6 +25,13 @@ FROM outbox.delivery d
 JOIN outbox.log l ON l.position = d.position
 WHERE d.state IN ('f', 'b', 'p') AND (SELECT outbox.snapshot_is_complete());
 COMMENT ON VIEW outbox.dead_letters IS 'the events that are no longer retried, and that nobody has redriven or discarded';
+CALL outbox.copy_comments('outbox.events', 'outbox.dead_letters');
+COMMENT ON COLUMN outbox.dead_letters.error_code IS 'the error code of JetStream, or 0 if the error has none';
+COMMENT ON COLUMN outbox.dead_letters.failed_at IS 'when the event became a dead letter';
+COMMENT ON COLUMN outbox.dead_letters.state IS
+'the effect on the aggregate''s later events: skipped (they go on), blocks its aggregate (they wait), or parked '
+'(they become dead letters too)';
+COMMENT ON COLUMN outbox.dead_letters.agg_hash IS 'the hash by which relays identify the aggregate';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
 'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
 
@@ -35,6 +42,10 @@ FROM outbox.delivery d
 JOIN outbox.log l ON l.position = d.position
 WHERE d.state = 'x' AND (SELECT outbox.snapshot_is_complete());
 COMMENT ON VIEW outbox.discarded_events IS 'the events that were given up with outbox.discard()';
+CALL outbox.copy_comments('outbox.dead_letters', 'outbox.discarded_events');
+COMMENT ON COLUMN outbox.discarded_events.discarded_at IS 'when the event was discarded';
+COMMENT ON COLUMN outbox.discarded_events.discarded_by IS 'the session user who discarded it';
+COMMENT ON COLUMN outbox.discarded_events.discard_reason IS 'the reason that was given';
 COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
 
 -- An aggregate is held up by its first event that failed and isn't through.
@@ -51,6 +62,14 @@ FROM (SELECT DISTINCT ON (d.agg_hash) d.position, d.state, d.attempts, d.next_at
 JOIN outbox.log l ON l.position = h.position
 WHERE (SELECT outbox.snapshot_is_complete());
 COMMENT ON VIEW outbox.blocked_aggregates IS 'the aggregates that wait for a failed event';
+CALL outbox.copy_comments('outbox.events', 'outbox.blocked_aggregates');
+COMMENT ON COLUMN outbox.blocked_aggregates.head_position IS 'the position of the event that the aggregate waits for';
+COMMENT ON COLUMN outbox.blocked_aggregates.head_event_id IS 'the id of that event';
+COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
+'retrying, which ends by itself; or blocked or parked, which need an operator';
+COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
+COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
+COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
 
 CREATE FUNCTION outbox.tell_relays() RETURNS void LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_tell_relays';
 COMMENT ON FUNCTION outbox.tell_relays() IS 'when the transaction commits, relays look at outbox.request and outbox.pauses';

@@ -12,6 +12,11 @@ CREATE UNIQUE INDEX pauses_of ON outbox.pauses ((aggregate_type IS NULL), coales
 ALTER TABLE outbox.pauses REPLICA IDENTITY FULL;
 COMMENT ON TABLE outbox.pauses IS
 'the pauses that outbox.pause() has created. A row without an aggregate type and a subject pauses the whole database';
+COMMENT ON COLUMN outbox.pauses.aggregate_type IS 'the paused aggregate type; null for all types';
+COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; null for all subjects';
+COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
+COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
+COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
 SELECT pg_catalog.pg_extension_config_dump('outbox.pauses', '');
 
 CREATE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)

@@ -26,6 +26,13 @@ FROM outbox.routing r, pg_catalog.unnest(ARRAY(SELECT pg_catalog.generate_series
      pg_catalog.replace(r.subject_template, '{partition}', n::text) t,
      LATERAL (SELECT CASE WHEN r.partitions = 1 THEN r.stream ELSE r.stream || '_' || n::text END AS stream) s;
 COMMENT ON VIEW outbox.route_partitions IS 'the routes with one row for each partition, as the relays use them';
+COMMENT ON COLUMN outbox.route_partitions.aggregate_type IS 'the type of the aggregate';
+COMMENT ON COLUMN outbox.route_partitions.partition IS 'the partition''s number, from 0';
+COMMENT ON COLUMN outbox.route_partitions.partitions IS 'the number of partitions of the route';
+COMMENT ON COLUMN outbox.route_partitions.stream IS 'the stream of this partition';
+COMMENT ON COLUMN outbox.route_partitions.subject_template IS 'the template, with the number in place of {partition}';
+COMMENT ON COLUMN outbox.route_partitions.subjects IS 'the subjects that the stream takes if the relay creates it';
+COMMENT ON COLUMN outbox.route_partitions.stream_config IS 'the stream_config of any route to this stream that has one';
 
 CREATE VIEW outbox.routes AS
 SELECT r.aggregate_type, r.stream, r.subject_template, r.partitions,
@@ -33,6 +40,15 @@ SELECT r.aggregate_type, r.stream, r.subject_template, r.partitions,
        r.stream_config, r.routed_by, r.routed_at
 FROM outbox.routing r;
 COMMENT ON VIEW outbox.routes IS 'the aggregate types whose events go to a stream of their own instead of outbox.stream';
+COMMENT ON COLUMN outbox.routes.aggregate_type IS 'the type whose events take this route';
+COMMENT ON COLUMN outbox.routes.stream IS 'as given to outbox.route()';
+COMMENT ON COLUMN outbox.routes.subject_template IS 'subject of the events that were enqueued without one';
+COMMENT ON COLUMN outbox.routes.partitions IS 'over how many streams the aggregates are spread';
+COMMENT ON COLUMN outbox.routes.streams IS 'the names of those streams';
+COMMENT ON COLUMN outbox.routes.stream_config IS
+'fields that replace those of outbox.stream_config when a stream is created';
+COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
+COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
 
 CREATE FUNCTION outbox.partition_of(aggregate_id text, partitions integer) RETURNS integer
 LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_partition_of';

@@ -45,6 +45,13 @@ COMMENT ON VIEW outbox.stream_status IS
 'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
 server. Shared memory holds 512 states, and 8 more for each of outbox.max_databases. Each relay takes one for each
 routed stream. Further streams work, but their state is unknown';
+CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
+COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
+COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
+COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
+COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'age of the oldest of them';
+COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
+COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 
 CREATE FUNCTION outbox.shell_word(word text) RETURNS text
 LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp

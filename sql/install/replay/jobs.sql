@@ -114,6 +114,35 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        j.started_at, j.updated_at, j.finished_at
 FROM outbox.replay_job j;
 COMMENT ON VIEW outbox.replays IS 'all replays, with their source, filters, target and progress';
+COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
+COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
+COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
+COMMENT ON COLUMN outbox.replays.requested_at IS 'when the replay was requested';
+COMMENT ON COLUMN outbox.replays.source IS 'log, query, archive, clickhouse, verify';
+COMMENT ON COLUMN outbox.replays.source_text IS 'the query, the directory, or the URL without its password';
+COMMENT ON COLUMN outbox.replays.subject IS 'the subject filter';
+COMMENT ON COLUMN outbox.replays.event_type IS 'the event type to replay; null for all';
+COMMENT ON COLUMN outbox.replays.aggregate_type IS 'the aggregate type to replay; null for all';
+COMMENT ON COLUMN outbox.replays.aggregate_id IS 'the aggregate id to replay; null for all';
+COMMENT ON COLUMN outbox.replays.from_time IS 'the earliest created_at to replay';
+COMMENT ON COLUMN outbox.replays.to_time IS 'the latest created_at to replay';
+COMMENT ON COLUMN outbox.replays.from_position IS 'the lowest position to replay';
+COMMENT ON COLUMN outbox.replays.to_position IS
+'the highest position to replay; events that were enqueued after the call are left out';
+COMMENT ON COLUMN outbox.replays.target_url IS 'other NATS servers, without passwords; null: outbox.nats_url';
+COMMENT ON COLUMN outbox.replays.target_stream IS 'the stream that must acknowledge; null: that of each event''s route';
+COMMENT ON COLUMN outbox.replays.target_prefix IS 'the prefix of each subject';
+COMMENT ON COLUMN outbox.replays.rate IS 'the maximum number of events per second';
+COMMENT ON COLUMN outbox.replays.total IS 'the number of events to send; null while they are being counted';
+COMMENT ON COLUMN outbox.replays.done IS 'events sent and acknowledged';
+COMMENT ON COLUMN outbox.replays.repeated IS 'messages that were sent twice because an earlier run was interrupted';
+COMMENT ON COLUMN outbox.replays.runs IS 'how often the job has started';
+COMMENT ON COLUMN outbox.replays.position_reached IS 'the position up to which all events are acknowledged';
+COMMENT ON COLUMN outbox.replays.time_reached IS 'created_at of that event';
+COMMENT ON COLUMN outbox.replays.last_error IS 'the source, code and text of the last failure';
+COMMENT ON COLUMN outbox.replays.started_at IS 'when the current run began';
+COMMENT ON COLUMN outbox.replays.updated_at IS 'when these figures were recorded';
+COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 
 CREATE VIEW outbox.replay_progress AS
 SELECT p.batch_id, p.state, p.done, p.total, p.rate,
@@ -126,6 +155,9 @@ FROM (SELECT j.batch_id, j.state, j.done, j.total, j.position_reached, j.time_re
       FROM outbox.replay_job j) q,
      LATERAL (SELECT q.batch_id, q.state, q.done, q.total, q.speed AS rate, q.position_reached, q.time_reached, q.repeated, q.updated_at) p;
 COMMENT ON VIEW outbox.replay_progress IS 'the progress of each replay';
+CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
+COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
+COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);

@@ -47,6 +47,7 @@ BEGIN
     RETURN statement;
 END $$;
 COMMENT ON FUNCTION outbox.replay_query(outbox.replay_job) IS 'the events of a replay from the log or from a query, as SQL';
+CALL outbox.fix_settings('outbox.replay_query');
 
 CREATE FUNCTION outbox.replay_survey(
     job outbox.replay_job,
@@ -240,6 +241,7 @@ BEGIN
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION outbox.replay_for IS 'what outbox.replay() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.replay_for');
 
 CREATE FUNCTION outbox.replay(
     subject text DEFAULT NULL, event_type text DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL,

@@ -48,6 +48,19 @@ A range that changes before its removal is archived again. The new file replaces
 wrote that, or it is from before the server''s last start or promotion. Such a file stays behind, and
 outbox.verify_archive() reports it as unknown. After a restart, the new file has its events too.
 If both files would have the same name, the range stays until you change the directory or delete the old file';
+COMMENT ON COLUMN outbox.archive_files.range IS 'the range''s number, which grows by one with each range';
+COMMENT ON COLUMN outbox.archive_files.directory IS 'the directory to which the file was written';
+COMMENT ON COLUMN outbox.archive_files.file IS 'the file''s name';
+COMMENT ON COLUMN outbox.archive_files.first_position IS 'the lowest position in the range';
+COMMENT ON COLUMN outbox.archive_files.last_position IS 'the highest position in the range';
+COMMENT ON COLUMN outbox.archive_files.first_time IS 'lowest created_at';
+COMMENT ON COLUMN outbox.archive_files.last_time IS 'highest created_at';
+COMMENT ON COLUMN outbox.archive_files.events IS 'the number of events';
+COMMENT ON COLUMN outbox.archive_files.text_bytes IS 'the size before compression';
+COMMENT ON COLUMN outbox.archive_files.file_bytes IS 'the size after compression';
+COMMENT ON COLUMN outbox.archive_files.sha256 IS 'the checksum of the compressed file';
+COMMENT ON COLUMN outbox.archive_files.archived_at IS 'when the file was safely on disk';
+COMMENT ON COLUMN outbox.archive_files.removed_at IS 'when the events were removed from the log';
 
 CREATE FUNCTION outbox.range_changes(child integer) RETURNS bigint
 LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -97,6 +110,7 @@ AS 'MODULE_PATHNAME', 'outbox_verify_archive';
 COMMENT ON FUNCTION outbox.verify_archive() IS
 'reads every file of the archive, and compares it with its manifest and with outbox.archive_files.
 It returns one row for each known file, each unknown file, and each range that was removed without a file. `problem` is null if nothing is wrong';
+CALL outbox.fix_settings('outbox.verify_archive');
 
 -- Where the files are is as hidden as the setting that says so.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',

@@ -16,6 +16,18 @@ CREATE TABLE outbox.purges (
 );
 CREATE INDEX purges_generation ON outbox.purges (generation);
 COMMENT ON TABLE outbox.purges IS 'one row for each range that retention or outbox.purge() has removed';
+COMMENT ON COLUMN outbox.purges.at IS 'when the range was removed';
+COMMENT ON COLUMN outbox.purges.run IS 'a number that is the same for all ranges that were removed together';
+COMMENT ON COLUMN outbox.purges.child IS 'the number of the table outbox.log_N that held the range';
+COMMENT ON COLUMN outbox.purges.generation IS 'the range''s number, which grows by one with each range';
+COMMENT ON COLUMN outbox.purges.first_position IS 'the lowest position in the range';
+COMMENT ON COLUMN outbox.purges.last_position IS 'the highest position in the range';
+COMMENT ON COLUMN outbox.purges.events IS 'the number of events';
+COMMENT ON COLUMN outbox.purges.bytes IS 'the range''s size on disk';
+COMMENT ON COLUMN outbox.purges.carried_over IS
+'the number of events that had to be kept, and moved to the current range';
+COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
+COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
 SELECT pg_catalog.pg_extension_config_dump('outbox.purges', '');
 
 CREATE FUNCTION outbox.run_cleaner(before timestamptz) RETURNS bigint
@@ -95,6 +107,7 @@ It returns a row for each range, with the reason if the range is kept. With `dry
 - It waits up to a second for a range that another session is reading, and then keeps that range.
 - It returns when the disk space has been freed. If it is cancelled, the space of ranges that are already removed is freed at once.
 - `before` counts back from the clock as it is set now, so `now() - interval ''1 day''` means one day ago even if the clock is wrong';
+CALL outbox.fix_settings('outbox.purge');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');

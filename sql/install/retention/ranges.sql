@@ -152,6 +152,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.ranges() IS
 'lists the ranges of events in the log, oldest first, with their size and the reason why each is still kept. outbox.purges lists the removed ranges';
+CALL outbox.fix_settings('outbox.ranges');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',

@@ -64,6 +64,10 @@ COMMENT ON TABLE outbox.verify_finding IS 'what the last comparison of outbox.ve
 CREATE VIEW outbox.verify_findings AS
 SELECT f.stream, f.finding, f.position, f.event_id, f.sequence, f.detail, f.repaired, f.batch_id FROM outbox.verify_finding f;
 COMMENT ON VIEW outbox.verify_findings IS 'what the last comparison of outbox.verify() has found: the first 1,000 events of each kind';
+COMMENT ON COLUMN outbox.verify_findings.stream IS 'the JetStream stream';
+COMMENT ON COLUMN outbox.verify_findings.position IS
+'the event''s number in the log, sent as ce-sequence; it rises within an aggregate';
+COMMENT ON COLUMN outbox.verify_findings.event_id IS 'the event''s id, sent as ce-id and Nats-Msg-Id';
 COMMENT ON COLUMN outbox.verify_findings.finding IS 'missing, expired, unverifiable, duplicated or out_of_order';
 COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of the message that is out of order';
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
