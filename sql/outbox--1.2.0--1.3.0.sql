@@ -1311,8 +1311,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message,
 -- ---- sql/install/consume/worker.sql
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure, consumer_failed,
-             consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+    unnest('{consumer_account, consumer_missed, consumer_failure, handler_is_usable}'::name[]);
 
 -- ---- sql/install/consume/policies.sql
 
@@ -1812,6 +1811,37 @@ ALTER EVENT TRIGGER outbox_follow_grants ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_grants IS 'enables row-level security when a restore brings tenants';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
 INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
+
+-- ---- sql/install/access/retired.sql
+
+DO $$
+DECLARE
+    head text;
+    name text;
+BEGIN
+    -- The update runs this again.
+    FOREACH head IN ARRAY ARRAY[
+        'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
+        'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
+                       error text) RETURNS void',
+        'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
+        'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
+        'deferred_handler(internal) RETURNS void']
+    LOOP
+        name := pg_catalog.split_part(head, '(', 1);
+        EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||
+            -- PL/pgSQL refuses an argument of type internal. The input function of that type always fails.
+            CASE WHEN head ~ '[(]internal[)]' THEN 'LANGUAGE internal AS ''internal_in'''
+            ELSE pg_catalog.format('LANGUAGE plpgsql AS %L', pg_catalog.format($body$BEGIN
+                RAISE feature_not_supported USING MESSAGE = 'internal function outbox.%s has been removed',
+                    HINT = 'docs/reference.md lists the functions for users.';
+            END$body$, name)) END;
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%s IS %L',
+            pg_catalog.regexp_replace(head, ' DEFAULT [^,)]+|[[:space:]]RETURNS .*', '', 'g'),
+            'retired; the grants in a dump of an earlier version may name it');
+        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', name);
+    END LOOP;
+END $$;
 
 -- ---- sql/install/drop_helpers.sql
 

@@ -42,20 +42,6 @@ END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: counts an attempt that has failed or is about to begin';
 
-CREATE FUNCTION outbox.consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text)
-RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-RETURN outbox.consumer_failure($1, $2, $3, NULL, $4);
-COMMENT ON FUNCTION outbox.consumer_failed(integer, bigint, boolean, text) IS
-'unused; the grants in a dump of an earlier version may name it';
-
-CREATE FUNCTION outbox.consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    DELETE FROM outbox.subscription_failure f WHERE f.subscription = $1 AND f.stream_sequence = $2;
-END;
-COMMENT ON FUNCTION outbox.consumer_recovered(integer, bigint) IS
-'unused; the grants in a dump of an earlier version may name it';
-
 CREATE FUNCTION outbox.handler_is_usable(role oid, handler text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
@@ -64,19 +50,5 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.handler_is_usable(oid, text) IS 'for a subscription''s worker: whether its handler exists and the role may call it';
 
-CREATE FUNCTION outbox.consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text, error text) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-BEGIN
-    -- As if it were done: a repetition is a duplicate.
-    IF outbox.inbox_accept(consumer, message.event_id) THEN
-        INSERT INTO outbox.parked_message (id, subscription, message, attempts, error_code, last_error) OVERRIDING SYSTEM VALUE
-        VALUES (outbox.unused_id('parked_message'), subscription, message, attempts, error_code, error);
-    END IF;
-    PERFORM outbox.consumer_recovered(subscription, message.stream_sequence);
-END $$;
-COMMENT ON FUNCTION outbox.consumer_park IS 'unused; the grants in a dump of an earlier version may name it';
-
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure, consumer_failed,
-             consumer_recovered, handler_is_usable, consumer_park}'::name[]);
+    unnest('{consumer_account, consumer_missed, consumer_failure, handler_is_usable}'::name[]);

@@ -218,9 +218,8 @@ $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(library_first sql_first dumped upgraded);
 sql_in('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
-# The dump then names every function. The manual says that two of the first release are gone.
+# The dump then names every function.
 sql_in('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
-sql_in('dumped', 'REVOKE ALL ON FUNCTION outbox.consumer_position, outbox.deferred_handler FROM has_all') if $release eq '1.0.0';
 is(sql_in('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
 my $stored_query = stored_query('dumped');
 my %stored = map { $_ => sql_in($_, $stored_query) } qw(library_first sql_first dumped upgraded);

@@ -1,0 +1,32 @@
+-- ------------------------------------------------------ retired functions
+
+-- A dump names each function after GRANT ... ON ALL FUNCTIONS, so an internal function of a release leaves its head
+-- here when it is removed. An update then replaces it with one that only fails.
+DO $$
+DECLARE
+    head text;
+    name text;
+BEGIN
+    -- The update runs this again.
+    FOREACH head IN ARRAY ARRAY[
+        'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
+        'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
+                       error text) RETURNS void',
+        'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
+        'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
+        'deferred_handler(internal) RETURNS void']
+    LOOP
+        name := pg_catalog.split_part(head, '(', 1);
+        EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||
+            -- PL/pgSQL refuses an argument of type internal. The input function of that type always fails.
+            CASE WHEN head ~ '[(]internal[)]' THEN 'LANGUAGE internal AS ''internal_in'''
+            ELSE pg_catalog.format('LANGUAGE plpgsql AS %L', pg_catalog.format($body$BEGIN
+                RAISE feature_not_supported USING MESSAGE = 'internal function outbox.%s has been removed',
+                    HINT = 'docs/reference.md lists the functions for users.';
+            END$body$, name)) END;
+        EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%s IS %L',
+            pg_catalog.regexp_replace(head, ' DEFAULT [^,)]+|[[:space:]]RETURNS .*', '', 'g'),
+            'retired; the grants in a dump of an earlier version may name it');
+        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', name);
+    END LOOP;
+END $$;
