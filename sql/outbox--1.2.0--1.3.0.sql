@@ -107,6 +107,26 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Declares a reason of outbox.health(), which then calls the function found_by. That returns a row for each problem:
+-- the reason, the facts, and a remedy if it is another than this one. The section is a heading of docs/failures.md.
+SELECT pg_catalog.set_config('outbox_install.reasons', '{}', true);
+CREATE PROCEDURE outbox.declare_reason(
+    reason text, verdict text, found_by regproc, section text, meaning text, remedy text)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    declared jsonb := current_setting('outbox_install.reasons');
+BEGIN
+    IF declared ? reason THEN
+        RAISE duplicate_object USING MESSAGE = format('health reason "%s" is declared twice', reason);
+    ELSIF verdict NOT IN ('critical', 'warning') OR num_nulls(verdict, section, meaning, remedy) > 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('health reason "%s" is not declared correctly', reason),
+            HINT = 'It needs the verdict critical or warning, a section, a meaning and a remedy.';
+    END IF;
+    PERFORM set_config('outbox_install.reasons', (declared || jsonb_build_object(reason, jsonb_build_object(
+        'verdict', verdict, 'found_by', (SELECT p.proname FROM pg_proc p WHERE p.oid = found_by),
+        'section', section, 'meaning', meaning, 'remedy', remedy)))::text, true);
+END $$;
+
 -- ---- sql/install/access/own_rows.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -247,6 +267,9 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
 -- ---- sql/install/log/citus.sql
 
+CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
+    section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
+    remedy => 'As a superuser on the coordinator, call outbox.use_citus().');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -509,15 +532,50 @@ COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that 
 COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
 COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
 COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
+CREATE FUNCTION outbox.adoption_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
+        FROM outbox.adoptions a WHERE NOT a.enabled;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
+CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
+    section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
+    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
     unnest('{lint_adoptions}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'adoption_findings', NULL, '1.3.0');
 
 -- ---- sql/install/enqueue/health.sql
 
+CREATE FUNCTION outbox.refusal_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    IF most > 0 THEN
+        RETURN QUERY
+            SELECT 'max_pending_reached', format('%s events are pending, and outbox.max_pending is %s', sum(s.backlog), most), NULL::text
+            FROM outbox.status() s WHERE s.database = current_database() HAVING sum(s.backlog) >= most;
+    END IF;
+    RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
+END $$;
+COMMENT ON FUNCTION outbox.refusal_findings() IS 'what makes enqueueing fail, for outbox.health()';
+CALL outbox.declare_reason('max_pending_reached', 'critical', found_by => 'outbox.refusal_findings',
+    section => 'Too many pending events', meaning => 'enqueueing fails because outbox.max_pending is reached',
+    remedy => 'Repair what holds up publishing, or raise outbox.max_pending.');
+CALL outbox.declare_reason('enqueue_refused', 'critical', found_by => 'outbox.refusal_findings',
+    section => 'Log with triggers', meaning => 'enqueueing fails because the log has triggers or row-level security',
+    remedy => 'Remove the triggers and row-level security from the log.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, '1.3.0');
 
 -- ---- sql/install/monitor/status.sql
 
@@ -600,11 +658,25 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_rela
 
 -- ---- sql/install/relay/failures.sql
 
+CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
+    section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
+    remedy => 'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with '
+              'outbox.discard().');
+CALL outbox.declare_reason('events_retried', 'warning', found_by => 'outbox.failure_findings',
+    section => 'Events are retried', meaning => 'failed events wait for another attempt',
+    remedy => 'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.');
+CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failure_findings',
+    section => 'Dead letter', meaning => 'events have become dead letters',
+    remedy => 'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);
 
 -- ---- sql/install/relay/duplicates.sql
 
+CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox.duplicate_findings',
+    section => 'Event id used before', meaning => 'the stream recently dropped a new event as a duplicate',
+    remedy => 'Give each event its own event_id, and enqueue the missing events again. outbox.reset_stats() ends '
+              'this warning.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
@@ -614,8 +686,24 @@ COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; n
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
+CREATE FUNCTION outbox.pause_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'paused', format('publishing of %s was paused at %s by %s%s',
+                      coalesce(nullif(concat_ws(' and ', 'aggregate type "' || p.aggregate_type || '"', 'subject "' || p.subject || '"'), ''), 'all events'),
+                      p.paused_at, p.paused_by, ': ' || p.reason),
+               format('SELECT outbox.resume(%s);', concat_ws(', ', 'aggregate_type => ' || quote_literal(p.aggregate_type), 'subject => ' || quote_literal(p.subject)))
+        FROM (SELECT * FROM outbox.pauses LIMIT 100) p;
+END $$;
+COMMENT ON FUNCTION outbox.pause_findings() IS 'the pauses, for outbox.health()';
+CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findings',
+    section => 'Paused', meaning => 'outbox.pause() is in effect',
+    remedy => 'SELECT outbox.resume();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'pause_findings', NULL, '1.3.0');
 
 -- ---- sql/install/relay/routes.sql
 
@@ -645,12 +733,22 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/relay/audit.sql
 
+CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outbox.audit_findings',
+    section => 'Events without acknowledgement', meaning => 'relays have skipped events without an acknowledgement',
+    remedy => 'No action is needed: a relay sends these events. They may arrive after later events of their '
+              'aggregates.');
+CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
+    section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
+    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE;');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
 
 -- ---- sql/install/relay/streams.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
+    section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
+    remedy => 'Give the account''s streams a max_age or max_bytes, remove messages, or raise the limit.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
 
@@ -676,10 +774,84 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 -- ---- sql/install/relay/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    workers integer := current_setting('outbox.workers')::integer;
+    troubled text;
+    named text[] := '{}';
+    locked_out boolean := EXISTS (SELECT FROM outbox.lock_findings() f WHERE f.reason = 'relay_waits_for_lock');
+BEGIN
+    FOR troubled, reason, detail, remedy IN SELECT * FROM outbox.stream_findings() LOOP
+        named := named || troubled;
+        RETURN NEXT;
+    END LOOP;
+    RETURN QUERY
+        SELECT CASE s.state WHEN 'not running' THEN CASE workers WHEN 0 THEN 'relays_off' ELSE 'relay_missing' END
+                   WHEN 'starting' THEN 'relay_starting' WHEN 'lease expired' THEN 'relay_frozen' WHEN 'not connected' THEN 'not_connected'
+                   WHEN 'stream unavailable' THEN 'stream_trouble' WHEN 'broker unavailable' THEN 'circuit_open'
+                   WHEN 'not armed' THEN 'not_armed' WHEN 'version mismatch' THEN 'wrong_version' END,
+               CASE s.state WHEN 'not running' THEN format('this database has %s; pending events: %s', coalesce('had no relay since ' || s.since, 'no relay'), coalesce(s.backlog, 0))
+                   ELSE format('%s%s since %s%s', 'relay ' || s.relay || ' (process ' || s.pid || '): ', s.state, s.since, ': ' || s.last_error) END,
+               outbox.stream_remedy(s.state, s.last_error)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
+            AND s.state <> 'invalid setting' -- outbox.setting_findings() reports that.
+            AND NOT (s.state = 'not running' AND locked_out)
+            AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
+        UNION ALL
+        SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
+               format('SELECT pg_terminate_backend(%s);', s.pid)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
+        UNION ALL
+        SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
+        FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) BETWEEN 1 AND workers - 1
+        UNION ALL
+        SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
+        FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
+END $$;
+CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
+    remedy => 'When the original database has stopped publishing, call outbox.arm().');
+CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
+    section => 'No background worker free', meaning => 'this database has no relay',
+    remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
+              'free.');
+CALL outbox.declare_reason('relays_off', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Relays off', meaning => 'outbox.workers is 0, and no outside relay claims events',
+    remedy => 'Start the outside relay, or set outbox.workers to 1 and reload.');
+CALL outbox.declare_reason('relays_missing', 'warning', found_by => 'outbox.relay_findings',
+    section => 'No background worker free', meaning => 'fewer relays run than outbox.workers asks for',
+    remedy => 'See the server log. Each relay needs one of max_worker_processes.');
+CALL outbox.declare_reason('relay_starting', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Relay starts or hangs', meaning => 'a relay is starting',
+    remedy => 'Wait. If this lasts, the relay is reading a large backlog.');
+CALL outbox.declare_reason('relay_frozen', 'critical', found_by => 'outbox.relay_findings',
+    section => 'Relay starts or hangs', meaning => 'a relay hangs, and its lease has expired',
+    remedy => 'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end '
+              'it with pg_terminate_backend().');
+CALL outbox.declare_reason('not_connected', 'critical', found_by => 'outbox.relay_findings',
+    section => 'NATS unreachable', meaning => 'a relay has no connection to NATS',
+    remedy => 'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.');
+CALL outbox.declare_reason('stream_trouble', 'critical', found_by => 'outbox.relay_findings',
+    section => 'Stream unavailable', meaning => 'a stream cannot be used',
+    remedy => 'Check that the stream outbox.stream exists, takes the subjects and has room, and that the user may '
+              'publish to it.');
+CALL outbox.declare_reason('circuit_open', 'critical', found_by => 'outbox.relay_findings',
+    section => 'No acknowledgements', meaning => 'NATS acknowledges nothing',
+    remedy => 'Check that JetStream has free storage and a leader, and that the account is within its limits.');
+CALL outbox.declare_reason('backlog_late', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Events are late', meaning => 'an event has waited longer than outbox.lag_warning',
+    remedy => 'Look for another reason in this list. If there is none, the relay is slower than the producers: see '
+              'docs/performance.md.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_findings');
 
 -- ---- sql/install/retention/clock.sql
 
+CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_findings',
+    section => 'Clock jumped', meaning => 'the system''s clock was set within the last hour',
+    remedy => 'Check the system''s clock and its time source. The warning ends when the clock is set back, or after '
+              'an hour.');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
 
@@ -690,12 +862,36 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, run
 -- ---- sql/install/retention/ranges.sql
 
 CALL outbox.fix_settings('outbox.ranges');
+CREATE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.dump_findings();
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 outbox.range_trouble(r.child) t(trouble)
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for outbox.health()';
+CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
+    section => 'Old events stay', meaning => 'old events cannot be removed',
+    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
+              'aggregates.');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
              retention_cutoffs}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'retention_findings', NULL, '1.3.0');
 
 -- ---- sql/install/retention/purge.sql
 
@@ -732,11 +928,27 @@ COMMENT ON COLUMN outbox.archive_files.sha256 IS 'the checksum of the compressed
 COMMENT ON COLUMN outbox.archive_files.archived_at IS 'when the file was safely on disk';
 COMMENT ON COLUMN outbox.archive_files.removed_at IS 'when the events were removed from the log';
 CALL outbox.fix_settings('outbox.verify_archive');
+CREATE FUNCTION outbox.archive_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    IF EXISTS (SELECT FROM outbox.archive_troubles) THEN
+        RETURN QUERY
+            SELECT 'archive_failing', format('archiving of range %s has been failing since %s (attempts: %s): %s', t.range, t.since, t.failures, t.error), NULL::text
+            FROM outbox.archive_troubles t JOIN outbox.ring r ON r.generation = t.range;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.archive_findings() IS 'ranges that cannot be archived, for outbox.health()';
+CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
+    section => 'Range not archived', meaning => 'old events cannot be archived',
+    remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
+              'by itself; to try now, call outbox.purge().');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
 
 -- ---- sql/install/replay/jobs.sql
 
@@ -772,10 +984,29 @@ COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
 COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
 COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';
+CREATE FUNCTION outbox.replay_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
+                                        coalesce(j.updated_at, j.requested_at),
+                                        ': ' || outbox.without_source_text(j.last_error)),
+               CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
+        FROM outbox.replay_job j
+        WHERE j.source <> 'verify' -- Its caller gets the error.
+          AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
+END $$;
+COMMENT ON FUNCTION outbox.replay_findings() IS 'replays that have stopped, for outbox.health()';
+CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.replay_findings',
+    section => 'Replay stopped', meaning => 'a replay has stopped, or has no worker',
+    remedy => 'See the server log, and check that one of max_worker_processes is free. outbox.replay_cancel() ends '
+              'the replay.');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{replay_job, tell_replayers, require_replay}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'replay_findings', NULL, '1.3.0');
 
 -- ---- sql/install/replay/filters.sql
 
@@ -814,6 +1045,9 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
+    section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
+    remedy => 'SELECT * FROM outbox.verify(repair => true);');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
@@ -1116,6 +1350,23 @@ SELECT 'producer', 'EXECUTE',
 
 -- ---- sql/install/capture/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    IF EXISTS (SELECT FROM outbox.rule_triggers) OR EXISTS (SELECT FROM outbox.rules) THEN
+        RETURN QUERY
+            SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
+            FROM outbox.lint_rules() l WHERE l.severity = 'error';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.rule_findings() IS 'captures and guards that don''t work, for outbox.health()';
+CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rule_findings',
+    section => 'Captured table changed', meaning => 'a capture creates no events, or wrong ones',
+    remedy => 'See outbox.lint().');
+CALL outbox.declare_reason('guard_broken', 'warning', found_by => 'outbox.rule_findings',
+    section => 'Captured table changed', meaning => 'a guard no longer checks its table',
+    remedy => 'See outbox.lint().');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_rules');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'rule_findings');
 
@@ -1298,6 +1549,12 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 
 -- ---- sql/install/consume/missed.sql
 
+CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
+    section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
+    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
+    section => 'Messages missed', meaning => 'a subscription may have missed messages',
+    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
@@ -1320,6 +1577,84 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
              consumer_retry_message}'::name[]);
 
+-- ---- sql/install/consume/health.sql
+
+CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.partition_findings();
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
+CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
+    section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
+    remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
+              'is free.');
+CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
+    remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '
+              'acknowledged.');
+CALL outbox.declare_reason('subscription_paused', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Paused', meaning => 'a subscription is paused',
+    remedy => 'SELECT outbox.resume_subscription(...);');
+CALL outbox.declare_reason('subscription_failing', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Handler fails', meaning => 'a handler fails, and is retried',
+    remedy => 'Repair the handler, which is called again automatically. Its role sees the whole error in '
+              'outbox.subscriptions.');
+CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Subscription is late', meaning => 'a message is unhandled after outbox.lag_warning',
+    remedy => 'Look for another reason in this list. If there is none, check that the consumer is not paused in '
+              'NATS, and make the handler faster.');
+CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Message parked', meaning => 'a subscription has parked messages',
+    remedy => 'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with '
+              'outbox.discard_parked().');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
+
 -- ---- sql/install/bridge/bridge.sql
 
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
@@ -1338,6 +1673,18 @@ COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
 'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
+    section => 'Source unreachable', meaning => 'the bridge cannot read its source',
+    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
+CALL outbox.declare_reason('source_trimmed', 'critical', found_by => 'outbox.bridge_findings',
+    section => 'Source trimmed', meaning => 'the source removed events that this sidecar has not read',
+    remedy => 'Check that the stream has these events, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Source rewound', meaning => 'published events may no longer exist on the source',
+    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Source is late', meaning => 'reading or trimming the source is behind',
+    remedy => 'Look for another reason in this list, and for a long transaction on the source.');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -1688,16 +2035,39 @@ END $$;
 
 -- ---- sql/install/monitor/invalid_settings.sql
 
+CALL outbox.declare_reason('invalid_setting', 'critical', found_by => 'outbox.setting_findings',
+    section => 'Invalid setting', meaning => 'an outbox.* setting is invalid, so some work waits',
+    remedy => 'Correct or remove the line, and reload the configuration. The server log says what is wrong with the '
+              'value.');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, setting_findings}'::name[]);
 
 -- ---- sql/install/monitor/workers.sql
 
+CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
+    section => 'Tables locked', meaning => 'a relay waits for a table lock',
+    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
+    section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
+    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.worker_findings',
+    section => 'Launcher not running', meaning => 'the launcher does not run or hangs, so no worker starts',
+    remedy => 'If the launcher does not return within seconds, see the server log.');
+CALL outbox.declare_reason('waits_for_worker', 'warning', found_by => 'outbox.worker_findings',
+    section => 'No background worker free', meaning => 'a process waits for a background worker',
+    remedy => 'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
 
 -- ---- sql/install/monitor/transactions.sql
 
+CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
+    section => 'Long transaction',
+    meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
+    remedy => 'End that transaction. Others that enqueue for the same aggregates wait for it.');
+CALL outbox.declare_reason('snapshot_held', 'warning', found_by => 'outbox.transaction_findings',
+    section => 'Long transaction', meaning => 'a snapshot is older than 12 times outbox.lag_warning',
+    remedy => 'End the transaction that holds the snapshot.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 
 -- ---- sql/install/monitor/lint.sql
@@ -1713,14 +2083,77 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/monitor/health.sql
 
-COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
-COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
-COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
-COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
-COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
+CREATE FUNCTION outbox.judge_finding(INOUT reason text, INOUT detail text, INOUT remedy text, OUT verdict text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    declared record;
+BEGIN
+    SELECT * INTO declared FROM outbox.health_reasons r WHERE r.reason = reason;
+    IF NOT FOUND THEN
+        RAISE internal_error USING MESSAGE = format('health finding has the unknown reason %L', reason),
+            DETAIL = format('The finding is: %s.', coalesce(detail, 'without a detail')),
+            HINT = 'This is a bug in the extension. Please report it.';
+    END IF;
+    verdict := declared.verdict;
+    detail := coalesce(detail, declared.meaning);
+    remedy := outbox.remedy_text(coalesce(remedy, declared.remedy), declared.section);
+END $$;
+COMMENT ON FUNCTION outbox.judge_finding IS 'part of outbox.health(): completes a finding from its reason';
+CREATE OR REPLACE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+DECLARE
+    library text := outbox.library_version();
+    installed text := (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    alone text := CASE WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN 'library_not_preloaded'
+                      WHEN pg_is_in_recovery() THEN 'standby' END;
+BEGIN
+    -- A transaction otherwise keeps its first view of the other sessions.
+    PERFORM pg_stat_clear_snapshot();
+    IF alone = 'standby' THEN
+        RETURN QUERY
+            SELECT j.verdict, j.reason, j.detail, j.remedy
+            FROM outbox.setting_findings() f, outbox.judge_finding(f.reason, f.detail, f.remedy) j ORDER BY f.detail;
+    END IF;
+    IF alone IS NOT NULL THEN
+        RETURN QUERY SELECT j.verdict, j.reason, j.detail, j.remedy FROM outbox.judge_finding(alone, NULL, NULL) j;
+        RETURN;
+    END IF;
+    -- The sort reads all before it gives any: none is left behind by an error.
+    RETURN QUERY
+        SELECT j.verdict, j.reason, j.detail, j.remedy
+        FROM (SELECT 'wrong_version', format('the extension has version %s, but the loaded library has version %s', installed, library), NULL WHERE library <> installed
+              UNION ALL SELECT * FROM outbox.findings()) f(reason, detail, remedy),
+             outbox.judge_finding(f.reason, f.detail, f.remedy) j
+        ORDER BY j.verdict, j.reason, f.detail;
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT 'ok', NULL::text, NULL::text, NULL::text;
+    END IF;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN QUERY
+        SELECT j.verdict, j.reason, j.detail, j.remedy
+        FROM (SELECT 'tables_locked', NULL, NULL
+              UNION ALL SELECT * FROM outbox.relay_findings()
+              UNION ALL SELECT * FROM outbox.lock_findings()) f(reason, detail, remedy),
+             outbox.judge_finding(f.reason, f.detail, f.remedy) j
+        ORDER BY j.verdict, j.reason, f.detail;
+END $$;
+CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL,
+    section => 'Library not preloaded', meaning => 'events are kept, but not published',
+    remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
+CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
+    section => 'Wrong version', meaning => 'the library and the extension have different versions',
+    remedy => 'Run ALTER EXTENSION outbox UPDATE, and restart the server if it still has the old library loaded.');
+CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
+    section => 'Standby', meaning => 'this server publishes nothing',
+    remedy => 'Connect to the primary.');
+CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
+    section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
+    remedy => 'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.');
 CALL outbox.fix_settings('outbox.health');
-INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health'), ('monitor', 'SELECT', 'health_reasons');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, event_findings}'::name[]);
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
 
 -- ---- sql/install/monitor/report_figures.sql
 
@@ -1826,7 +2259,8 @@ BEGIN
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
-        'deferred_handler(internal) RETURNS void']
+        'deferred_handler(internal) RETURNS void',
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||
@@ -1843,12 +2277,44 @@ BEGIN
     END LOOP;
 END $$;
 
+-- ---- sql/install/monitor/reasons.sql
+
+DO $$
+DECLARE
+    declared jsonb := pg_catalog.current_setting('outbox_install.reasons');
+    reasons text;
+    finders text;
+BEGIN
+    -- The update runs this again.
+    SELECT pg_catalog.string_agg(
+               pg_catalog.format('(%L, %L, %L, %L, %L)', d.key, r.verdict, r.meaning, r.remedy, r.section),
+               ', ' ORDER BY d.key COLLATE "C"),
+           pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || r.found_by || '()' COLLATE "C", ' UNION ALL ')
+    INTO reasons, finders
+    FROM pg_catalog.jsonb_each(declared) d,
+         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text, found_by text);
+    EXECUTE pg_catalog.format('CREATE OR REPLACE VIEW outbox.health_reasons AS
+        SELECT * FROM (VALUES %s) r (reason, verdict, meaning, remedy, section)', reasons);
+    EXECUTE pg_catalog.format(
+        'CREATE OR REPLACE FUNCTION outbox.findings(OUT reason text, OUT detail text, OUT remedy text)
+         RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS %L',
+        'BEGIN RETURN QUERY ' || finders || '; END');
+END $$;
+COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
+COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
+COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
+COMMENT ON FUNCTION outbox.findings() IS 'part of outbox.health(): the problems that all subsystems find';
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'health_reasons');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'findings', NULL, '1.3.0');
+
 -- ---- sql/install/drop_helpers.sql
 
 -- ------------------------------------------------- the end of the helpers
 -- The update runs this part again.
 
-DROP PROCEDURE outbox.fix_settings, outbox.copy_comments;
+DROP PROCEDURE outbox.fix_settings, outbox.copy_comments, outbox.declare_reason;
 
 -- ---- sql/update/new_functions.sql
 

@@ -40,3 +40,15 @@ SELECT count(*) >= 0 AS readable FROM outbox.stat_errors;
 SELECT outbox.reset_stats();
 RESET ROLE;
 DROP ROLE regress_outbox_watcher;
+
+-- a finding whose reason is not declared is an error
+BEGIN;
+CREATE OR REPLACE FUNCTION outbox.clock_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE sql AS $$ VALUES (nullif(current_setting('regress.reason'), ''), 'by an hour', NULL) $$;
+SET LOCAL regress.reason = 'clock_jumped';
+SELECT verdict, detail FROM outbox.health() WHERE reason = 'clock_jumped';
+SET LOCAL regress.reason = 'clock_jumpd';
+SELECT pg_temp.attempt('SELECT outbox.health()');
+SET LOCAL regress.reason = '';
+SELECT pg_temp.attempt('SELECT outbox.health()');
+ROLLBACK;

@@ -23,3 +23,23 @@ BEGIN
         EXECUTE format('COMMENT ON COLUMN %s.%I IS %L', target, c.attname, c.comment);
     END LOOP;
 END $$;
+
+-- Declares a reason of outbox.health(), which then calls the function found_by. That returns a row for each problem:
+-- the reason, the facts, and a remedy if it is another than this one. The section is a heading of docs/failures.md.
+SELECT pg_catalog.set_config('outbox_install.reasons', '{}', true);
+CREATE PROCEDURE outbox.declare_reason(
+    reason text, verdict text, found_by regproc, section text, meaning text, remedy text)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    declared jsonb := current_setting('outbox_install.reasons');
+BEGIN
+    IF declared ? reason THEN
+        RAISE duplicate_object USING MESSAGE = format('health reason "%s" is declared twice', reason);
+    ELSIF verdict NOT IN ('critical', 'warning') OR num_nulls(verdict, section, meaning, remedy) > 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('health reason "%s" is not declared correctly', reason),
+            HINT = 'It needs the verdict critical or warning, a section, a meaning and a remedy.';
+    END IF;
+    PERFORM set_config('outbox_install.reasons', (declared || jsonb_build_object(reason, jsonb_build_object(
+        'verdict', verdict, 'found_by', (SELECT p.proname FROM pg_proc p WHERE p.oid = found_by),
+        'section', section, 'meaning', meaning, 'remedy', remedy)))::text, true);
+END $$;

@@ -150,4 +150,4 @@ WHERE r.columns IS NOT NULL ORDER BY r.name COLLATE "C";
 \qecho
 \qecho '| reason | verdict | means |'
 \qecho '|---|---|---|'
-SELECT format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)) FROM outbox.health_reasons;
+SELECT format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)) FROM outbox.health_reasons ORDER BY reason COLLATE "C";

@@ -14,7 +14,8 @@ BEGIN
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
-        'deferred_handler(internal) RETURNS void']
+        'deferred_handler(internal) RETURNS void',
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

@@ -144,6 +144,18 @@ BEGIN
         WHERE f.applies;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_findings() IS 'what is wrong with the source, for outbox.health()';
+CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
+    section => 'Source unreachable', meaning => 'the bridge cannot read its source',
+    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
+CALL outbox.declare_reason('source_trimmed', 'critical', found_by => 'outbox.bridge_findings',
+    section => 'Source trimmed', meaning => 'the source removed events that this sidecar has not read',
+    remedy => 'Check that the stream has these events, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Source rewound', meaning => 'published events may no longer exist on the source',
+    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Source is late', meaning => 'reading or trimming the source is behind',
+    remedy => 'Look for another reason in this list, and for a long transaction on the source.');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');

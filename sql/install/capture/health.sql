@@ -118,62 +118,19 @@ CREATE FUNCTION outbox.rule_findings(OUT reason text, OUT detail text, OUT remed
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
-    RETURN QUERY SELECT 'enqueue_refused', l.object || ': ' || l.problem, l.remedy FROM outbox.lint_log() l;
     IF EXISTS (SELECT FROM outbox.rule_triggers) OR EXISTS (SELECT FROM outbox.rules) THEN
         RETURN QUERY
             SELECT CASE WHEN l.problem ~ '^triggers of guard|, which guard ' THEN 'guard_broken' ELSE 'capture_broken' END, l.object || ': ' || l.problem, l.remedy
             FROM outbox.lint_rules() l WHERE l.severity = 'error';
     END IF;
-    RETURN QUERY
-        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
-        FROM outbox.adoptions a WHERE NOT a.enabled;
-    IF EXISTS (SELECT FROM outbox.subscription) THEN
-        RETURN QUERY
-            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
-                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
-                          -- The view would show a handler's whole error to this function's owner.
-                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
-                           JOIN outbox.subscription t USING (id)
-                           WHERE t.stream = s.stream AND t.durable = s.durable)),
-                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
-                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
-                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
-                           THEN outbox.stream_remedy(s.state, s.last_error)
-                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
-                                'create consumers on it. The subscription keeps trying.' END END
-            FROM outbox.subscriptions s WHERE s.state <> 'active'
-            UNION ALL
-            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
-                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
-                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
-            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
-            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
-            UNION ALL
-            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
-            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
-            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
-            UNION ALL
-            SELECT 'subscription_late',
-                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
-                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
-            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
-            UNION ALL
-            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
-                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
-                                  ORDER BY f.failed_at DESC))[1]), NULL
-            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
-                  UNION ALL
-                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
-                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
-            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
-            UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
-            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
-            WHERE NOT p.waits GROUP BY s.stream, s.durable;
-    END IF;
 END $$;
-COMMENT ON FUNCTION outbox.rule_findings() IS 'captures, guards, adoptions and subscriptions that don''t work, for outbox.health()';
+COMMENT ON FUNCTION outbox.rule_findings() IS 'captures and guards that don''t work, for outbox.health()';
+CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rule_findings',
+    section => 'Captured table changed', meaning => 'a capture creates no events, or wrong ones',
+    remedy => 'See outbox.lint().');
+CALL outbox.declare_reason('guard_broken', 'warning', found_by => 'outbox.rule_findings',
+    section => 'Captured table changed', meaning => 'a guard no longer checks its table',
+    remedy => 'See outbox.lint().');
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_rules');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'rule_findings');

@@ -325,9 +325,24 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
 $$;
 COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';
 
+CREATE FUNCTION outbox.adoption_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
+        FROM outbox.adoptions a WHERE NOT a.enabled;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
+CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
+    section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
+    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
+
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
     unnest('{lint_adoptions}'::name[]), '1.1.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'adoption_findings', NULL, '1.3.0');

@@ -104,6 +104,9 @@ BEGIN
         JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
 END $$;
 COMMENT ON FUNCTION outbox.citus_findings() IS 'what Citus endangers in this database, for outbox.health()';
+CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
+    section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
+    remedy => 'As a superuser on the coordinator, call outbox.use_citus().');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';

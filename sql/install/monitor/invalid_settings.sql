@@ -11,5 +11,9 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.setting_findings() IS 'invalid lines of the configuration, for outbox.health()';
+CALL outbox.declare_reason('invalid_setting', 'critical', found_by => 'outbox.setting_findings',
+    section => 'Invalid setting', meaning => 'an outbox.* setting is invalid, so some work waits',
+    remedy => 'Correct or remove the line, and reload the configuration. The server log says what is wrong with the '
+              'value.');
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, setting_findings}'::name[]);

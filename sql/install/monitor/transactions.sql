@@ -38,5 +38,12 @@ BEGIN
         FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
 END $$;
 COMMENT ON FUNCTION outbox.transaction_findings() IS 'transactions that are open for longer than outbox.lag_limit(), for outbox.health()';
+CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
+    section => 'Long transaction',
+    meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
+    remedy => 'End that transaction. Others that enqueue for the same aggregates wait for it.');
+CALL outbox.declare_reason('snapshot_held', 'warning', found_by => 'outbox.transaction_findings',
+    section => 'Long transaction', meaning => 'a snapshot is older than 12 times outbox.lag_warning',
+    remedy => 'End the transaction that holds the snapshot.');
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');

@@ -31,6 +31,12 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.lock_findings() IS 'workers that stay away until a lock is available, for outbox.health()';
+CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
+    section => 'Tables locked', meaning => 'a relay waits for a table lock',
+    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
+    section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
+    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
 
 -- A replay process also starts only to find that there is no job, which nobody waits for.
 CREATE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)
@@ -46,6 +52,12 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.worker_findings() IS 'what waits for a background worker, for outbox.health()';
+CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.worker_findings',
+    section => 'Launcher not running', meaning => 'the launcher does not run or hangs, so no worker starts',
+    remedy => 'If the launcher does not return within seconds, see the server log.');
+CALL outbox.declare_reason('waits_for_worker', 'warning', found_by => 'outbox.worker_findings',
+    section => 'No background worker free', meaning => 'a process waits for a background worker',
+    remedy => 'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)

@@ -61,6 +61,16 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.failure_findings() IS 'events that have failed, for outbox.health(): up to 1,000 of each kind are counted';
+CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
+    section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
+    remedy => 'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with '
+              'outbox.discard().');
+CALL outbox.declare_reason('events_retried', 'warning', found_by => 'outbox.failure_findings',
+    section => 'Events are retried', meaning => 'failed events wait for another attempt',
+    remedy => 'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.');
+CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failure_findings',
+    section => 'Dead letter', meaning => 'events have become dead letters',
+    remedy => 'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);

@@ -1,6 +1,5 @@
 -- --------------------------------------------------- the health of relays
 
--- What each of these functions finds: a reason, what is so in particular, and a remedy if it is another than the reason's.
 CREATE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -23,6 +22,7 @@ BEGIN
                    ELSE format('%s%s since %s%s', 'relay ' || s.relay || ' (process ' || s.pid || '): ', s.state, s.since, ': ' || s.last_error) END,
                outbox.stream_remedy(s.state, s.last_error)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
+            AND s.state <> 'invalid setting' -- outbox.setting_findings() reports that.
             AND NOT (s.state = 'not running' AND locked_out)
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
@@ -35,8 +35,41 @@ BEGIN
         UNION ALL
         SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
         FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
-    RETURN QUERY SELECT * FROM outbox.lock_findings();
 END $$;
 COMMENT ON FUNCTION outbox.relay_findings() IS 'what is wrong with this database''s relays, for outbox.health()';
+CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
+    remedy => 'When the original database has stopped publishing, call outbox.arm().');
+CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
+    section => 'No background worker free', meaning => 'this database has no relay',
+    remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
+              'free.');
+CALL outbox.declare_reason('relays_off', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Relays off', meaning => 'outbox.workers is 0, and no outside relay claims events',
+    remedy => 'Start the outside relay, or set outbox.workers to 1 and reload.');
+CALL outbox.declare_reason('relays_missing', 'warning', found_by => 'outbox.relay_findings',
+    section => 'No background worker free', meaning => 'fewer relays run than outbox.workers asks for',
+    remedy => 'See the server log. Each relay needs one of max_worker_processes.');
+CALL outbox.declare_reason('relay_starting', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Relay starts or hangs', meaning => 'a relay is starting',
+    remedy => 'Wait. If this lasts, the relay is reading a large backlog.');
+CALL outbox.declare_reason('relay_frozen', 'critical', found_by => 'outbox.relay_findings',
+    section => 'Relay starts or hangs', meaning => 'a relay hangs, and its lease has expired',
+    remedy => 'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end '
+              'it with pg_terminate_backend().');
+CALL outbox.declare_reason('not_connected', 'critical', found_by => 'outbox.relay_findings',
+    section => 'NATS unreachable', meaning => 'a relay has no connection to NATS',
+    remedy => 'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.');
+CALL outbox.declare_reason('stream_trouble', 'critical', found_by => 'outbox.relay_findings',
+    section => 'Stream unavailable', meaning => 'a stream cannot be used',
+    remedy => 'Check that the stream outbox.stream exists, takes the subjects and has room, and that the user may '
+              'publish to it.');
+CALL outbox.declare_reason('circuit_open', 'critical', found_by => 'outbox.relay_findings',
+    section => 'No acknowledgements', meaning => 'NATS acknowledges nothing',
+    remedy => 'Check that JetStream has free storage and a leader, and that the account is within its limits.');
+CALL outbox.declare_reason('backlog_late', 'warning', found_by => 'outbox.relay_findings',
+    section => 'Events are late', meaning => 'an event has waited longer than outbox.lag_warning',
+    remedy => 'Look for another reason in this list. If there is none, the relay is slower than the producers: see '
+              'docs/performance.md.');
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_findings');

@@ -54,5 +54,22 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.resume IS 'ends the pause that has the same aggregate type and subject filter. Returns false if there is none';
 
+CREATE FUNCTION outbox.pause_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'paused', format('publishing of %s was paused at %s by %s%s',
+                      coalesce(nullif(concat_ws(' and ', 'aggregate type "' || p.aggregate_type || '"', 'subject "' || p.subject || '"'), ''), 'all events'),
+                      p.paused_at, p.paused_by, ': ' || p.reason),
+               format('SELECT outbox.resume(%s);', concat_ws(', ', 'aggregate_type => ' || quote_literal(p.aggregate_type), 'subject => ' || quote_literal(p.subject)))
+        FROM (SELECT * FROM outbox.pauses LIMIT 100) p;
+END $$;
+COMMENT ON FUNCTION outbox.pause_findings() IS 'the pauses, for outbox.health()';
+CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findings',
+    section => 'Paused', meaning => 'outbox.pause() is in effect',
+    remedy => 'SELECT outbox.resume();');
+
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'pause_findings', NULL, '1.3.0');

@@ -112,9 +112,26 @@ COMMENT ON FUNCTION outbox.verify_archive() IS
 It returns one row for each known file, each unknown file, and each range that was removed without a file. `problem` is null if nothing is wrong';
 CALL outbox.fix_settings('outbox.verify_archive');
 
+CREATE FUNCTION outbox.archive_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    IF EXISTS (SELECT FROM outbox.archive_troubles) THEN
+        RETURN QUERY
+            SELECT 'archive_failing', format('archiving of range %s has been failing since %s (attempts: %s): %s', t.range, t.since, t.failures, t.error), NULL::text
+            FROM outbox.archive_troubles t JOIN outbox.ring r ON r.generation = t.range;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.archive_findings() IS 'ranges that cannot be archived, for outbox.health()';
+CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
+    section => 'Range not archived', meaning => 'old events cannot be archived',
+    remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
+              'by itself; to try now, call outbox.purge().');
+
 -- Where the files are is as hidden as the setting that says so.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');

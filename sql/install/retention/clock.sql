@@ -131,6 +131,10 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.clock_findings() IS 'a step of the system''s clock within the last hour, for outbox.health()';
+CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_findings',
+    section => 'Clock jumped', meaning => 'the system''s clock was set within the last hour',
+    remedy => 'Check the system''s clock and its time source. The warning ends when the clock is set back, or after '
+              'an hour.');
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);

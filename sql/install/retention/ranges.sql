@@ -154,9 +154,34 @@ COMMENT ON FUNCTION outbox.ranges() IS
 'lists the ranges of events in the log, oldest first, with their size and the reason why each is still kept. outbox.purges lists the removed ranges';
 CALL outbox.fix_settings('outbox.ranges');
 
+CREATE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.dump_findings();
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 outbox.range_trouble(r.child) t(trouble)
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for outbox.health()';
+CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
+    section => 'Old events stay', meaning => 'old events cannot be removed',
+    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
+              'aggregates.');
+
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
              retention_cutoffs}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'retention_findings', NULL, '1.3.0');

@@ -308,6 +308,9 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.stream_loss_findings() IS 'streams that may have lost events, for outbox.health()';
+CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
+    section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
+    remedy => 'SELECT * FROM outbox.verify(repair => true);');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

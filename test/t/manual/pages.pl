@@ -62,7 +62,7 @@ is_deeply([ grep { m{^docs/} && $_ ne 'docs/README.md' && !$linked{$_} } @pages 
 sub sources { return map { slurp_file($_) } glob("$root/src/*.[ch] $root/src/*/*.[ch] $root/sql/install/{,*/}*.sql") }
 
 my %named = map { $_ => 1 } map { (/See docs\/failures\.md, \\?"([A-Z][^"\\]*)\\?"/g, /SEE\("([^"]+)"\)/g,
-	/^ +\('[a-z_]+', '(?:critical|warning)', '([^']+)',/mg) } sources();
+	/section => '([^']+)'/g) } sources();
 my ($section, %explained) = ('');
 foreach my $heading (headings('docs/failures.md'))
 {

@@ -1,0 +1,78 @@
+-- -------------------------------------------- the health of subscriptions
+
+CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.partition_findings();
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
+CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
+    section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
+    remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
+              'is free.');
+CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
+    remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '
+              'acknowledged.');
+CALL outbox.declare_reason('subscription_paused', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Paused', meaning => 'a subscription is paused',
+    remedy => 'SELECT outbox.resume_subscription(...);');
+CALL outbox.declare_reason('subscription_failing', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Handler fails', meaning => 'a handler fails, and is retried',
+    remedy => 'Repair the handler, which is called again automatically. Its role sees the whole error in '
+              'outbox.subscriptions.');
+CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Subscription is late', meaning => 'a message is unhandled after outbox.lag_warning',
+    remedy => 'Look for another reason in this list. If there is none, check that the consumer is not paused in '
+              'NATS, and make the handler faster.');
+CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Message parked', meaning => 'a subscription has parked messages',
+    remedy => 'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with '
+              'outbox.discard_parked().');
+
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');

@@ -1,0 +1,35 @@
+-- --------------------------------------------------- the declared reasons
+
+-- Makes a view of the reasons that the parts have declared, and a function that calls all their finders. There is no
+-- table, because outbox.health() has to work while tables are locked, and after a test suite has emptied them.
+DO $$
+DECLARE
+    declared jsonb := pg_catalog.current_setting('outbox_install.reasons');
+    reasons text;
+    finders text;
+BEGIN
+    -- The update runs this again.
+    SELECT pg_catalog.string_agg(
+               pg_catalog.format('(%L, %L, %L, %L, %L)', d.key, r.verdict, r.meaning, r.remedy, r.section),
+               ', ' ORDER BY d.key COLLATE "C"),
+           pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || r.found_by || '()' COLLATE "C", ' UNION ALL ')
+    INTO reasons, finders
+    FROM pg_catalog.jsonb_each(declared) d,
+         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text, found_by text);
+    EXECUTE pg_catalog.format('CREATE OR REPLACE VIEW outbox.health_reasons AS
+        SELECT * FROM (VALUES %s) r (reason, verdict, meaning, remedy, section)', reasons);
+    EXECUTE pg_catalog.format(
+        'CREATE OR REPLACE FUNCTION outbox.findings(OUT reason text, OUT detail text, OUT remedy text)
+         RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS %L',
+        'BEGIN RETURN QUERY ' || finders || '; END');
+END $$;
+COMMENT ON VIEW outbox.health_reasons IS 'the reasons that outbox.health() can report';
+COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
+COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
+COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
+COMMENT ON FUNCTION outbox.findings() IS 'part of outbox.health(): the problems that all subsystems find';
+
+INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'health_reasons');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'findings', NULL, '1.3.0');
