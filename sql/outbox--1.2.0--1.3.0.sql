@@ -2091,7 +2091,7 @@ DECLARE
 BEGIN
     SELECT * INTO declared FROM outbox.health_reasons r WHERE r.reason = reason;
     IF NOT FOUND THEN
-        RAISE internal_error USING MESSAGE = format('health finding has the unknown reason %L', reason),
+        RAISE undefined_object USING MESSAGE = format('health finding has the unknown reason %L', reason),
             DETAIL = format('The finding is: %s.', coalesce(detail, 'without a detail')),
             HINT = 'This is a bug in the extension. Please report it.';
     END IF;

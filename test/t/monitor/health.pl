@@ -41,7 +41,7 @@ ok(activity(q{wait_event_type = 'Extension' AND wait_event IN ('OutboxRelayIdle'
 # --- the list of reasons
 {
 	my $here = dirname(__FILE__);
-	my $tests = join('', map { slurp_file($_) } glob("$here/../*/*health*.pl $here/../bridge/*.pl"));
+	my $tests = join('', map { slurp_file($_) } glob("$here/../*/*.pl"));
 	my $documented = slurp_file("$here/../../../docs/reference.md");
 	my @rows = map { [ split(/\|/) ] } split(/\n/, $node->safe_psql($db, q{SELECT reason, verdict, meaning FROM outbox.health_reasons}));
 
