@@ -1,9 +1,13 @@
 -- Prints docs/reference.md, from what the catalog says of the extension and its settings; for psql -XAtq.
--- "documented": names of the functions that README.md and docs/*.md speak of, see scripts/reference.
+-- Its standard input is sql/public.list.
 \pset format unaligned
 \pset tuples_only on
 SET search_path = pg_catalog;
 SET client_min_messages = warning;
+
+CREATE TEMP TABLE list (line text);
+\copy list FROM pstdin
+CREATE TEMP VIEW public_names AS SELECT regexp_split_to_table(line, ' +') AS name FROM list WHERE line ~ '^[a-z]';
 
 -- A comment or description as a sentence.
 CREATE FUNCTION pg_temp.sentence(words text) RETURNS text LANGUAGE sql AS
@@ -58,27 +62,36 @@ CREATE FUNCTION pg_temp.arguments(function oid, modes text) RETURNS text[] LANGU
 
 CREATE TEMP VIEW functions AS
 SELECT p.oid, p.proname::text AS name, obj_description(p.oid, 'pg_proc') AS comment, p.prokind = 'p' AS is_procedure,
-       regexp_replace(p.proname, '^revoke_', 'grant_') = ANY (string_to_array(:'documented', ' ')) AS documented,
        obj_description(p.oid, 'pg_proc') ^@ 'the same with a' AS only_casts,
        pg_temp.arguments(p.oid, 'ibv') AS arguments,
        CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
        || coalesce('(' || array_to_string(pg_temp.arguments(p.oid, 'obt'), ', ') || ')', format_type(p.prorettype, NULL)) AS result
 FROM pg_proc p JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'
 JOIN pg_extension e ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid
-WHERE e.extname = 'outbox';
+WHERE e.extname = 'outbox' AND p.proname IN (TABLE public_names);
 
--- Tables and views are listed if their columns have comments.
 CREATE TEMP VIEW relations AS
 SELECT c.oid, c.relname::text AS name, c.relkind, obj_description(c.oid, 'pg_class') AS comment,
        (SELECT string_agg(format('| `%s` | %s | %s |', a.attname, format_type(a.atttypid, NULL), pg_temp.cell(col_description(c.oid, a.attnum))), E'\n' ORDER BY a.attnum)
         FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND col_description(c.oid, a.attnum) IS NOT NULL) AS columns
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE n.nspname = 'outbox' AND c.relkind IN ('r', 'v', 'S', 'c') AND c.relname !~ '^(log|ledger)_[0-7]$';
+WHERE n.nspname = 'outbox' AND c.relname IN (TABLE public_names);
+
+DO $$
+DECLARE
+    unknown text := (SELECT string_agg(name, ', ') FROM (
+        TABLE public_names
+        EXCEPT SELECT name FROM functions EXCEPT SELECT name FROM relations WHERE columns IS NOT NULL) n);
+BEGIN
+    IF unknown IS NOT NULL THEN
+        RAISE 'sql/public.list names what does not exist, or has no comments on its columns: %', unknown;
+    END IF;
+END $$;
 
 \qecho '# Reference'
 \qecho
 \qecho 'This page lists the settings, functions, views, tables and types for users. Whatever else is in schema `outbox` is internal, and any release may change it.'
-\qecho '`scripts/reference` generates this page from the comments in the catalog, so change those and not this page.'
+\qecho '`scripts/generate` writes this page from the comments in the catalog, so change those and not this page.'
 \qecho 'psql shows the same comments with `\\df+ outbox.*` and `\\d+ outbox.events`.'
 \qecho
 \qecho '## Common functions'
@@ -137,12 +150,12 @@ SELECT format(E'\n### outbox.%s\n\n```text\n%soutbox.%s(%s)%s\n```\n\n%s', f.nam
               SELECT string_agg(format('(%s, %s)', split_part(o.arguments[2], ' ', 2), split_part(o.arguments[4], ' ', 2)), ', ' ORDER BY o.oid)
               FROM functions o WHERE o.name = f.name AND o.only_casts AND o.name ^@ 'enqueue') || '.',
               (SELECT E'\n\n`aggregate_id` may also be an integer, numeric or uuid.' FROM functions o WHERE o.name = f.name AND o.only_casts LIMIT 1), '')
-FROM functions f WHERE f.documented AND NOT f.only_casts ORDER BY f.name COLLATE "C", f.oid;
+FROM functions f WHERE NOT f.only_casts ORDER BY f.name COLLATE "C", f.oid;
 \qecho
 \qecho '## Views, tables, types'
 SELECT format(E'\n### outbox.%s\n\n%s\n\n| column | type | meaning |\n|---|---|---|\n%s', r.name, pg_temp.sentence(r.comment), r.columns)
 FROM (SELECT oid, name, coalesce(comment, obj_description(to_regtype('outbox.' || quote_ident(name)), 'pg_type')) AS comment, columns FROM relations) r
-WHERE r.columns IS NOT NULL ORDER BY r.name COLLATE "C";
+ORDER BY r.name COLLATE "C";
 \qecho
 \qecho '## Health reasons'
 \qecho

@@ -90,10 +90,18 @@ SKIP:
 
 	$node->safe_psql('postgres', 'CREATE DATABASE reference');
 	$node->safe_psql('reference', 'CREATE EXTENSION outbox');
-	IPC::Run::run([ "$root/scripts/reference", '--print' ], '<', \'', '>', \$made, '2>', \$errors);
+	IPC::Run::run([ qw(psql -XAtq -v ON_ERROR_STOP=1 -f), "$root/test/docs/reference.sql" ],
+		'<', "$root/sql/public.list", '>', \$made, '2>', \$errors);
 	my $committed = page_text('docs/reference.md');
 	ok($made eq $committed, 'docs/reference.md is what the catalog says')
-	  or diag("Run scripts/reference.\n$errors" . differences($committed, $made));
+	  or diag("Run scripts/generate.\n$errors" . differences($committed, $made));
+
+	my %internal = map { $_ => 1 } split(/\n/, $node->safe_psql('reference',
+		q{SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace}));
+	delete @internal{ map { split } grep { !/^#/ } split(/\n/, page_text('sql/public.list')) };
+	my @for_users = grep { m{^(README\.md|docs/(?!architecture|protocol))} } @pages;
+	is_deeply([ grep { $internal{$_} } map { page_text($_) =~ /\boutbox\.(\w+)\(/g } @for_users ],
+		[], 'the manual names only functions of sql/public.list');
 	$node->safe_psql('postgres', 'DROP DATABASE reference WITH (FORCE)');
 }
 
