@@ -1,4 +1,7 @@
 -- outbox.purge(): arguments, who may call it; what outbox.ranges() says. Removal itself is in test/t/retention/.
+SET client_min_messages = warning;
+CREATE EXTENSION IF NOT EXISTS outbox;
+RESET client_min_messages;
 \set VERBOSITY terse
 SELECT * FROM outbox.purge(older_than => '-1 s');
 SELECT * FROM outbox.purge(before => clock_timestamp() + interval '1 day');
