@@ -5,6 +5,7 @@
 \set ECHO all
 
 SELECT outbox.library_version() = extversion AS same_version FROM pg_extension WHERE extname = 'outbox';
+SELECT outbox.enqueue('status', '0', 'x', '{}') IS NOT NULL AS has_counters;
 SELECT outbox.reset_stats();
 SELECT outbox.stats_reset_at() > now() - interval '1 min' AS just_reset;
 SELECT outbox.enqueue('status', '1', 'x', '{}') IS NOT NULL AS enqueued;

@@ -1,5 +1,5 @@
 -- ------------------------------------------------------ checks of events
--- These refuse what src/enqueue/event_check.c refuses, in the same order. test/t/641_kit_enqueue.pl compares the two.
+-- These refuse what src/enqueue/event_check.c refuses, in the same order. test/t/bridge/kit_enqueue.pl compares the two.
 -- Only the enqueue functions call them, and have set the search_path.
 -- An argument brings its column's collation along, so each comparison of text names its own.
 
