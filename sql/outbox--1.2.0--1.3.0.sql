@@ -111,7 +111,8 @@ END $$;
 -- the reason, the facts, and a remedy if it is another than this one. The section is a heading of docs/failures.md.
 SELECT pg_catalog.set_config('outbox_install.reasons', '{}', true);
 CREATE PROCEDURE outbox.declare_reason(
-    reason text, verdict text, found_by regproc, section text, meaning text, remedy text)
+    reason text, verdict text, found_by regproc, section text, meaning text, remedy text,
+    also_found_by regproc DEFAULT NULL)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     declared jsonb := current_setting('outbox_install.reasons');
@@ -121,9 +122,13 @@ BEGIN
     ELSIF verdict NOT IN ('critical', 'warning') OR num_nulls(verdict, section, meaning, remedy) > 0 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('health reason "%s" is not declared correctly', reason),
             HINT = 'It needs the verdict critical or warning, a section, a meaning and a remedy.';
+    ELSIF EXISTS (SELECT FROM pg_proc p WHERE p.oid IN (found_by, also_found_by)
+                  AND (p.pronargs > 0 OR p.proargnames IS DISTINCT FROM '{reason, detail, remedy}')) THEN
+        RAISE invalid_function_definition USING MESSAGE = format('health reason "%s" has an unfit finder', reason),
+            HINT = 'A finder has no arguments, and returns the columns reason, detail and remedy.';
     END IF;
     PERFORM set_config('outbox_install.reasons', (declared || jsonb_build_object(reason, jsonb_build_object(
-        'verdict', verdict, 'found_by', (SELECT p.proname FROM pg_proc p WHERE p.oid = found_by),
+        'verdict', verdict, 'finders', ARRAY(SELECT p.proname FROM pg_proc p WHERE p.oid IN (found_by, also_found_by)),
         'section', section, 'meaning', meaning, 'remedy', remedy)))::text, true);
 END $$;
 
@@ -143,7 +148,7 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'library_version');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'position', NULL, '1.2.0');
 
--- ---- sql/update/1.3.0/identity.sql
+-- ---- sql/update/identity.sql
 
 -- The row of an older dump keeps its version, so that outbox.arm() still grants what has been added since.
 UPDATE outbox.identity SET version = '1.3.0' WHERE version = '1.2.0';
@@ -868,7 +873,6 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
 BEGIN
-    RETURN QUERY SELECT * FROM outbox.dump_findings();
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
@@ -882,6 +886,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for outbox.health()';
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
+    also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
     remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
               'aggregates.');
@@ -1583,7 +1588,6 @@ CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, O
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
-    RETURN QUERY SELECT * FROM outbox.partition_findings();
     IF EXISTS (SELECT FROM outbox.subscription) THEN
         RETURN QUERY
             SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
@@ -1631,6 +1635,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
+    also_found_by => 'outbox.partition_findings',
     section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');
@@ -2273,7 +2278,8 @@ BEGIN
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%s IS %L',
             pg_catalog.regexp_replace(head, ' DEFAULT [^,)]+|[[:space:]]RETURNS .*', '', 'g'),
             'retired; the grants in a dump of an earlier version may name it');
-        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', name);
+        INSERT INTO outbox.privileges SELECT 'owner', 'ALL', name
+        WHERE NOT EXISTS (SELECT FROM outbox.privileges p WHERE p.object = name);
     END LOOP;
 END $$;
 
@@ -2288,11 +2294,12 @@ BEGIN
     -- The update runs this again.
     SELECT pg_catalog.string_agg(
                pg_catalog.format('(%L, %L, %L, %L, %L)', d.key, r.verdict, r.meaning, r.remedy, r.section),
-               ', ' ORDER BY d.key COLLATE "C"),
-           pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || r.found_by || '()' COLLATE "C", ' UNION ALL ')
-    INTO reasons, finders
+               ', ' ORDER BY d.key COLLATE "C")
+    INTO reasons
     FROM pg_catalog.jsonb_each(declared) d,
-         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text, found_by text);
+         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text);
+    SELECT pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || f || '()' COLLATE "C", ' UNION ALL ') INTO finders
+    FROM pg_catalog.jsonb_each(declared) d, pg_catalog.jsonb_array_elements_text(d.value -> 'finders') f;
     EXECUTE pg_catalog.format('CREATE OR REPLACE VIEW outbox.health_reasons AS
         SELECT * FROM (VALUES %s) r (reason, verdict, meaning, remedy, section)', reasons);
     EXECUTE pg_catalog.format(

@@ -28,7 +28,8 @@ END $$;
 -- the reason, the facts, and a remedy if it is another than this one. The section is a heading of docs/failures.md.
 SELECT pg_catalog.set_config('outbox_install.reasons', '{}', true);
 CREATE PROCEDURE outbox.declare_reason(
-    reason text, verdict text, found_by regproc, section text, meaning text, remedy text)
+    reason text, verdict text, found_by regproc, section text, meaning text, remedy text,
+    also_found_by regproc DEFAULT NULL)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     declared jsonb := current_setting('outbox_install.reasons');
@@ -38,8 +39,12 @@ BEGIN
     ELSIF verdict NOT IN ('critical', 'warning') OR num_nulls(verdict, section, meaning, remedy) > 0 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('health reason "%s" is not declared correctly', reason),
             HINT = 'It needs the verdict critical or warning, a section, a meaning and a remedy.';
+    ELSIF EXISTS (SELECT FROM pg_proc p WHERE p.oid IN (found_by, also_found_by)
+                  AND (p.pronargs > 0 OR p.proargnames IS DISTINCT FROM '{reason, detail, remedy}')) THEN
+        RAISE invalid_function_definition USING MESSAGE = format('health reason "%s" has an unfit finder', reason),
+            HINT = 'A finder has no arguments, and returns the columns reason, detail and remedy.';
     END IF;
     PERFORM set_config('outbox_install.reasons', (declared || jsonb_build_object(reason, jsonb_build_object(
-        'verdict', verdict, 'found_by', (SELECT p.proname FROM pg_proc p WHERE p.oid = found_by),
+        'verdict', verdict, 'finders', ARRAY(SELECT p.proname FROM pg_proc p WHERE p.oid IN (found_by, also_found_by)),
         'section', section, 'meaning', meaning, 'remedy', remedy)))::text, true);
 END $$;

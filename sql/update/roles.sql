@@ -1,4 +1,4 @@
-SELECT outbox.grant_new('1.2.0');
+SELECT outbox.grant_new('@FROM@');
 
 -- A GRANT in this script records the object's whole list of privileges as the extension's own, and pg_dump leaves
 -- those out. Only what CREATE EXTENSION grants may stay on that record, or a restore would lose the grants of users.

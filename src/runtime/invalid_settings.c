@@ -144,7 +144,7 @@ work_that_needs(const char *setting)
 {
 	for (size_t i = 0; setting != NULL && i < lengthof(dependents); i++)
 	{
-		for (const char *const *name = dependents[i].names; *name != NULL; name++)
+		for (const char *const *name = dependents[i].names; name < dependents[i].names + lengthof(dependents[i].names) && *name != NULL; name++)
 		{
 			if (strncmp(setting + strlen(PREFIX), *name, strlen(*name)) == 0)
 				return OUTBOX_WORK_REMOVE | dependents[i].forbids;

@@ -1,6 +1,6 @@
 # OutboxCopies.pm
 #
-# What the tests of dumps, copies and upgrades (t/15x) share.
+# What the tests of dumps, copies and upgrades share.
 
 use strict;
 use warnings;

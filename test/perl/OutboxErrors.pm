@@ -1,6 +1,6 @@
 # OutboxErrors.pm
 #
-# What the tests of failures (t/06x) share: answers in place of a stream's, the
+# What the tests of failures share: answers in place of a stream's, the
 # counts of each class of error, and enqueueing with chosen subjects.
 
 use strict;

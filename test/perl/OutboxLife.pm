@@ -1,6 +1,6 @@
 # OutboxLife.pm
 #
-# What the tests of outages, shutdowns and live settings (t/04x) share: load in
+# What the tests of outages, shutdowns and live settings share: load in
 # the background, the promises that hold however bad things are, and reading
 # the server log from a point on.
 

@@ -2,6 +2,7 @@
 
 -- A dump names each function after GRANT ... ON ALL FUNCTIONS, so an internal function of a release leaves its head
 -- here when it is removed. An update then replaces it with one that only fails.
+-- If a kind of role had a privilege on it, that INSERT moves here too, above the list, so that it can be revoked.
 DO $$
 DECLARE
     head text;
@@ -28,6 +29,7 @@ BEGIN
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%s IS %L',
             pg_catalog.regexp_replace(head, ' DEFAULT [^,)]+|[[:space:]]RETURNS .*', '', 'g'),
             'retired; the grants in a dump of an earlier version may name it');
-        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', name);
+        INSERT INTO outbox.privileges SELECT 'owner', 'ALL', name
+        WHERE NOT EXISTS (SELECT FROM outbox.privileges p WHERE p.object = name);
     END LOOP;
 END $$;

@@ -4,7 +4,6 @@ CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, O
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
-    RETURN QUERY SELECT * FROM outbox.partition_findings();
     IF EXISTS (SELECT FROM outbox.subscription) THEN
         RETURN QUERY
             SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
@@ -52,6 +51,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
+    also_found_by => 'outbox.partition_findings',
     section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');

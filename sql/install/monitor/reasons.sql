@@ -11,11 +11,12 @@ BEGIN
     -- The update runs this again.
     SELECT pg_catalog.string_agg(
                pg_catalog.format('(%L, %L, %L, %L, %L)', d.key, r.verdict, r.meaning, r.remedy, r.section),
-               ', ' ORDER BY d.key COLLATE "C"),
-           pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || r.found_by || '()' COLLATE "C", ' UNION ALL ')
-    INTO reasons, finders
+               ', ' ORDER BY d.key COLLATE "C")
+    INTO reasons
     FROM pg_catalog.jsonb_each(declared) d,
-         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text, found_by text);
+         pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text);
+    SELECT pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || f || '()' COLLATE "C", ' UNION ALL ') INTO finders
+    FROM pg_catalog.jsonb_each(declared) d, pg_catalog.jsonb_array_elements_text(d.value -> 'finders') f;
     EXECUTE pg_catalog.format('CREATE OR REPLACE VIEW outbox.health_reasons AS
         SELECT * FROM (VALUES %s) r (reason, verdict, meaning, remedy, section)', reasons);
     EXECUTE pg_catalog.format(

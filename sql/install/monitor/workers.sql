@@ -13,6 +13,7 @@ RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', '
 COMMENT ON FUNCTION outbox.awaited_locks() IS 'the locks for which workers of this database have exited';
 
 -- Workers ask for weak locks, so only the strong modes are in their way, including those that are still queued.
+-- Like outbox.relay_findings(), it must read no table.
 CREATE FUNCTION outbox.lock_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,5 +1,6 @@
 -- --------------------------------------------------- the health of relays
 
+-- It must read no table, because outbox.health() also calls it while tables are locked.
 CREATE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column

@@ -160,7 +160,6 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
 BEGIN
-    RETURN QUERY SELECT * FROM outbox.dump_findings();
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
@@ -174,6 +173,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for outbox.health()';
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
+    also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
     remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
               'aggregates.');

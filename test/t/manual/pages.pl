@@ -100,8 +100,9 @@ SKIP:
 		q{SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace}));
 	delete @internal{ map { split } grep { !/^#/ } split(/\n/, page_text('sql/public.list')) };
 	my @for_users = grep { m{^(README\.md|docs/(?!architecture|protocol))} } @pages;
+	push @for_users, map { s{^\Q$root\E/}{}r } glob("$root/monitoring/*.yml $root/src/tools/*/*.c");
 	is_deeply([ grep { $internal{$_} } map { page_text($_) =~ /\boutbox\.(\w+)\(/g } @for_users ],
-		[], 'the manual names only functions of sql/public.list');
+		[], 'the manual, the exporters and the commands name only functions of sql/public.list');
 	$node->safe_psql('postgres', 'DROP DATABASE reference WITH (FORCE)');
 }
 

@@ -1,6 +1,6 @@
 # outbox.health(): each reason that lies in relays, broker and server is
 # provoked, named, and gone again; the log's words when events are late and when
-# that is over; what pg_stat_activity says of a relay. 142 has the other reasons.
+# that is over; what pg_stat_activity says of a relay. health_of_events.pl has more.
 
 use strict;
 use warnings;

@@ -226,8 +226,10 @@ my %stored = map { $_ => sql_in($_, $stored_query) } qw(library_first sql_first 
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
 my $released_privileges = sql_in('dumped', "$privileges ORDER BY 1, 2, 3");
 my @public = slurp_file("$ENV{OUTBOX_RELEASES}/$release/docs/reference.md") =~ /^### outbox\.(\w+)$/mg;
+my @unlisted = map { split } slurp_file("$ENV{OUTBOX_CHECKOUT}/sql/public.list") =~ /^\+ (.*)/mg;
 my $signatures = "SELECT format('%s(%s) %s', proname, pg_get_function_arguments(oid), pg_get_function_result(oid))
-	FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace AND proname = ANY (string_to_array('@public', ' '))";
+	FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace AND proname = ANY (string_to_array('@public @unlisted', ' '))
+		AND obj_description(oid) !~ '^retired'";
 my @released_signatures = split(/\n/, sql_in('dumped', $signatures));
 run_quietly($node, 'pg_dump of the release', 'pg_dump', '-Fc', '-f', "$dir/dump", 'dumped');
 sql_in('postgres', 'DROP DATABASE dumped');
