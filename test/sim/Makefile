@@ -31,7 +31,7 @@ relay_sources = $(backend_sources) \
 	relay/store_refill relay/store_requests relay/store_row relay/store_settle relay/turn runtime/nats_client schedule/flow schedule/pause wire/subject
 
 # The simulation.
-objects = $(patsubst %.c,$(BUILD)/%.o,actors.c broker.c check.c images.c main.c operator.c \
+objects = $(patsubst %.c,$(BUILD)/%.o,actors.c broker.c check.c check_turns.c images.c main.c operator.c \
 	pg_error.c pg_lock.c pg_memory.c pg_outbox.c pg_process.c pg_shmem.c pg_spi.c pg_sql.c pg_sql_requests.c pg_table.c pg_xact.c \
 	plan.c proc.c store.c store_rows.c stream.c world.c)
 

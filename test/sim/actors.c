@@ -48,7 +48,7 @@ draw_event(OutboxNewEvent *event)
 	int			aggregate = sim_below(plan.aggregates);
 	Row			row = {
 		.type = aggregate % 2,
-		.priority = sim_one_in(5) ? sim_below(5) - 2 : 0,
+		.priority = sim_one_in(plan.priority) ? (sim_below(5) - 2) * plan.priority_step : 0,
 		.size = (int) sim_between(1, plan.event_size),
 	};
 
@@ -58,7 +58,7 @@ draw_event(OutboxNewEvent *event)
 		sim_one_in(plan.bad_row)			  ? FLAW_ROW :
 												FLAW_NONE;
 	row.refusals_left = row.flaw == FLAW_TRANSIENT ? 1 + sim_below(2 * plan.max_attempts) : 0;
-	row.not_before = sim_one_in(plan.later) ? GetCurrentTimestamp() + sim_between(0, 8 * SECOND) : 0;
+	row.not_before = sim_one_in(plan.later) ? GetCurrentTimestamp() + sim_between(0, plan.later_by) : 0;
 	*event = (OutboxNewEvent) {
 		.aggregate_type = row.type == 0 ? "t0" : "t1",
 		.aggregate_id = psprintf("a%d", aggregate),

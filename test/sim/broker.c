@@ -234,7 +234,7 @@ sim_broker_gone(SimProc *proc)
 static bool
 fails_to_connect(const struct Broker *broker)
 {
-	return sim_faults && (sim_one_in(20) || (plan.routed > 0 && (broker - brokers) % SIM_STREAMS == plan.routed && !sim_one_in(6)));
+	return sim_faults && !plan.crowd && (sim_one_in(20) || (plan.routed > 0 && (broker - brokers) % SIM_STREAMS == plan.routed && !sim_one_in(6)));
 }
 
 /* What broker_poll() does about the connection. */
@@ -480,7 +480,7 @@ send_letter(struct Broker *broker, const Flight *flight, const SimMessage *messa
 	Letter		letter = {connection, connection->sent++, broker, flight->id, *message, {0}};
 	int64_t		arrival = sim_now + network_delay();
 
-	if (sim_faults && sim_one_in(50))
+	if (sim_faults && !plan.crowd && sim_one_in(50))
 		arrival += sim_between(0, 2 * plan.ack_timeout * MS);
 	if (arrival < connection->last_arrival)
 		arrival = connection->last_arrival;

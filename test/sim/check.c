@@ -22,6 +22,7 @@ void
 sim_check_start(void)
 {
 	promised = 0;
+	sim_check_restart();
 }
 
 /* ---------- what is known of an event ---------- */
@@ -106,8 +107,10 @@ sim_check_commit(Xact *xact)
 {
 	for (int i = xact->rows > 0 ? sim_log_search(0) : sim_log_count(); i < sim_log_count(); i++)
 	{
-		if (sim_log_at(i)->xact == xact)
-			check_new_row(sim_log_at(i));
+		if (sim_log_at(i)->xact != xact)
+			continue;
+		check_new_row(sim_log_at(i));
+		sim_log_at(i)->committed = sim_now + sim_wall_offset;
 	}
 	for (int i = sim_watermark.count; i-- > 0;)
 	{
@@ -248,6 +251,7 @@ sim_check_sent(int64_t position, int64_t first, bool scheduled, int64_t in_fligh
 
 	if (row == NULL || row->xact->state != XACT_COMMITTED)
 		sim_fail("position %lld is sent, which isn't committed", (long long) position);
+	sim_check_turn(row, position == first);
 	if (!is_durable(row->xact))
 		sim_fail("position %lld is sent before its commit is on disk", (long long) position);
 	if (row->not_before > sim_now + sim_wall_offset_max && !scheduled)

@@ -32,6 +32,11 @@ extern void sim_check_acked(Row *row);
 extern void sim_check_refusal(Row *row, bool for_good);	/* given to a relay; counts as an attempt */
 extern void sim_check_relay_gone(SimProc *proc);
 
+/* check_turns.c */
+extern void sim_check_restart(void);
+extern void sim_check_turn(Row *sent, bool is_first);
+extern void sim_check_due(void *arg, int64_t number);
+
 /* Ends. */
 extern bool sim_is_settled(bool dead_too);	/* nothing is left to do; dead_too: but with dead letters */
 extern char sim_unsettled[80];	/* what was, if not */

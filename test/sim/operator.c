@@ -273,6 +273,9 @@ operate(int what)
 	{
 		case SIM_ASK_REDRIVE_ALL:
 			return redrive((Choice) {0, 0});
+		case SIM_ASK_PAUSE_TYPE:
+			(void) sim_table_add(&sim_pauses, (Thing) {.xmin = sim_pg_xact(), .type = 1});
+			return 1;
 		case SIM_ASK_RESUME_ALL:
 			return resume_all();
 		default:

@@ -5,6 +5,7 @@
  *	  meetings of two of them aren't hidden by all the others.
  */
 #include "sim.h"
+#include "check.h"
 #include "pg_process.h"
 #include "store.h"
 
@@ -35,6 +36,51 @@ every(int64_t often, int64_t seldom)
 	return sim_one_in(2) ? 0 : sim_between(often, seldom);
 }
 
+/* A backlog of many aggregates, much of which waits, and a broker that only is slow. */
+static void
+draw_crowd(void)
+{
+	SimPlan usual = plan;
+
+	plan = (SimPlan) {
+		.crowd = true,
+		.workers = ONE_OF(1, 1, 2),
+		.max_in_flight = ONE_OF(4, 8, 16),
+		.batches = usual.batches,
+		.relay_memory = usual.relay_memory,
+		.lease_ttl = 5000,
+		.ack_timeout = 3000,
+		.retry_base_delay = usual.retry_base_delay,
+		.retry_max_delay = usual.retry_max_delay,
+		.max_attempts = ONE_OF(2, 20),
+		.poison_policy = usual.poison_policy,
+		.preserve_order = usual.preserve_order,
+		.feed_size = usual.feed_size,
+		.writers = ONE_OF(1, 1, 2),
+		.aggregates = ONE_OF(30, 300, 100000),
+		.transactions = (int) sim_between(20, 60),
+		.max_events = ONE_OF(3, 16),
+		.event_size = usual.event_size,
+		.think = ONE_OF(2, 20, 200) * MS,
+		.abort = usual.abort,
+		.async = usual.async,
+		.later = perhaps(2, 5),
+		.later_by = ONE_OF(1, 60) * SECOND,
+		.priority = usual.priority,
+		.priority_step = usual.priority_step,
+		.pause = sim_one_in(3),
+		.bad_permanent = sim_one_in(2) ? perhaps(2, 10) : 0,
+		.bad_transient = sim_one_in(2) ? perhaps(2, 10) : 0,
+		.interrupt = usual.interrupt,
+		.preempt = 300,
+		.routed = usual.routed,
+		.delay = ONE_OF(1000, 20000, 50000),
+		.dedup_window = usual.dedup_window,
+		.terminate = sim_one_in(2) ? usual.terminate : 0,
+		.crash = sim_one_in(2) ? usual.crash : 0,
+	};
+}
+
 void
 sim_plan_draw(void)
 {
@@ -62,6 +108,9 @@ sim_plan_draw(void)
 		.bulk = perhaps(5, 20),
 		.async = perhaps(1, 3),
 		.later = perhaps(3, 20),
+		.later_by = 8 * SECOND,
+		.priority = ONE_OF(0, 1, 5, 50),
+		.priority_step = ONE_OF(1, 50),
 		.bad_permanent = perhaps(5, 40),
 		.bad_transient = perhaps(5, 40),
 		.bad_client = perhaps(10, 60),
@@ -91,6 +140,8 @@ sim_plan_draw(void)
 	/* The quarter of the budget that may be in flight needs room for an event. */
 	if (plan.relay_memory == 4)
 		plan.event_size = 200;
+	if (sim_one_in(5))
+		draw_crowd();
 }
 
 /* ---------- what happens to the world ---------- */
@@ -130,6 +181,7 @@ terminate(void)
 		return;
 	sim_trace("terminates relay %lld", proc->number);
 	sim_pg_signal(proc, SIGTERM);
+	sim_check_restart();
 }
 
 static void
@@ -146,6 +198,7 @@ crash(void)
 	if (!sim_server_is_up())
 		return;
 	sim_server_stop(!sim_one_in(4));
+	sim_check_restart();
 	sim_at(sim_now + sim_between(10 * MS, 500 * MS), start_again, NULL, 0);
 }
 
@@ -267,4 +320,8 @@ sim_plan_schedule(void)
 			happen(NULL, i);
 	}
 	flush_wal(NULL, 0);
+	if (plan.pause)
+		sim_operator_ask(SIM_ASK_PAUSE_TYPE);
+	if (plan.crowd)
+		sim_check_due(NULL, 0);
 }

@@ -154,6 +154,11 @@ typedef struct SimPlan
 	int			bulk;			/* draws a thousand numbers for nothing */
 	int			async;			/* commits without a flush */
 	int			later;			/* not_before in the future */
+	int64_t later_by; /* up to */
+	int priority; /* one in so many events has one */
+	int priority_step; /* they are -2 to 2 times this */
+	bool crowd; /* many aggregates and few faults: see check_turns.c */
+	bool pause; /* type 1 is paused until the faults end */
 	int			bad_permanent;	/* one in so many events */
 	int			bad_transient;
 	int			bad_client;
@@ -203,6 +208,7 @@ extern void sim_operator_ask(int what);	/* one of the following */
 enum
 {
 	SIM_ASK_ANYTHING,
+	SIM_ASK_PAUSE_TYPE,
 	SIM_ASK_REDRIVE_ALL,
 	SIM_ASK_RESUME_ALL
 };

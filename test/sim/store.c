@@ -182,7 +182,7 @@ typedef struct RowList
 	int			space;
 } RowList;
 
-#define MAX_AGGREGATES 64
+#define MAX_AGGREGATES 4096
 static RowList all_rows;
 static RowList of_aggregate[MAX_AGGREGATES];
 static int	aggregate_count;
@@ -234,10 +234,15 @@ take_out(RowList *list, const Row *row)
 static RowList *
 list_of(uint64_t hash)
 {
-	for (int i = 0; i < aggregate_count; i++)
+	static int last_found[MAX_AGGREGATES];
+	int *found = &last_found[hash % MAX_AGGREGATES];
+
+	if (*found < aggregate_count && of_aggregate[*found].hash == hash)
+		return &of_aggregate[*found];
+	for (*found = 0; *found < aggregate_count; ++*found)
 	{
-		if (of_aggregate[i].hash == hash)
-			return &of_aggregate[i];
+		if (of_aggregate[*found].hash == hash)
+			return &of_aggregate[*found];
 	}
 	if (aggregate_count == MAX_AGGREGATES)
 		sim_fail("more aggregates than the simulation has room for");

@@ -91,6 +91,13 @@ typedef struct Row
 	bool		refused_for_good;	/* one of them */
 	int			stored;			/* copies in the stream */
 	int64_t		stored_at;		/* the last one */
+
+	/* For check_turns.c. */
+	int64_t committed; /* by the wall clock */
+	bool sent;
+	int64_t due_at; /* since then it has been seen as a due head; 0: it is none */
+	int overtaken; /* by so many events of a lower rank, since its relay loaded at overtaken_in */
+	int64_t overtaken_in;
 } Row;
 
 extern Row *sim_log_add(const Row *row);
