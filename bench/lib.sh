@@ -165,6 +165,7 @@ wait_until_read() {
 
 # enqueue_part EVENTS AGGREGATES SIZE TYPE FIRST STEP: 5,000 events per transaction. Their payload can't be compressed.
 # If $aggregate_types is set, there are so many types, with a number after TYPE.
+# $enqueue_options has further arguments, which may use the event's number i.
 enqueue_part() {
 	sql <<-SQL
 		DO \$\$
@@ -172,7 +173,7 @@ enqueue_part() {
 			payload text := (SELECT left(string_agg(md5(n::text), ''), $3) FROM generate_series(0, $3 / 32) n);
 		BEGIN
 			FOR n IN $5 .. $1 - 1 BY 5000 * $6 LOOP
-				PERFORM outbox.enqueue_text('$4'${aggregate_types:+ || i % $2 % $aggregate_types}, (i % $2)::text, 'placed', payload)
+				PERFORM outbox.enqueue_text('$4'${aggregate_types:+ || i % $2 % $aggregate_types}, (i % $2)::text, 'placed', payload${enqueue_options:-})
 				FROM generate_series(n, least(n + 5000 * $6, $1) - 1, $6) i;
 				COMMIT;
 			END LOOP;

@@ -16,13 +16,14 @@ outbox_health_reason:
     - active: {usage: "GAUGE", description: "rows of outbox.health() that give this reason"}
 
 outbox_relay:
-  query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events FROM outbox.status() WHERE database = current_database() AND relay IS NOT NULL"
+  query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - relay: {usage: "LABEL", description: "number of the relay"}
     - active: {usage: "GAUGE", description: "1 if the relay is connected and publishes"}
     - backlog_events: {usage: "GAUGE", description: "events that are not published yet, an upper bound while the relay reads"}
-    - oldest_pending_age_seconds: {usage: "GAUGE", description: "age of the oldest pending event, 0 if there is none"}
+    - scheduled_events: {usage: "GAUGE", description: "events of the backlog that are not due yet"}
+    - oldest_pending_age_seconds: {usage: "GAUGE", description: "how long the oldest pending event has been due, 0 if none is"}
     - in_flight_events: {usage: "GAUGE", description: "events sent and not yet acknowledged"}
 
 outbox_relays:
@@ -45,13 +46,14 @@ outbox_stream:
     - dead_letters_total: {usage: "COUNTER", description: "events that became dead letters"}
 
 outbox_stream_status:
-  query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds FROM outbox.stream_status"
+  query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
     - failing: {usage: "GAUGE", description: "1 if NATS is connected, but the stream takes no events"}
     - backlog_events: {usage: "GAUGE", description: "events that wait for the stream"}
-    - oldest_pending_age_seconds: {usage: "GAUGE", description: "age of the oldest of them, 0 if there is none"}
+    - oldest_pending_age_seconds: {usage: "GAUGE", description: "how long the oldest of them has been due, 0 if none is"}
+    - scheduled_events: {usage: "GAUGE", description: "events of the backlog that are not due yet"}
 
 outbox_stream_loss:
   query: "SELECT current_database() AS datname, stream, (l.losses IS NOT NULL)::int AS active FROM outbox.stream_status s FULL JOIN outbox.stream_losses l USING (stream)"

@@ -20,22 +20,27 @@ jobs:
         help: "1 if the relay is connected and publishes"
         labels: [datname, relay]
         values: [active]
-        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events FROM outbox.status() WHERE database = current_database() AND relay IS NOT NULL"
+        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
       - name: outbox_relay_backlog_events
         help: "events that are not published yet, an upper bound while the relay reads"
         labels: [datname, relay]
         values: [backlog_events]
-        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events FROM outbox.status() WHERE database = current_database() AND relay IS NOT NULL"
+        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
+      - name: outbox_relay_scheduled_events
+        help: "events of the backlog that are not due yet"
+        labels: [datname, relay]
+        values: [scheduled_events]
+        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
       - name: outbox_relay_oldest_pending_age_seconds
-        help: "age of the oldest pending event, 0 if there is none"
+        help: "how long the oldest pending event has been due, 0 if none is"
         labels: [datname, relay]
         values: [oldest_pending_age_seconds]
-        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events FROM outbox.status() WHERE database = current_database() AND relay IS NOT NULL"
+        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
       - name: outbox_relay_in_flight_events
         help: "events sent and not yet acknowledged"
         labels: [datname, relay]
         values: [in_flight_events]
-        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events FROM outbox.status() WHERE database = current_database() AND relay IS NOT NULL"
+        query: "SELECT database AS datname, relay::text AS relay, (state IN ('active', 'idle'))::int AS active, backlog AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, in_flight AS in_flight_events, coalesce((SELECT c.scheduled FROM outbox.stat_relays c WHERE c.relay = s.relay), 0) AS scheduled_events FROM outbox.status() s WHERE database = current_database() AND relay IS NOT NULL"
       - name: outbox_relays_settles_total
         help: "transactions that recorded outcomes"
         labels: [datname, relay]
@@ -75,17 +80,22 @@ jobs:
         help: "1 if NATS is connected, but the stream takes no events"
         labels: [datname, stream]
         values: [failing]
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
       - name: outbox_stream_status_backlog_events
         help: "events that wait for the stream"
         labels: [datname, stream]
         values: [backlog_events]
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+      - name: outbox_stream_status_scheduled_events
+        help: "events of the backlog that are not due yet"
+        labels: [datname, stream]
+        values: [scheduled_events]
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
       - name: outbox_stream_status_oldest_pending_age_seconds
-        help: "age of the oldest of them, 0 if there is none"
+        help: "how long the oldest of them has been due, 0 if none is"
         labels: [datname, stream]
         values: [oldest_pending_age_seconds]
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
       - name: outbox_stream_loss_active
         help: "1 if the stream may have lost events, and they are not verified yet"
         labels: [datname, stream]

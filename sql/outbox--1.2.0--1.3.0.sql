@@ -582,8 +582,108 @@ CALL outbox.declare_reason('enqueue_refused', 'critical', found_by => 'outbox.re
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, '1.3.0');
 
+-- ---- sql/install/relay/waiting.sql
+
+CREATE FUNCTION outbox.relay_waits(
+    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_relay_waits'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'relay_waits' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.relay_waits() IS
+'a row for each relay of this database with what waits and where it reads, and one for each of its streams';
+CREATE FUNCTION outbox.scheduled_events(relay integer, stream text) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT coalesce(sum(w.scheduled), 0) FROM outbox.relay_waits() w
+            WHERE w.relay = coalesce($1, w.relay) AND w.stream IS NOT DISTINCT FROM $2);
+END $$;
+COMMENT ON FUNCTION outbox.scheduled_events IS
+'the number of pending events that wait for a not_before; a null argument means all relays or all streams';
+CREATE FUNCTION outbox.first_late_event(from_position bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 2000;
+    cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
+    last record;
+BEGIN
+    SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last
+    FROM (SELECT x.position, x.created_at FROM outbox.log x
+          WHERE x.position >= from_position ORDER BY x.position LIMIT most) l;
+    IF last.old > 0 THEN
+        SELECT e.position, e.since INTO first_late_event."position", first_late_event.since
+        FROM (SELECT DISTINCT ON (l.aggregate_type, l.aggregate_id)
+                     l.aggregate_type, l.aggregate_id, l.position, greatest(l.created_at, l.not_before) AS since
+              FROM outbox.log l
+              WHERE l.position BETWEEN from_position AND last.position AND greatest(l.created_at, l.not_before) < cutoff
+                AND outbox.settled_at(l.position) IS NULL
+                AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = l.position AND d.state <> 'r')
+              ORDER BY l.aggregate_type, l.aggregate_id, l.position LIMIT 20) e
+        -- An event is not due before its predecessors are.
+        WHERE NOT current_setting('outbox.preserve_aggregate_order')::boolean OR NOT EXISTS (
+            SELECT FROM outbox.log p
+            WHERE p.agg_key = ANY ((SELECT outbox.aggregate_keys(e.aggregate_type, e.aggregate_id))::bigint[])
+              AND p.position < e.position AND p.not_before >= cutoff)
+        ORDER BY e.since LIMIT 1;
+    END IF;
+    is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
+EXCEPTION WHEN lock_not_available THEN
+    is_sure := true;
+END $$;
+COMMENT ON FUNCTION outbox.first_late_event IS
+'part of outbox.health(): an event that has been due for too long, among the first ones from a position on';
+CREATE FUNCTION outbox.waiting_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT 'too_many_waiting',
+               format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
+        FROM outbox.relay_waits() w WHERE w.is_crowded;
+    IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
+        RETURN QUERY
+            SELECT 'backlog_late',
+                   coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
+                            format('relay %s has not yet read the old events from position %s on', s.relay, s.position)),
+                   NULL
+            FROM (SELECT w.relay, w.unread_from FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+                  UNION ALL
+                  SELECT NULL, coalesce(max(m.position), 0) + 1 FROM outbox.watermark m) s (relay, position),
+                 outbox.first_late_event(s.position) e
+            WHERE e.position IS NOT NULL OR s.relay IS NOT NULL AND NOT e.is_sure
+            ORDER BY e.since LIMIT 1;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.waiting_findings() IS 'too many waiting aggregates, and late events, for outbox.health()';
+CALL outbox.declare_reason('too_many_waiting', 'critical', found_by => 'outbox.waiting_findings',
+    section => 'Too many waiting aggregates', meaning => 'a relay has reached outbox.max_waiting_aggregates',
+    remedy => 'Raise outbox.max_waiting_aggregates and reload, or end what makes the aggregates wait.');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'scheduled_events', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{relay_waits, first_late_event, waiting_findings}'::name[]), '1.3.0';
+
 -- ---- sql/install/monitor/status.sql
 
+COMMENT ON FUNCTION outbox.status() IS
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
+
+- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
+  It includes scheduled events, which outbox.stat_relays counts.
+- `oldest_pending_age` is how long the oldest event has been due. It is null if none is due.
+- `published` counts events since the server started.
+- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+CREATE OR REPLACE VIEW outbox.stat_relays AS
+SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, c.settles, c.batches, c.connects, c.last_published,
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset,
+       outbox.scheduled_events(c.relay, NULL) AS scheduled
+FROM outbox.relay_counters() c
+LEFT JOIN outbox.status() s ON s.database = pg_catalog.current_database() AND s.relay = c.relay;
 COMMENT ON COLUMN outbox.stat_relays.relay IS 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it';
 COMMENT ON COLUMN outbox.stat_relays.pid IS 'the worker''s process id; null if it is not running';
 COMMENT ON COLUMN outbox.stat_relays.state IS 'as in outbox.status()';
@@ -596,6 +696,8 @@ COMMENT ON COLUMN outbox.stat_relays.batches IS 'atomic batches';
 COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
 COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
 COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
+COMMENT ON COLUMN outbox.stat_relays.scheduled IS
+'the pending events that are not due yet, because of their not_before or that of an earlier event of their aggregate';
 CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_streams');
 COMMENT ON COLUMN outbox.stat_streams.stream IS 'the JetStream stream';
 CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_aggregate_types');
@@ -759,11 +861,17 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats
 
 -- ---- sql/install/relay/stream_status.sql
 
+CREATE OR REPLACE VIEW outbox.stream_status AS
+SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight, coalesce(g.published, 0) AS published, coalesce(g.bytes, 0) AS bytes,
+       coalesce(g.failed, 0) AS failed, coalesce(g.dead_letters, 0) AS dead_letters, g.last_published, s.last_error,
+       outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END) AS scheduled
+FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
-COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'age of the oldest of them';
+COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
+COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them that are not due yet';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
@@ -1310,10 +1418,64 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'guards',
 -- ---- sql/install/capture/backfill.sql
 
 CALL outbox.fix_settings('outbox.backfill_require_owner');
+CREATE OR REPLACE FUNCTION outbox.backfill_backlog()
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    relays record;
+BEGIN
+    SELECT sum(s.backlog) AS backlog, bool_or(s.state = 'library not preloaded') AS not_preloaded INTO relays
+    FROM outbox.status() s WHERE s.database = current_database();
+    IF relays.not_preloaded THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'outbox is not in "shared_preload_libraries"',
+            HINT = 'Add it and restart the server. See docs/failures.md, "Library not preloaded".';
+    END IF;
+    PERFORM outbox.require_armed();
+    RETURN relays.backlog - coalesce(outbox.scheduled_events(NULL, NULL), 0);
+END $$;
+COMMENT ON FUNCTION outbox.backfill_backlog IS
+'part of outbox.backfill(): the number of due events, or null if it is unknown; fails if the database is not armed';
 CALL outbox.fix_settings('outbox.backfill_basis');
 CALL outbox.fix_settings('outbox.backfill_capture');
 CALL outbox.fix_settings('outbox.backfill_start');
+CREATE OR REPLACE FUNCTION outbox.backfill_room(job outbox.backfill_job, batch_size integer, rate integer)
+RETURNS integer LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coalesce(outbox.backfill_backlog(), job.events)
+                     > least(greatest(5000, 5 * batch_size), l.max_pending / 4) THEN 0
+                ELSE greatest(1, least(batch_size, rate / 20, l.max_pending / 10,
+                                       current_setting('outbox.max_open_aggregates')::integer / 10)) END
+    -- Scheduled events use up a part of outbox.max_pending.
+    FROM (SELECT min(nullif(s.value::numeric, 0)) - coalesce(outbox.scheduled_events(NULL, NULL), 0) AS max_pending
+          FROM (SELECT current_setting('outbox.max_pending')
+                UNION ALL
+                SELECT substring(c FROM '^outbox[.]max_pending=([0-9]+)$')
+                FROM pg_db_role_setting r, unnest(r.setconfig) c
+                WHERE r.setdatabase IN (0, (SELECT d.oid FROM pg_database d WHERE d.datname = current_database()))
+               ) s (value)) l
+$$;
 CALL outbox.fix_settings('outbox.backfill_batch');
+COMMENT ON PROCEDURE outbox.backfill IS
+'enqueues an event for each existing row of a captured table, and commits each batch. The table''s owner runs it with
+`CALL`, outside a transaction block. See docs/capture.md.
+
+- `name` is the capture that gives the events their aggregate, payload, subject and headers.
+- `event_type` defaults to `<aggregate_type>.snapshot`. The events have the priority -10.
+- `condition` is a WHERE clause for the table. It runs with the caller''s rights and `search_path`, under the fixed
+  settings of captures. The whole table is read in any case. It is required if the capture has a condition.
+  It is computed for each row, so write `EXISTS` instead of `IN` with a large subquery.
+- `batch_size` is the largest number of rows in a batch. A batch also ends after 100 ms.
+- `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
+  that of the inserts may keep it from ending.
+
+It waits while more than 5,000 events are due, or five times `batch_size` if that is more. It also waits while they take
+more than a quarter of what the scheduled events leave of `outbox.max_pending`. Notices report the progress.
+
+It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
+cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock
+timeout. A row can be missed if its unique key changes meanwhile and the capture makes no event of that change.
+
+A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
+calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,
+after a change of the key, after outbox.reset(), and in a database that was restored from a dump';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE',
     unnest('{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture,
@@ -2167,6 +2329,36 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 -- ---- sql/install/monitor/report_sections.sql
 
+CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    s record;
+    t record;
+    f record;
+    l record;
+    scheduled bigint := coalesce(outbox.scheduled_events(NULL, NULL), 0);
+BEGIN
+    -- a pause is not a failure
+    SELECT sum(x.backlog) AS backlog, max(x.oldest_pending_age) AS oldest, sum(x.in_flight) AS in_flight, count(x.pid) AS relays,
+           count(*) FILTER (WHERE x.state = 'active') AS active, count(*) FILTER (WHERE x.state IN ('paused', 'idle', 'waiting')) AS paused
+    INTO s FROM outbox.status() x WHERE x.database = current_database();
+    SELECT * INTO t FROM outbox.trouble() x;
+    SELECT sum(x.published) / 5.0 AS published, sum(x.enqueued) / 5.0 AS enqueued
+    INTO f FROM outbox.throughput x
+    WHERE x.minute < date_trunc('minute', clock_timestamp()) AND x.minute >= date_trunc('minute', clock_timestamp()) - interval '5 min';
+    SELECT * INTO l FROM outbox.latency x WHERE x.stage = 'commit to ack';
+    RETURN '<dl class="tiles">' || concat(
+        outbox.html_tile('Waiting', outbox.html_number(s.backlog),
+            concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
+                      CASE WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                           WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
+            CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
+        outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),
+        outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),
+        outbox.html_tile('Dead letters', outbox.html_number(t.dead_letters), t.retried || ' to be retried', CASE WHEN t.dead_letters > 0 THEN 'warning' END),
+        outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates', CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
+            CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');

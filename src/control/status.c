@@ -23,6 +23,7 @@
 
 #define STATUS_COLUMNS 13
 #define STREAM_COLUMNS 9
+#define WAIT_COLUMNS 5
 
 /* A database whose relay has been due for longer than this has none. */
 #define OVERDUE_US INT64CONST(5000000)
@@ -32,6 +33,7 @@
 
 PG_FUNCTION_INFO_V1(outbox_status);
 PG_FUNCTION_INFO_V1(outbox_relay_streams);
+PG_FUNCTION_INFO_V1(outbox_relay_waits);
 PG_FUNCTION_INFO_V1(outbox_in_flight_positions);
 PG_FUNCTION_INFO_V1(outbox_worker_waits);
 PG_FUNCTION_INFO_V1(outbox_launcher_runs);
@@ -277,6 +279,42 @@ outbox_relay_streams(PG_FUNCTION_ARGS)
 		if (list->count > 0)
 			put_streams((ReturnSetInfo *) fcinfo->resultinfo, database, i, list);
 	}
+	return (Datum) 0;
+}
+
+static void
+put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStreamList *list)
+{
+	OutboxPlace *place = &database->relays->places[number];
+	int64 unread_from = pg_atomic_read_u64(&place->unread_from);
+	Datum values[WAIT_COLUMNS] = {Int32GetDatum(number), 0, Int64GetDatum(pg_atomic_read_u64(&place->scheduled)),
+								  Int64GetDatum(unread_from), BoolGetDatum(pg_atomic_read_u32(&place->crowded) != 0)};
+	bool nulls[WAIT_COLUMNS] = {false, true, false, unread_from == 0 || pg_atomic_read_u32(&place->pid) == 0, false};
+
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+	if (number >= OUTBOX_SERVER_RELAYS)
+		return;
+	outbox_stream_status_copy(database, number, list);
+	nulls[3] = nulls[4] = true;
+	for (int i = 0; i < list->count; i++)
+	{
+		put_text(values, nulls, 1, list->streams[i].stream);
+		values[2] = Int64GetDatum(pg_atomic_read_u64(&list->streams[i].scheduled));
+		if (!nulls[1])
+			tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+	}
+}
+
+/* outbox.relay_waits() */
+Datum
+outbox_relay_waits(PG_FUNCTION_ARGS)
+{
+	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
+
+	InitMaterializedSRF(fcinfo, 0);
+	for (int i = 0; database != NULL && i < OUTBOX_MAX_RELAYS; i++)
+		put_waits((ReturnSetInfo *) fcinfo->resultinfo, database, i, list);
 	return (Datum) 0;
 }
 

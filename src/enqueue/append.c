@@ -353,6 +353,8 @@ outbox_append_event(OutboxAppend *append, OutboxNewEvent *event)
 		return;
 
 	event->position = outbox_database_next_position(append->database, append->catalog->sequence);
+	if (event->priority > 0 && append->database != NULL)
+		outbox_feed_note_urgent(append->database, event->position);
 	if (!event->event_id_given)
 		outbox_event_id_make(append->catalog, event->created_at, event->position, &event->event_id);
 	event->follows = append->database == NULL ? 0 : outbox_aggregate_lock_note_position(event->agg_hash, event->position);

@@ -52,9 +52,6 @@ typedef enum OutboxOnConflict
 	OUTBOX_CONFLICT_RETURN		/* return the first event's id, add nothing */
 } OutboxOnConflict;
 
-#define OUTBOX_MIN_PRIORITY (-100)
-#define OUTBOX_MAX_PRIORITY 100
-
 /* event_check.c */
 extern void outbox_event_check(OutboxNewEvent *event);
 extern void outbox_event_check_content(OutboxNewEvent *event);

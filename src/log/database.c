@@ -129,6 +129,7 @@ prepare_slot(OutboxDatabase *database, bool anew)
 	if (anew)
 	{
 		pg_atomic_write_u64(&database->max_assigned, 0);
+		pg_atomic_write_u64(&database->urgent_up_to, 0);
 		pg_atomic_write_u32(&database->children->stray_children, 0);
 	}
 	outbox_feed_raise_max_assigned(database, Max(assigned, 0));
@@ -136,7 +137,8 @@ prepare_slot(OutboxDatabase *database, bool anew)
 	outbox_feed_raise_max_assigned(database, outbox_position_survey(database));
 	outbox_position_find_gap(database);
 	pg_atomic_fetch_add_u32(&database->origin_changes, 1);
-	/* Events that were here before a start, or that a restore has brought, may have been sent already. */
+	/* Events that were here before a start, or that a restore has brought, may have been sent already, or be urgent. */
+	outbox_feed_note_urgent(database, (int64) pg_atomic_read_u64(&database->max_assigned));
 	outbox_ownership_note_sent(database, (int64) pg_atomic_read_u64(&database->max_assigned));
 	for (int slot = 0; slot < OUTBOX_SLOTS; slot++)
 		pg_atomic_write_u64(&database->relays->audited[slot], 0);

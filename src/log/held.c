@@ -164,8 +164,6 @@ outbox_held_build(OutboxLogRow *log_row, const OutboxAddress *address)
 	event->schedule.position = row->position;
 	event->due = log_row->not_before == 0 ? 0 : outbox_clock_at(log_row->not_before);
 	event->schedule.not_before = message.schedule == NULL ? event->due : 0;
-	event->schedule.created = log_row->created_at;
-	event->schedule.priority = log_row->priority;
 	event->schedule.bytes = size;
 	return event;
 }

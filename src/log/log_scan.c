@@ -104,6 +104,16 @@ outbox_log_scan_position(const OutboxLogScan *scan)
 	return scan->tuple == NULL ? PG_INT64_MAX : outbox_log_scan_int64(scan, scan->tuple, LOG_POSITION, 0);
 }
 
+/* Of the row on which the scan stands. A row that was written by hand may have any. */
+int
+outbox_log_scan_priority(const OutboxLogScan *scan)
+{
+	bool isnull;
+	int priority = DatumGetInt16(heap_getattr(scan->tuple, LOG_PRIORITY, scan->desc, &isnull));
+
+	return Max(Min(priority, OUTBOX_MAX_PRIORITY), OUTBOX_MIN_PRIORITY);
+}
+
 /* The year 10000, which RFC 3339 doesn't have; infinity is later. */
 #define END_OF_TIMES INT64CONST(252455616000000000)
 
@@ -189,7 +199,6 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 		event = outbox_held_build(&row, address);
 	else
 		event = outbox_held_broken(row.home, row.row.position, row.agg_hash, TextDatumGetCString(refusal));
-	event->schedule.created = row.created_at;
 	MemoryContextSwitchTo(caller);
 	MemoryContextReset(scratch);
 	return event;

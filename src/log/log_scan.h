@@ -37,6 +37,7 @@ extern void outbox_log_scan_close(OutboxLogScan *scan);
 /* Of a row of the scan, be it where the scan stands or a copy. */
 extern int64 outbox_log_scan_int64(const OutboxLogScan *scan, HeapTuple tuple, int column, int64 if_null);
 extern int64 outbox_log_scan_position(const OutboxLogScan *scan);
+extern int outbox_log_scan_priority(const OutboxLogScan *scan);
 
 static inline uint64
 outbox_log_scan_hash(const OutboxLogScan *scan, HeapTuple tuple)

@@ -18,7 +18,7 @@
 #include "runtime/relays.h"
 #include "runtime/settings.h"
 
-/* A walk over all aggregates, so not in each round. */
+/* A walk over many aggregates, so not in each round. */
 #define OLDEST_US INT64CONST(1000000)
 
 /* What waits for longer is late to outbox.health() when outbox.lag_warning is off, as outbox.lag_limit() says. */
@@ -41,11 +41,18 @@ outbox_backlog_forget(OutboxRelay *relay)
 	pg_atomic_write_u64(&relay->self->flush_seen, 0);
 }
 
-/* A stored time may be -infinity, which has no age. The status of all databases would fail on it. */
+/*
+ * Since when a destination's oldest event has been due; 0 if none is. A stored time may be -infinity, which has no
+ * age. The status of all databases would fail on it.
+ */
 static TimestampTz
-with_age(TimestampTz time)
+oldest_due(OutboxDestination *destination)
 {
-	return Max(time, 1);
+	int64 known = outbox_schedule_oldest(destination->schedule);
+	Lane unread = outbox_lanes_first(&destination->lanes);
+	int64 since = Min(known, unread.since);
+
+	return since == PG_INT64_MAX ? 0 : outbox_clock_timestamp(Max(since, outbox_clock_at(1)));
 }
 
 /*
@@ -61,17 +68,6 @@ watch_lag(OutboxRelay *relay, int64 now, TimestampTz oldest, int64 pending)
 	int64		limit = outbox_lag_warning < 0 ? LAG_LIMIT_US : outbox_lag_warning * INT64CONST(1000);
 	bool		late = oldest != 0 && time - oldest > limit;
 
-	if (late)
-	{
-		oldest = PG_INT64_MAX;
-		for (int i = 0; i < relay->destination_count; i++)
-		{
-			int64		due = outbox_schedule_oldest_due(relay->destinations[i].schedule, now, time - now);
-
-			oldest = Min(oldest, with_age(due));
-		}
-		late = oldest != PG_INT64_MAX && time - oldest > limit;
-	}
 	/* After a change of slots nothing is known until it is read. */
 	if (!late && (relay->more_to_read || relay->late.count > 0))
 		return;
@@ -96,13 +92,16 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 	OutboxPlace *self = relay->self;
 	ScheduleCounts counts = outbox_destinations_counts(relay);
 	int64		pending = counts.held + counts.deferred + relay->acked_count;
+	int64 unread_from = outbox_destinations_unread_from(relay);
 	int64		oldest = PG_INT64_MAX;
 
 	for (int i = 0; i < relay->late.count; i++)
 		pending += outbox_backlog_rank(relay->database, relay->late.ranges[i].hi) -
 			outbox_backlog_rank(relay->database, relay->late.ranges[i].lo - 1);
 	pg_atomic_write_u64(&self->known_pending, pending);
-	if (counts.aggregates == 0)
+	pg_atomic_write_u64(&self->scheduled, counts.scheduled);
+	pg_atomic_write_u32(&self->crowded, relay->crowded);
+	if (counts.held + counts.deferred == counts.scheduled)
 	{
 		pg_atomic_write_u64(&self->oldest_pending, 0);
 		if (pg_atomic_read_u64(&self->late_since) != 0)
@@ -112,11 +111,12 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 	{
 		for (int i = 0; i < relay->destination_count; i++)
 		{
-			int64		created = with_age(outbox_schedule_oldest(relay->destinations[i].schedule));
+			TimestampTz since = oldest_due(&relay->destinations[i]);
 
-			oldest = Min(oldest, created);
+			if (since != 0)
+				oldest = Min(oldest, since);
 			if (relay->destinations[i].status != NULL)
-				pg_atomic_write_u64(&relay->destinations[i].status->oldest_pending, created == PG_INT64_MAX ? 0 : created);
+				pg_atomic_write_u64(&relay->destinations[i].status->oldest_pending, since);
 		}
 		if (oldest == PG_INT64_MAX)
 			oldest = 0;
@@ -124,6 +124,9 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 		watch_lag(relay, now, oldest, pending);
 		relay->oldest_at = now + OLDEST_US;
 	}
+
+	unread_from = Min(unread_from, relay->late.count > 0 ? relay->late.ranges[0].lo : relay->read_up_to + 1);
+	pg_atomic_write_u64(&self->unread_from, relay->slots == 0 ? 0 : unread_from);
 
 	/* In this order: whoever sees that a call was seen must see what it led to. */
 	pg_atomic_write_u64(&self->open_from, outbox_store_first_open(relay));

@@ -23,6 +23,7 @@
 #include "relay/doubt.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
+#include "relay/pace.h"
 #include "relay/store.h"
 #include "runtime/clock.h"
 #include "runtime/relays.h"
@@ -114,12 +115,14 @@ put_event(ReturnSetInfo *result, const OutboxEvent *event)
 static int
 give(OutboxRelay *relay, ReturnSetInfo *result, int max)
 {
+	int64 unread = outbox_pace_unread(relay, &relay->destinations[0]);
 	int			count = 0;
 
 	while (count < max && !relay->pauses.all && !relay->rerouted && !outbox_relay_has_requests(relay) &&
 		   relay->failure_count < OUTBOX_FAILURE_BATCH)
 	{
-		OutboxEvent *event = (OutboxEvent *) outbox_schedule_next(relay->destinations[0].schedule, outbox_clock_now());
+		OutboxEvent *event = (OutboxEvent *) outbox_schedule_next(relay->destinations[0].schedule, unread);
+		int pause;
 
 		if (event == NULL)
 			break;
@@ -134,10 +137,11 @@ give(OutboxRelay *relay, ReturnSetInfo *result, int max)
 			outbox_outcome_add_failure(relay, event, 0, psprintf("outbox relay: %s", event->broken), outbox_clock_now())->final = event;
 			continue;
 		}
-		if (outbox_pause_holds(&relay->pauses, event->aggregate_type, event->message.subject))
+		pause = outbox_pause_holds(&relay->pauses, event->aggregate_type, event->message.subject);
+		if (pause != 0)
 		{
 			outbox_claims_release(relay, event->claim, event->schedule.position);
-			outbox_schedule_retry(outbox_schedule_of(relay, event), &event->schedule, PG_INT64_MAX, event->schedule.failures);
+			outbox_schedule_pause(outbox_schedule_of(relay, event), &event->schedule, pause);
 			continue;
 		}
 		outbox_session_give(event);
@@ -170,10 +174,11 @@ claim_once(OutboxRelay *relay, ReturnSetInfo *result, int max)
 			outbox_store_record_requests(relay);
 			outbox_store_enact_redriven(relay);
 		}
-		if (outbox_clock_was_set())
-			outbox_destinations_each(relay, outbox_schedule_end_waits);
+		outbox_pace_tick(relay, outbox_clock_now());
 		outbox_store_refill(relay);
-		outbox_store_read(relay);
+		if (!relay->crowded)
+			outbox_store_read(relay);
+		outbox_store_catch_up(relay);
 		/* An event that this transaction has discarded stays in the schedule until the commit. */
 		if (relay->request_count == 0)
 			count = give(relay, result, max);
@@ -192,11 +197,18 @@ claim_once(OutboxRelay *relay, ReturnSetInfo *result, int max)
 	return count;
 }
 
+/* Whether a due event may turn up without any waiting. */
+static bool
+can_read_on(const OutboxRelay *relay)
+{
+	return !relay->changing && (outbox_pace_has_reading(relay) || outbox_destinations_next_timer(relay) <= outbox_clock_now());
+}
+
 static void
 wait_for_events(OutboxRelay *relay, int64 until)
 {
 	int64		now = outbox_clock_now();
-	int64		next = Min(until, outbox_destinations_next_timer(relay));
+	int64		next = can_read_on(relay) ? now : Min(until, outbox_destinations_next_timer(relay));
 	int64		ms = Min((next - now + 999) / 1000, LOOK_MS);
 
 	if (ms > 0 && (!relay->rerouted || relay->changing))
@@ -223,7 +235,7 @@ outbox_claim(PG_FUNCTION_ARGS)
 	relay = outbox_session_ready(true);
 	/* A verdict or a discard frees others once this transaction has committed: nothing to wait for. */
 	while (claim_once(relay, result, max) == 0 && relay->failure_count == 0 && relay->request_count == 0 &&
-		   outbox_clock_now() < until)
+		   (outbox_clock_now() < until || can_read_on(relay)))
 		wait_for_events(relay, until);
 	return (Datum) 0;
 }

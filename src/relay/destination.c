@@ -4,11 +4,11 @@
  *	  stream that a route leads to.
  *
  * Each destination has its own schedule, connection and share of the memory. The
- * relay reads the log once for all of them, at the pace of those that keep up.
- * It passes over the rows of a slow destination that is full, and keeps only the
- * first position of those rows. So a dead stream needs no more memory for a
- * million events than for a few thousand. When the destination has room again,
- * outbox_store_catch_up() reads the log from that position.
+ * relay reads the log once for all of them, at the pace of those that keep up
+ * (pace.c). It passes over the rows of a slow destination that is full, and keeps
+ * only where they begin. So a dead stream needs no more memory for a million
+ * events than for a few thousand. When the destination has room again,
+ * outbox_store_catch_up() reads the log from there.
  *
  * A relay process keeps its destinations for life, and ends when the routes
  * change. A session has only one destination, because its client publishes.
@@ -19,12 +19,6 @@
 
 #include "log/routes.h"
 #include "runtime/settings.h"
-
-/* Read ahead of the broker by so many windows, not further: it is only memory. */
-#define READ_AHEAD 4
-
-/* A destination is slow if it gets fewer acknowledgements in this time than it holds events. */
-#define JUDGE_US INT64CONST(250000)
 
 /* ----------------------------------------------------------------- loading */
 
@@ -67,7 +61,7 @@ load_routes(OutboxRelay *relay)
 static ScheduleLimits
 limits_of_each(const OutboxRelay *relay)
 {
-	return (ScheduleLimits) {(size_t) outbox_relay_memory * 1024 / 2 / relay->destination_count, OUTBOX_MAX_QUEUE};
+	return (ScheduleLimits) {(size_t) outbox_relay_memory * 1024 / 2 / relay->destination_count, OUTBOX_MAX_QUEUE, outbox_max_in_flight};
 }
 
 /* Gives each destination an empty schedule. Inside SPI_connect. */
@@ -86,7 +80,6 @@ outbox_destinations_load(OutboxRelay *relay)
 		OutboxDestination *destination = &relay->destinations[i];
 
 		destination->in_flight_bytes = 0;
-		destination->unread_from = PG_INT64_MAX;
 		destination->unread = 0;
 		destination->schedule = outbox_schedule_create(&limits);
 		if (destination->schedule == NULL)
@@ -102,6 +95,7 @@ outbox_destinations_unload(OutboxRelay *relay)
 	{
 		outbox_schedule_destroy(relay->destinations[i].schedule);
 		relay->destinations[i].schedule = NULL;
+		outbox_lanes_clear(&relay->destinations[i].lanes);
 	}
 }
 
@@ -139,6 +133,8 @@ outbox_destinations_counts(const OutboxRelay *relay)
 		sum.deferred += counts.deferred + relay->destinations[i].unread;
 		sum.aggregates += counts.aggregates;
 		sum.waiting += counts.waiting;
+		sum.unloaded += counts.unloaded;
+		sum.scheduled += counts.scheduled;
 		sum.bytes += counts.bytes;
 	}
 	return sum;
@@ -154,88 +150,12 @@ outbox_destinations_next_timer(const OutboxRelay *relay)
 	return next;
 }
 
-bool
-outbox_destinations_refill_is_due(const OutboxRelay *relay, int64 now)
-{
-	for (int i = 0; i < relay->destination_count; i++)
-	{
-		if (outbox_schedule_refill_is_due(relay->destinations[i].schedule, now))
-			return true;
-	}
-	return false;
-}
-
+/* Lets the events go on that these pauses have held, see outbox_schedule_resume(). */
 void
-outbox_destinations_each(OutboxRelay *relay, void (*action) (Schedule *))
+outbox_destinations_resume(OutboxRelay *relay, uint64 pauses)
 {
-	for (int i = 0; i < relay->destination_count; i++)
-		action(relay->destinations[i].schedule);
-}
-
-/* -------------------------------------------------------- the pace of reading */
-
-static int64
-held_by(const OutboxDestination *destination)
-{
-	ScheduleCounts counts;
-
-	outbox_schedule_get_counts(destination->schedule, &counts);
-	return counts.held;
-}
-
-static int64
-read_ahead(void)
-{
-	return (int64) READ_AHEAD * outbox_max_in_flight;
-}
-
-bool
-outbox_destination_is_full(const OutboxDestination *destination)
-{
-	return !outbox_schedule_has_room(destination->schedule) || held_by(destination) >= read_ahead();
-}
-
-/* Whether the destinations that keep up have room for more of the log. */
-bool
-outbox_destinations_want_more(const OutboxRelay *relay)
-{
-	int64		held = 0;
-
-	for (int i = 0; i < relay->destination_count; i++)
-	{
-		const OutboxDestination *destination = &relay->destinations[i];
-
-		if (destination->slow || destination->unread_from != PG_INT64_MAX)
-			continue;
-		if (!outbox_schedule_has_room(destination->schedule))
-			return false;
-		held += held_by(destination);
-	}
-	return held < read_ahead();
-}
-
-/*
- * While reading is held up, or a destination is slow, decides at intervals which
- * ones are slow. A wrong decision costs only a second pass over some rows.
- */
-void
-outbox_destinations_judge(OutboxRelay *relay, int64 now)
-{
-	bool		watched = relay->judge_at != PG_INT64_MAX;
-	bool		any_slow = false;
-
-	if (relay->destination_count == 1 || (watched && now < relay->judge_at))
-		return;
-	for (int i = 0; i < relay->destination_count; i++)
-	{
-		OutboxDestination *destination = &relay->destinations[i];
-
-		if (watched)
-			destination->slow = destination->acks < held_by(destination) + !outbox_schedule_has_room(destination->schedule);
-		destination->acks = 0;
-		any_slow |= destination->slow;
-	}
-	relay->judge_at = any_slow || !outbox_destinations_want_more(relay) ? now + JUDGE_US : PG_INT64_MAX;
+	for (int i = 0; i < relay->destination_count && pauses != 0; i++)
+		outbox_schedule_resume(relay->destinations[i].schedule, pauses);
 }
 
 /* The lowest position that was passed over; PG_INT64_MAX if none was. */
@@ -245,22 +165,10 @@ outbox_destinations_unread_from(const OutboxRelay *relay)
 	int64		from = PG_INT64_MAX;
 
 	for (int i = 0; i < relay->destination_count; i++)
-		from = Min(from, relay->destinations[i].unread_from);
-	return from;
-}
-
-/* The same among the destinations that have enough room to make a pass worth while. */
-int64
-outbox_destinations_catch_up_from(const OutboxRelay *relay)
-{
-	int64		from = PG_INT64_MAX;
-
-	for (int i = 0; i < relay->destination_count; i++)
 	{
-		const OutboxDestination *destination = &relay->destinations[i];
+		Lane first = outbox_lanes_first(&relay->destinations[i].lanes);
 
-		if (destination->unread_from < from && outbox_schedule_has_room(destination->schedule) && held_by(destination) < read_ahead() / 2)
-			from = destination->unread_from;
+		from = Min(from, first.from);
 	}
 	return from;
 }

@@ -20,6 +20,7 @@
 #include "relay/claims.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
+#include "relay/pace.h"
 #include "relay/publisher.h"
 #include "runtime/clock.h"
 #include "runtime/extension.h"
@@ -214,11 +215,13 @@ send_one(OutboxRelay *relay, OutboxDestination *destination, OutboxEvent *event,
 	return false;
 }
 
-static bool
-is_paused(const OutboxRelay *relay, const OutboxEvent *event)
+/* The number of a pause that holds the event, or 0. */
+static int
+pause_of(const OutboxRelay *relay, const OutboxEvent *event)
 {
-	return event->broken == NULL && relay->pauses.count > 0 &&
-		outbox_pause_holds(&relay->pauses, event->aggregate_type, event->message.subject);
+	if (event->broken != NULL || relay->pauses.count == 0)
+		return 0;
+	return outbox_pause_holds(&relay->pauses, event->aggregate_type, event->message.subject);
 }
 
 /*
@@ -226,18 +229,20 @@ is_paused(const OutboxRelay *relay, const OutboxEvent *event)
  * stream was to keep until its time waits here, if the stream doesn't do that.
  */
 static OutboxEvent *
-next_event(OutboxRelay *relay, OutboxDestination *destination, const BrokerStatus *status, int64 now)
+next_event(OutboxRelay *relay, OutboxDestination *destination, const BrokerStatus *status, int64 unread, int64 now)
 {
 	OutboxEvent *event;
 
-	while ((event = (OutboxEvent *) outbox_schedule_next(destination->schedule, now)) != NULL)
+	while ((event = (OutboxEvent *) outbox_schedule_next(destination->schedule, unread)) != NULL)
 	{
+		int pause = pause_of(relay, event);
+
 		if (event->message.schedule != NULL && event->due <= now)
 			event->message.schedule = NULL;
-		if (is_paused(relay, event))
-			outbox_schedule_retry(destination->schedule, &event->schedule, PG_INT64_MAX, event->schedule.failures);
+		if (pause != 0)
+			outbox_schedule_pause(destination->schedule, &event->schedule, pause);
 		else if (event->message.schedule != NULL && !status->takes_schedules)
-			outbox_schedule_postpone(destination->schedule, &event->schedule, event->due, event->schedule.failures);
+			outbox_schedule_delay(destination->schedule, &event->schedule, event->due);
 		else
 			return event;
 	}
@@ -250,7 +255,7 @@ fits_run(const OutboxRelay *relay, const OutboxEvent *event, const OutboxEvent *
 {
 	return !event->alone && !event->has_delivery && event->attempts == 0 && event->schedule.failures == 0 &&
 		event->broken == NULL && event->schedule.not_before <= now && event->message.schedule == NULL &&
-		event->schedule.priority == first->schedule.priority && !is_paused(relay, event);
+		event->schedule.priority == first->schedule.priority && !event->schedule.blocks && pause_of(relay, event) == 0;
 }
 
 /* How many events, from this head on, are to go as one batch; 1: it goes by itself. */
@@ -345,6 +350,7 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 	do
 	{
 		int64		now = outbox_clock_now();
+		int64 unread = outbox_pace_unread(relay, destination);
 
 		result = BROKER_PUBLISH_OK;
 		outbox_signals_block(&saved);
@@ -353,7 +359,7 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 		{
 			int			count;
 
-			event = next_event(relay, destination, &status, now);
+			event = next_event(relay, destination, &status, unread, now);
 			if (event == NULL)
 				break;
 			without_ttl = without_ttl || (event->message.ttl != NULL && !status.takes_ttl);

@@ -34,6 +34,7 @@
 #include "relay/loss.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
+#include "relay/pace.h"
 #include "relay/publisher.h"
 #include "relay/relay.h"
 #include "relay/report.h"
@@ -95,10 +96,12 @@ leave(int code, Datum arg)
 	report(terminated || relay.asked || must_leave() ? OUTBOX_REPORT_ASKED : OUTBOX_REPORT_NONE);
 	outbox_ownership_leave(&relay.member);
 	pg_atomic_write_u64(&self->late_since, 0);
+	pg_atomic_write_u32(&self->crowded, 0);
 	/* What it knew is known to those who take over. */
 	if (outbox_shmem_has_relays(relay.database))
 	{
 		pg_atomic_write_u64(&self->known_pending, 0);
+		pg_atomic_write_u64(&self->scheduled, 0);
 		pg_atomic_write_u64(&self->oldest_pending, 0);
 	}
 	outbox_shmem_wake_launcher();
@@ -299,7 +302,7 @@ should_read(bool woken)
 		return false;
 	if (!relay.more_to_read && !woken && outbox_feed_is_empty(relay.database, relay.member.place))
 		return false;
-	return outbox_destinations_want_more(&relay);
+	return outbox_pace_wants_log(&relay);
 }
 
 /*
@@ -344,7 +347,7 @@ next_due(void)
 		if (probe_at > relay.send_tried_at)
 			due = Min(due, probe_at);
 	}
-	if (relay.judge_at < due && !outbox_destinations_want_more(&relay))
+	if (relay.judge_at < due && !outbox_pace_wants_log(&relay))
 		due = relay.judge_at;
 	if (outbox_tracker_watermark(relay.tracker) < relay.read_up_to)
 		due = Min(due, relay.watermark_at);
@@ -360,7 +363,7 @@ may_rest(int64 now, int64 due)
 
 	/* What is held may have been refused by a client without memory, which tells nobody when it has some. */
 	if (!busy)
-		busy = outbox_destinations_counts(&relay).held > 0 || outbox_destinations_refill_is_due(&relay, now);
+		busy = outbox_destinations_counts(&relay).held > 0;
 	if (!busy)
 		(void) outbox_feed_lowest_prepared(relay.database, &busy);
 	if (busy)
@@ -375,7 +378,7 @@ time_to_sleep(int64 now)
 	int			limit = outbox_publisher_wait_limit(&relay);
 	int64		until = next_due();
 
-	if (!relay.changing && (relay.rerouted || (relay.more_to_read && should_read(false)) || outbox_store_can_catch_up(&relay)))
+	if (!relay.changing && (relay.rerouted || outbox_pace_has_reading(&relay)))
 		return 0;
 	if (may_rest(now, until))
 		return outbox_membership_rest(&relay) ? limit : 0;
@@ -421,7 +424,9 @@ sleep_until_reply(int64 us)
 static bool
 news_can_wait(void)
 {
-	if (relay.changing)
+	ScheduleCounts counts = outbox_destinations_counts(&relay);
+
+	if (relay.changing || (counts.held > counts.in_flight && !relay.crowded && outbox_pace_log_goes_first(&relay)))
 		return false;
 	return !should_read(true) || (!relay.more_to_read && outbox_feed_lowest_bound(relay.database) != PG_INT64_MAX);
 }
@@ -475,6 +480,7 @@ static void
 reload_settings(void)
 {
 	int			workers = outbox_workers;
+	char *template = pstrdup(outbox_subject_template);
 
 	/* New settings may end the connections, and with them the acknowledgements that have arrived. */
 	outbox_publisher_poll(&relay);
@@ -488,6 +494,9 @@ reload_settings(void)
 	relay.reload_wanted |= outbox_workers != workers;
 	/* Other keys in the schedule. */
 	relay.reload_wanted |= outbox_preserve_aggregate_order != relay.preserve_order;
+	/* Other subjects, which other pauses hold. */
+	if (strcmp(template, outbox_subject_template) != 0)
+		outbox_destinations_resume(&relay, PG_UINT64_MAX);
 	/* Routes inherit from outbox.stream_config. */
 	if (relay.routes.count > 0)
 		relay.requests_at = 0;
@@ -508,8 +517,7 @@ work(bool woken)
 	outbox_loss_record(&relay);
 	if (timer_work(now))
 		woken = true;
-	if (outbox_clock_was_set())
-		outbox_destinations_each(&relay, outbox_schedule_end_waits);
+	outbox_pace_tick(&relay, now);
 	if (outbox_relay_has_requests(&relay) || now >= relay.requests_at)
 	{
 		outbox_store_take_requests(&relay);
@@ -519,17 +527,16 @@ work(bool woken)
 		return;
 	outbox_store_refill(&relay);
 	woken |= outbox_backlog_is_asked(&relay);
-	outbox_destinations_judge(&relay, now);
+	outbox_pace_judge(&relay, now);
 	reading = should_read(woken);
 	if (woken || reading)
 		last_look_at = now;
 	if (reading)
 		outbox_store_read(&relay);
-	if (outbox_store_can_catch_up(&relay))
-		outbox_store_catch_up(&relay);
+	outbox_store_catch_up(&relay);
 	if (!relay.changing)
 		outbox_publisher_send(&relay);
-	outbox_destinations_judge(&relay, now);
+	outbox_pace_judge(&relay, now);
 
 	now = outbox_clock_now();
 	settle_due(now);

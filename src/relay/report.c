@@ -173,7 +173,8 @@ show_counts(const OutboxDestination *destination, const BrokerStatus *broker)
 	pending = counts.held + counts.deferred + destination->unread;
 	pg_atomic_write_u64(&destination->status->pending, pending);
 	pg_atomic_write_u64(&destination->status->in_flight, broker->in_flight);
-	if (pending == 0)
+	pg_atomic_write_u64(&destination->status->scheduled, counts.scheduled);
+	if (pending == counts.scheduled)
 		pg_atomic_write_u64(&destination->status->oldest_pending, 0);
 	return pending;
 }

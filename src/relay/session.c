@@ -110,6 +110,8 @@ leave(int code, Datum arg)
 	LWLockRelease(&session->database->status_lock);
 	pg_atomic_write_u64(&session->self->in_flight, 0);
 	pg_atomic_write_u64(&session->self->known_pending, 0);
+	pg_atomic_write_u64(&session->self->scheduled, 0);
+	pg_atomic_write_u32(&session->self->crowded, 0);
 	pg_atomic_write_u64(&session->self->oldest_pending, 0);
 	pg_atomic_write_u64(&session->self->late_since, 0);
 	outbox_store_unload(session);

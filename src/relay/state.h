@@ -24,6 +24,7 @@
 #include "runtime/shmem.h"
 #include "runtime/stream_status.h"
 #include "schedule/flow.h"
+#include "schedule/lanes.h"
 #include "schedule/pause.h"
 #include "schedule/schedule.h"
 #include "schedule/slots.h"
@@ -142,9 +143,10 @@ typedef struct OutboxDestination
 	Schedule   *schedule;
 
 	/* Reading. */
-	int64		unread_from;	/* its rows from here on were passed over; PG_INT64_MAX: none was */
+	Lanes lanes; /* its rows that were passed over */
 	int64		unread;			/* about how many those are */
-	bool		catching_up;	/* the current pass of outbox_store_catch_up() takes its rows */
+	Lane *catching_up; /* the lane whose rows the current pass of outbox_store_catch_up() takes, or NULL */
+	int64 front; /* of its schedule, when the current read began */
 	bool		slow;			/* reading doesn't wait for it */
 	int64		acks;			/* since that was decided */
 
@@ -198,6 +200,11 @@ typedef struct OutboxRelay
 	OutboxSample samples[OUTBOX_SAMPLES];
 	int			sample_count;
 	bool		more_to_read;	/* the last read stopped before its end */
+	bool behind; /* the same, without what was pushed during that read */
+	bool crowded; /* outbox.max_waiting_aggregates is reached, so no new row is read */
+	int64 read_since; /* when the latest row that the pass has met was enqueued, by the relay's clock */
+	int64 met_up_to; /* the pass will meet no new row up to here */
+	int64 unordered_up_to; /* up to here, a settled row may have predecessors that are not seen */
 	uint64		flush_read;		/* OutboxRelays.flush_calls before the last read */
 	int64		oldest_at;		/* when to look for the oldest pending event again */
 	bool		keys_left_behind;	/* a prepared transaction has ended: sweep the aggregate locks */

@@ -28,7 +28,6 @@ extern void outbox_store_take_requests(OutboxRelay *relay);
 
 /* store_read.c */
 extern void outbox_store_read(OutboxRelay *relay);
-extern bool outbox_store_can_catch_up(const OutboxRelay *relay);
 extern void outbox_store_catch_up(OutboxRelay *relay);
 extern void outbox_store_refill(OutboxRelay *relay);
 

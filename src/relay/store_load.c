@@ -25,6 +25,9 @@
 #include "runtime/relays.h"
 #include "runtime/settings.h"
 
+/* Rows of a query that are in memory at once. */
+#define LOAD_BATCH 1000
+
 static uint32 seen_generation;
 
 /* Returns the number of its positions above the watermark. */
@@ -67,7 +70,7 @@ load_ledger(OutboxRelay *relay, int64 watermark)
 
 	for (;;)
 	{
-		SPI_cursor_fetch(portal, true, 1000);
+		SPI_cursor_fetch(portal, true, LOAD_BATCH);
 		if (SPI_processed == 0)
 			break;
 		for (uint64 i = 0; i < SPI_processed; i++)
@@ -122,6 +125,38 @@ retry_time(TimestampTz next_attempt_at)
 	return Min(outbox_clock_at(next_attempt_at), longest);
 }
 
+/* One row of load_waiting(). Returns false if its event is published. */
+static bool
+load_waiting_row(OutboxRelay *relay, uint64 i, int64 watermark)
+{
+	int64		position = DatumGetInt64(outbox_spi_value(i, 1));
+	uint64		agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 2));
+	int64		retry_at = outbox_spi_is_null(i, 4) ? 0 : retry_time(DatumGetTimestampTz(outbox_spi_value(i, 4)));
+	int32		attempts = DatumGetInt32(outbox_spi_value(i, 5));
+
+	/* Not its own fault: a new connection is a reason to try it again. */
+	if (attempts == 0)
+		retry_at = 0;
+
+	if (!outbox_relay_owns(relay, agg_hash))
+		return true;
+	if (DatumGetChar(outbox_spi_value(i, 6)) == DELIVERY_BLOCKING)
+		retry_at = PG_INT64_MAX;
+	if (position > watermark)
+	{
+		TrackerSee	seen = outbox_tracker_see(relay->tracker, position);
+
+		if (seen == TRACKER_NO_MEMORY)
+			outbox_out_of_memory();
+		if (seen != TRACKER_NEW)
+			return false;
+	}
+	if (!outbox_schedule_wait(outbox_store_destination_at(relay, position)->schedule, outbox_store_key(relay, agg_hash, position),
+							  position, outbox_clock_since(DatumGetTimestampTz(outbox_spi_value(i, 3))), retry_at, attempts))
+		outbox_out_of_memory();
+	return true;
+}
+
 /*
  * Events that failed before and wait for their next attempt, or hold their
  * aggregate. Redriven ones may lie below the watermark. Some may be published:
@@ -134,48 +169,27 @@ load_waiting(OutboxRelay *relay, int64 watermark)
 	const char *query = "SELECT d.position, d.agg_hash, l.created_at, d.next_attempt_at, d.attempts, d.state"
 						" FROM outbox.delivery d JOIN outbox.log l ON l.position = d.position"
 						" WHERE d.state IN ('r', 'b') ORDER BY d.position";
-	Datum	   *published;
-	int			published_count = 0;
+	Portal portal = SPI_cursor_open_with_args(NULL, query, 0, NULL, NULL, NULL, true, 0);
+	Datum *published = palloc(sizeof(Datum) * LOAD_BATCH);
 
-	outbox_spi_read(query, 0, NULL, NULL);
-	published = palloc(sizeof(Datum) * (SPI_processed + 1));
-	for (uint64 i = 0; i < SPI_processed; i++)
+	for (SPI_cursor_fetch(portal, true, LOAD_BATCH); SPI_processed > 0; SPI_cursor_fetch(portal, true, LOAD_BATCH))
 	{
-		int64		position = DatumGetInt64(outbox_spi_value(i, 1));
-		uint64		agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 2));
-		TimestampTz created = DatumGetTimestampTz(outbox_spi_value(i, 3));
-		int64		retry_at = outbox_spi_is_null(i, 4) ? 0 : retry_time(DatumGetTimestampTz(outbox_spi_value(i, 4)));
-		int32		attempts = DatumGetInt32(outbox_spi_value(i, 5));
+		int published_count = 0;
 
-		/* Not its own fault: a new connection is a reason to try it again. */
-		if (attempts == 0)
-			retry_at = 0;
-
-		if (!outbox_relay_owns(relay, agg_hash))
-			continue;
-		if (DatumGetChar(outbox_spi_value(i, 6)) == DELIVERY_BLOCKING)
-			retry_at = PG_INT64_MAX;
-		if (position > watermark)
+		for (uint64 i = 0; i < SPI_processed; i++)
 		{
-			TrackerSee	seen = outbox_tracker_see(relay->tracker, position);
-
-			if (seen == TRACKER_NO_MEMORY)
-				outbox_out_of_memory();
-			if (seen != TRACKER_NEW)
-			{
-				published[published_count++] = Int64GetDatum(position);
-				continue;
-			}
+			if (!load_waiting_row(relay, i, watermark))
+				published[published_count++] = outbox_spi_value(i, 1);
 		}
-		if (!outbox_schedule_wait(outbox_store_destination_at(relay, position)->schedule, outbox_store_key(relay, agg_hash, position),
-								  position, created, retry_at, attempts))
-			outbox_out_of_memory();
+		SPI_freetuptable(SPI_tuptable);
+		outbox_membership_renew(relay);
+		if (published_count > 0)
+		{
+			outbox_membership_fence(relay);
+			outbox_store_close_deliveries(published, published_count);
+		}
 	}
-	SPI_freetuptable(SPI_tuptable);
-	if (published_count == 0)
-		return;
-	outbox_membership_fence(relay);
-	outbox_store_close_deliveries(published, published_count);
+	SPI_cursor_close(portal);
 }
 
 /* Forgets all that was loaded and read. Nothing is in flight. */
@@ -213,7 +227,8 @@ outbox_store_load(OutboxRelay *relay)
 	if (relay->row_context == NULL)
 		relay->row_context = AllocSetContextCreate(TopMemoryContext, "outbox row", ALLOCSET_DEFAULT_SIZES);
 	outbox_destinations_load(relay);
-	relay->read_up_to = watermark;
+	relay->read_up_to = relay->met_up_to = watermark;
+	relay->read_since = OUTBOX_LONG_AGO;
 	/* New events must come after the place where this relay begins to read. */
 	outbox_feed_raise_max_assigned(relay->database, Max(watermark, 0));
 	outbox_ownership_note_watermark(relay->database, watermark);
@@ -233,7 +248,8 @@ outbox_store_load(OutboxRelay *relay)
 	relay->requests_at = 0;
 	relay->audit_at = 0;
 	relay->settle_at = PG_INT64_MAX;
-	relay->more_to_read = true;
+	relay->more_to_read = relay->behind = true;
+	relay->unordered_up_to = outbox_tracker_seen_up_to(relay->tracker);
 	relay->keys_left_behind = true;
 	outbox_backlog_note_reread(relay->database, outbox_backlog_rank(relay->database, watermark) + published);
 	pg_atomic_write_u64(&relay->self->read_up_to, relay->read_up_to);

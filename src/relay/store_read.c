@@ -24,12 +24,14 @@
 #include "log/standing.h"
 #include "relay/destination.h"
 #include "relay/membership.h"
+#include "relay/pace.h"
 #include "relay/store.h"
 #include "relay/store_read.h"
 #include "runtime/clock.h"
 #include "runtime/feed.h"
 #include "runtime/handover.h"
 #include "runtime/relays.h"
+#include "runtime/settings.h"
 #include "runtime/test_points.h"
 
 /* Ranges taken from the ring at once. */
@@ -171,28 +173,40 @@ collect_late(OutboxRelay *relay, OutboxFeedEntry *entries)
 
 /* ------------------------------------------------------------------ rows */
 
+/* The schedule is to know of the row on which the scan stands, but not to hold its event. */
+static void
+defer(const OutboxReader *reader, const OutboxLogScan *scan, Schedule *schedule, uint64 key)
+{
+	if (!outbox_schedule_defer(schedule, key, outbox_log_scan_position(scan), outbox_reader_since(reader, scan), outbox_log_scan_priority(scan)))
+		outbox_out_of_memory();
+}
+
 /* Hands a row that is new to the schedule. */
 static void
-hand_on(OutboxReader *reader, const OutboxLogScan *scan, HeapTuple tuple, const OutboxRoute *route)
+hand_on(OutboxReader *reader, const OutboxLogScan *scan, const OutboxRoute *route)
 {
 	OutboxRelay *relay = reader->relay;
-	Schedule   *schedule = outbox_destinations_of_route(relay, route)->schedule;
-	uint64		agg_hash = outbox_log_scan_hash(scan, tuple);
-	int64		position = outbox_log_scan_int64(scan, tuple, LOG_POSITION, 0);
+	OutboxDestination *destination = outbox_destinations_of_route(relay, route);
+	uint64		agg_hash = outbox_log_scan_hash(scan, scan->tuple);
+	int64		position = outbox_log_scan_position(scan);
 	uint64		key = outbox_store_key(relay, agg_hash, position);
-	bool		taken;
+	OutboxEvent *event;
+	bool was_scheduled;
 
-	if (outbox_schedule_would_defer(schedule, key) || outbox_store_is_parked(relay, agg_hash))
-		taken = outbox_schedule_defer(schedule, key, position, outbox_log_scan_int64(scan, tuple, LOG_CREATED_AT, 0));
-	else
+	if (outbox_schedule_would_defer(destination->schedule, key) || outbox_store_is_parked(relay, agg_hash))
 	{
-		OutboxEvent *event = outbox_reader_build(reader, scan, tuple, route);
-
-		event->committed_at = commit_time(relay, position);
-		taken = outbox_schedule_add(schedule, &event->schedule, outbox_clock_now()) != SCHEDULE_NO_MEMORY;
+		defer(reader, scan, destination->schedule, key);
+		return;
 	}
-	if (!taken)
+	event = outbox_reader_build(reader, scan, route);
+	event->committed_at = commit_time(relay, position);
+	was_scheduled = event->schedule.not_before != 0 && event->schedule.not_before > event->schedule.since &&
+		event->schedule.not_before <= reader->now;
+	if (outbox_schedule_add(destination->schedule, &event->schedule, reader->now) == SCHEDULE_NO_MEMORY)
 		outbox_out_of_memory();
+	/* One whose time has come ranks behind its neighbours in the log, so it must not take their room. */
+	if (was_scheduled && outbox_pace_is_full(destination))
+		outbox_schedule_reread(destination->schedule, key);
 }
 
 static void
@@ -203,67 +217,91 @@ see(OutboxReader *reader, int64 position)
 }
 
 /*
- * Hands on what precedes a row of the pass in its own transaction and
- * aggregate. The pass may have gone by those while the transaction was open,
- * and if it became visible between the drain and the snapshot, its push comes
- * in the next round only: too late for their order. They are the rows before
- * this one that aren't seen yet; all older ones of the aggregate were pushed
- * before this transaction drew its first position.
+ * Tells the schedule of the unseen rows of an aggregate in from..to, which it then reads by their rank. A snapshot
+ * that shows a row also shows its predecessors.
  */
 static void
-take_predecessors(OutboxReader *reader, uint64 agg_hash, int64 position)
+take_predecessors(OutboxReader *reader, OutboxDestination *destination, uint64 agg_hash, int64 from, int64 to)
 {
 	OutboxRelay *relay = reader->relay;
-	int64		from = outbox_tracker_watermark(relay->tracker) + 1;
 	OutboxLogMerge merge;
-	List	   *found = NIL;	/* rows, and in the same order the scans that they come from */
-	List	   *scans = NIL;
-	ListCell   *row;
-	ListCell   *scan;
 
 	outbox_log_merge_open_aggregate(&merge, relay->database, outbox_ring_reaching(relay->database, relay->children, from),
-									agg_hash, from, position - 1, BackwardScanDirection);
-	for (; merge.at != NULL && !outbox_tracker_is_seen(relay->tracker, outbox_log_merge_position(&merge));
-		 outbox_log_merge_next(&merge))
+									agg_hash, from, to, BackwardScanDirection);
+	for (; merge.at != NULL; outbox_log_merge_next(&merge))
 	{
-		outbox_membership_tick(relay);
-		found = lcons(heap_copytuple(merge.at->tuple), found);
-		scans = lcons(merge.at, scans);
-	}
-	forboth(row, found, scan, scans)
-	{
-		HeapTuple	tuple = lfirst(row);
+		int64 position = outbox_log_merge_position(&merge);
 
 		outbox_membership_tick(relay);
-		see(reader, outbox_log_scan_int64(lfirst(scan), tuple, LOG_POSITION, 0));
-		hand_on(reader, lfirst(scan), tuple, outbox_store_route(relay, lfirst(scan), tuple));
+		if (!outbox_tracker_is_seen(relay->tracker, position))
+		{
+			see(reader, position);
+			defer(reader, merge.at, destination->schedule, agg_hash);
+			destination->unread -= destination->unread > 1;
+		}
+		else if (position > relay->unordered_up_to || !outbox_tracker_is_settled(relay->tracker, position))
+			break;
 	}
-	list_free_deep(found);
 	outbox_log_merge_close(&merge);
 }
 
 /*
- * Whether a row is left for outbox_store_catch_up(). Once one row of a
- * destination is, all later ones must be, or they would overtake it.
+ * From where on a row may have unseen predecessors; PG_INT64_MAX if it has none.
+ *
+ * They may be in the lane of another priority. Or they are of its own transaction: the pass may have gone by
+ * those while that was open, and if it became visible between the drain and the snapshot, its push comes in the
+ * next round only. All older ones of the aggregate were pushed before the transaction drew its first position.
+ */
+static int64
+predecessors_from(const OutboxRelay *relay, const OutboxDestination *destination, const OutboxLogScan *scan)
+{
+	int64 follows = outbox_log_scan_int64(scan, scan->tuple, LOG_FOLLOWS, 0);
+
+	if (!relay->preserve_order)
+		return PG_INT64_MAX;
+	if (follows != 0 && !outbox_tracker_is_seen(relay->tracker, follows))
+		return outbox_tracker_watermark(relay->tracker) + 1;
+	if (destination->lanes.count > 0 &&
+		outbox_lanes_may_cross(&destination->lanes, outbox_log_scan_priority(scan), outbox_log_scan_hash(scan, scan->tuple)))
+		return outbox_lanes_first(&destination->lanes).from;
+	return PG_INT64_MAX;
+}
+
+/*
+ * Whether a row of the pass is left for outbox_store_catch_up(). Once one row of a
+ * lane is, all later ones must be, or they would overtake it.
  */
 static bool
-passes_over(OutboxReader *reader, OutboxDestination *destination, int64 position)
+passes_over(OutboxReader *reader, OutboxDestination *destination, const OutboxLogScan *scan)
 {
-	if (reader->catching_up == 0)
-	{
-		if (destination->unread_from == PG_INT64_MAX && !(destination->slow && outbox_destination_is_full(destination)))
-			return false;
-		destination->unread_from = Min(destination->unread_from, position);
-		destination->unread++;
-		return true;
-	}
-	/* A row before unread_from was committed after the pass went by, so its push is on the way. */
-	if (!destination->catching_up || position < destination->unread_from)
-		return true;
-	if (!outbox_destination_is_full(destination))
+	int priority;
+
+	if (!reader->goes_first && !destination->slow && destination->lanes.count == 0)
 		return false;
-	destination->unread_from = position;
-	destination->catching_up = false;
+	priority = outbox_log_scan_priority(scan);
+	if (outbox_lanes_find(&destination->lanes, priority) == NULL && outbox_pace_takes(destination, outbox_schedule_rank(reader->since, priority)))
+		return false;
+	outbox_lanes_add(&destination->lanes, priority, outbox_log_scan_position(scan), reader->since, outbox_log_scan_hash(scan, scan->tuple),
+					 (size_t) outbox_relay_memory * 1024 / 8 / reader->relay->destination_count);
+	destination->unread++;
+	return true;
+}
+
+/* The same for a row that outbox_store_catch_up() meets. */
+static bool
+stays_behind(OutboxReader *reader, OutboxDestination *destination, const OutboxLogScan *scan)
+{
+	Lane *lane = destination->catching_up;
+	int64 position = outbox_log_scan_position(scan);
+
+	/* A row before its lane was committed after the pass went by, so its push is on the way. */
+	if (lane == NULL || position < lane->from || outbox_log_scan_priority(scan) != lane->priority)
+		return true;
+	if (outbox_pace_takes(destination, outbox_schedule_rank(reader->since, lane->priority)))
+		return false;
+	lane->from = position;
+	lane->since = reader->since;
+	destination->catching_up = NULL;
 	if (--reader->catching_up == 0)
 		reader->budget = 0;
 	return true;
@@ -272,41 +310,43 @@ passes_over(OutboxReader *reader, OutboxDestination *destination, int64 position
 /*
  * A row of the pass, or of a late range: hands it to the schedule unless it is
  * known. False: not now, because the schedule has no room, or the row's
- * predecessors may be on their way into another child.
+ * predecessors need a snapshot, or may be on their way into another child.
  */
 static bool
 take_row(OutboxReader *reader, const OutboxLogScan *scan)
 {
+	OutboxRelay *relay = reader->relay;
 	int64		position = outbox_log_scan_position(scan);
-	int64		follows = outbox_log_scan_int64(scan, scan->tuple, LOG_FOLLOWS, 0);
 	const OutboxRoute *route;
 	OutboxDestination *destination;
-	bool		has_predecessors;
+	int64 unseen_from;
 
-	if (outbox_tracker_is_seen(reader->relay->tracker, position))
+	if (outbox_tracker_is_seen(relay->tracker, position))
 		return true;
-	if (!outbox_relay_owns(reader->relay, outbox_log_scan_hash(scan, scan->tuple)))
+	if (!outbox_relay_owns(relay, outbox_log_scan_hash(scan, scan->tuple)))
 	{
 		/* Another relay's: so that the watermark of ours gets by. */
-		if (!outbox_tracker_settle(reader->relay->tracker, position))
+		if (!outbox_tracker_settle(relay->tracker, position))
 			outbox_out_of_memory();
 		return true;
 	}
-	route = outbox_store_route(reader->relay, scan, scan->tuple);
-	destination = outbox_destinations_of_route(reader->relay, route);
-	if (passes_over(reader, destination, position))
+	reader->since = outbox_reader_since(reader, scan);
+	relay->read_since = Max(relay->read_since, reader->since);
+	route = outbox_store_route(relay, scan, scan->tuple);
+	destination = outbox_destinations_of_route(relay, route);
+	if (reader->catching_up > 0 ? stays_behind(reader, destination, scan) : passes_over(reader, destination, scan))
 		return true;
 	if (!outbox_schedule_has_room(destination->schedule))
 		return false;
-	has_predecessors = follows != 0 && !outbox_tracker_is_seen(reader->relay->tracker, follows);
-	if (has_predecessors && reader->relay->children_missing != 0)
+	unseen_from = predecessors_from(relay, destination, scan);
+	if (unseen_from < position && (reader->has_copies || relay->children_missing != 0))
 		return false;
 	see(reader, position);
 	if (reader->catching_up > 0 && destination->unread > 1)
 		destination->unread--;
-	if (has_predecessors)
-		take_predecessors(reader, outbox_log_scan_hash(scan, scan->tuple), position);
-	hand_on(reader, scan, scan->tuple, route);
+	if (unseen_from < position)
+		take_predecessors(reader, destination, outbox_log_scan_hash(scan, scan->tuple), unseen_from, position - 1);
+	hand_on(reader, scan, route);
 	return true;
 }
 
@@ -436,17 +476,22 @@ read_handed_over(OutboxReader *reader, const OutboxFeedEntry *entries, int count
 void
 outbox_store_read(OutboxRelay *relay)
 {
-	OutboxReader reader = {relay, OUTBOX_READ_BATCH, InvalidXLogRecPtr};
+	OutboxReader reader = outbox_reader_begin(relay);
 	uint64		flush_calls = pg_atomic_read_u64(&relay->database->relays->flush_calls);
 	int64		end = pg_atomic_read_u64(&relay->database->max_assigned);
 	OutboxFeedEntry entries[DRAIN_BATCH];
 	int			count;
 
 	pg_memory_barrier();
+	reader.goes_first = outbox_pace_log_goes_first(relay);
 	count = collect_late(relay, entries);
 	OUTBOX_TEST_POINT("drained");
 	if (all_handed_over(relay, entries, count, end) && !must_look(relay, flush_calls))
+	{
+		reader.has_copies = true;
 		read_handed_over(&reader, entries, count, end);
+		reader.has_copies = false;
+	}
 	if (relay->late.count > 0 || relay->read_up_to < end)
 	{
 		int64		from = relay->late.count > 0 ? relay->late.ranges[0].lo : relay->read_up_to + 1;
@@ -461,38 +506,32 @@ outbox_store_read(OutboxRelay *relay)
 		outbox_reader_log(&reader, "read", started);
 	}
 	outbox_reader_make_durable(&reader);
+	relay->behind = relay->late.count > 0 || relay->read_up_to < end;
 	/* A push may lie above the end that was read before it. */
-	relay->more_to_read = relay->late.count > 0 || relay->read_up_to < Max(end, relay->pushed_up_to);
+	relay->more_to_read = relay->behind || relay->read_up_to < relay->pushed_up_to;
 	relay->flush_read = flush_calls;
 	pg_atomic_write_u64(&relay->self->read_up_to, relay->read_up_to);
 }
 
-/*
- * Late ranges come first, because they may move unread_from back. Then each row
- * up to read_up_to has its predecessors of other transactions at or after unread_from, or seen.
- */
-bool
-outbox_store_can_catch_up(const OutboxRelay *relay)
-{
-	return relay->late.count == 0 && outbox_destinations_catch_up_from(relay) != PG_INT64_MAX;
-}
-
-/* Reads rows that were passed over, in one pass for all destinations that have room. */
+/* Reads rows that were passed over, in one pass for all destinations that want some. */
 void
 outbox_store_catch_up(OutboxRelay *relay)
 {
-	OutboxReader reader = {relay, OUTBOX_READ_BATCH, InvalidXLogRecPtr};
-	int64		from = outbox_destinations_catch_up_from(relay);
-	TimestampTz started = GetCurrentTimestamp();
+	int64 from = outbox_pace_catch_up_from(relay);
+	OutboxReader reader;
+	TimestampTz started;
 	int64		done;
 
+	if (from == PG_INT64_MAX)
+		return;
+	reader = outbox_reader_begin(relay);
+	started = GetCurrentTimestamp();
 	for (int i = 0; i < relay->destination_count; i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
 
-		destination->catching_up = destination->unread_from != PG_INT64_MAX && destination->unread_from >= from &&
-			!outbox_destination_is_full(destination);
-		reader.catching_up += destination->catching_up;
+		destination->catching_up = unconstify(Lane *, outbox_pace_lane(relay, destination));
+		reader.catching_up += destination->catching_up != NULL;
 	}
 	outbox_store_begin_reading(relay, outbox_tracker_watermark(relay->tracker) + 1, from);
 	done = read_pass(&reader, from - 1, relay->read_up_to);
@@ -502,11 +541,15 @@ outbox_store_catch_up(OutboxRelay *relay)
 	for (int i = 0; i < relay->destination_count; i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
+		Lane *lane = destination->catching_up;
 
-		if (!destination->catching_up)
+		if (lane == NULL || done < lane->from)
 			continue;
-		destination->unread_from = done >= relay->read_up_to ? PG_INT64_MAX : Max(destination->unread_from, done + 1);
-		if (destination->unread_from == PG_INT64_MAX)
+		lane->from = done + 1;
+		lane->since = Max(lane->since, reader.since);
+		if (done >= relay->read_up_to)
+			outbox_lanes_remove(&destination->lanes, lane);
+		if (destination->lanes.count == 0)
 			destination->unread = 0;
 	}
 }

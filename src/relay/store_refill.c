@@ -22,6 +22,7 @@
 #include "relay/destination.h"
 #include "relay/doubt.h"
 #include "relay/membership.h"
+#include "relay/pace.h"
 #include "relay/store.h"
 #include "relay/store_read.h"
 #include "runtime/clock.h"
@@ -115,15 +116,15 @@ typedef struct Refill
 	int			to_park_count;
 } Refill;
 
-/* Rows from a position on: of the aggregate, or where no order is kept, of the one event that the key stands for. */
+/* Rows from a position on: of the aggregate, or where only one is wanted, of that event. */
 static void
 open_log(Refill *refill, int64 from)
 {
 	const OutboxRelay *relay = refill->reader->relay;
-	int64		event = (int64) refill->wish->aggregate;
+	int64		event = relay->preserve_order ? refill->wish->from_position : (int64) refill->wish->aggregate;
 	uint32		children = outbox_ring_reaching(relay->database, relay->children, relay->preserve_order ? from : event);
 
-	if (relay->preserve_order)
+	if (relay->preserve_order && !refill->wish->is_single)
 		outbox_log_merge_open_aggregate(&refill->log, relay->database, children, refill->wish->aggregate, from,
 										outbox_tracker_seen_up_to(relay->tracker), ForwardScanDirection);
 	else
@@ -145,7 +146,7 @@ go_on(Refill *refill)
 	while (delivery_position(&refill->deliveries) < position)
 		delivery_next(&refill->deliveries);
 	target = Min(target, delivery_position(&refill->deliveries));
-	if (refill->reader->relay->preserve_order && target > position && (uint64) target - position > WORTH_A_JUMP)
+	if (refill->log.of_aggregate && target > position && (uint64) target - position > WORTH_A_JUMP)
 	{
 		outbox_log_merge_close(&refill->log);
 		open_log(refill, target);
@@ -154,16 +155,10 @@ go_on(Refill *refill)
 		outbox_log_merge_next(&refill->log);
 }
 
-static int64
-created_at(const Refill *refill)
-{
-	return outbox_log_scan_int64(refill->log.at, refill->log.at->tuple, LOG_CREATED_AT, 0);
-}
-
 static void
 skip(Refill *refill, int64 position, bool known)
 {
-	outbox_schedule_refill_skip(refill->destination->schedule, position, created_at(refill), known);
+	outbox_schedule_refill_skip(refill->destination->schedule, position, outbox_reader_since(refill->reader, refill->log.at), known);
 	refill->passed++;
 }
 
@@ -171,12 +166,11 @@ skip(Refill *refill, int64 position, bool known)
 static void
 add(Refill *refill, int attempts, bool held)
 {
-	OutboxEvent *event = outbox_reader_build(refill->reader, refill->log.at, refill->log.at->tuple, refill->route);
+	OutboxEvent *event = outbox_reader_build(refill->reader, refill->log.at, refill->route);
 
 	event->has_delivery = attempts >= 0;
 	event->attempts = Max(attempts, 0);
-	if (held)
-		event->schedule.not_before = PG_INT64_MAX;
+	event->schedule.blocks = held;
 	if (outbox_schedule_refill_add(refill->destination->schedule, &event->schedule) == SCHEDULE_NO_MEMORY)
 		outbox_out_of_memory();
 	refill->added++;
@@ -296,6 +290,7 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 	OutboxRelay *relay = reader->relay;
 	Refill		refill = {.reader = reader, .destination = destination, .wish = wish};
 	bool		more;
+	int priority;
 
 	refill.parked = outbox_store_is_parked(relay, wish->aggregate);
 	refill.parked_from = refill.parked ? first_parked(wish) : PG_INT64_MAX;
@@ -306,7 +301,7 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 	if (outbox_ring_reaching(relay->database, relay->children_missing, wish->from_position) != 0 ||
 		(refill.parked && refill.parked_from == PG_INT64_MAX))
 	{
-		outbox_schedule_refill_end(destination->schedule, wish->aggregate, false, outbox_clock_now());
+		outbox_schedule_refill_end(destination->schedule, false, 0, reader->now);
 		reader->budget = 0;
 		return;
 	}
@@ -324,20 +319,22 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 		take_row(&refill);
 		reader->budget--;
 	}
+	priority = more ? outbox_log_scan_priority(refill.log.at) : 0;
 	outbox_log_merge_close(&refill.log);
 	delivery_close(&refill.deliveries);
 	write_parked(&refill);
-	outbox_schedule_refill_end(destination->schedule, wish->aggregate, !more, outbox_clock_now());
+	outbox_schedule_refill_end(destination->schedule, !more, priority, reader->now);
 }
 
 static void
 refill_destination(OutboxRelay *relay, OutboxDestination *destination)
 {
-	OutboxReader reader = {relay, OUTBOX_READ_BATCH, InvalidXLogRecPtr};
+	OutboxReader reader = outbox_reader_begin(relay);
+	int64 unread = outbox_pace_unread(relay, destination);
 	ScheduleRefill wish;
 	TimestampTz	started;
 
-	if (!outbox_schedule_next_refill(destination->schedule, outbox_clock_now(), &wish))
+	if (!outbox_schedule_next_refill(destination->schedule, destination->front, unread, &wish))
 		return;
 	started = GetCurrentTimestamp();
 	outbox_store_begin_reading(relay, 1, PG_INT64_MAX);
@@ -345,7 +342,7 @@ refill_destination(OutboxRelay *relay, OutboxDestination *destination)
 	{
 		CHECK_FOR_INTERRUPTS();
 		refill_one(&reader, destination, &wish);
-	} while (reader.budget > 0 && outbox_schedule_next_refill(destination->schedule, outbox_clock_now(), &wish));
+	} while (reader.budget > 0 && outbox_schedule_next_refill(destination->schedule, destination->front, unread, &wish));
 	outbox_store_end(relay);
 	outbox_reader_log(&reader, "read again", started);
 	outbox_reader_make_durable(&reader);
@@ -355,12 +352,10 @@ refill_destination(OutboxRelay *relay, OutboxDestination *destination)
 void
 outbox_store_refill(OutboxRelay *relay)
 {
-	int64		now = outbox_clock_now();
-
-	if (!outbox_destinations_refill_is_due(relay, now))
+	if (!outbox_pace_refill_is_due(relay))
 		return;
 	/* What failed must be read as such; and what was acknowledged, where events before it were redriven. */
-	if (!relay->session && (relay->failure_count > 0 || now < relay->redrive_until))
+	if (!relay->session && (relay->failure_count > 0 || outbox_clock_now() < relay->redrive_until))
 		outbox_store_settle(relay);
 	for (int i = 0; i < relay->destination_count; i++)
 		refill_destination(relay, &relay->destinations[i]);

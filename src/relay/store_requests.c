@@ -84,29 +84,30 @@ same_text(const char *a, const char *b)
 	return a == NULL || b == NULL ? a == b : strcmp(a, b) == 0;
 }
 
-static bool
-same_pauses(const OutboxPauseList *a, const OutboxPauseList *b)
+/* The numbers of the pauses that the second list lacks, as bits. */
+static uint64
+ended_pauses(const OutboxPauseList *before, const OutboxPauseList *now)
 {
-	if (a->count != b->count)
-		return false;
-	for (int i = 0; i < a->count; i++)
+	uint64 ended = 0;
+
+	for (int k = 0; k < before->count; k++)
 	{
-		if (!same_text(a->pauses[i].aggregate_type, b->pauses[i].aggregate_type) ||
-			!same_text(a->pauses[i].subject, b->pauses[i].subject))
-			return false;
+		const OutboxPause *pause = &before->pauses[k];
+		bool stays = false;
+
+		for (int i = 0; i < now->count && !stays; i++)
+			stays = same_text(pause->aggregate_type, now->pauses[i].aggregate_type) && same_text(pause->subject, now->pauses[i].subject);
+		if (!stays)
+			ended |= UINT64CONST(1) << outbox_pause_number(pause);
 	}
-	return true;
+	return ended;
 }
 
-/*
- * Reads outbox.pauses. If they have changed, what waited because of one is
- * looked at again, and so is all else that waits. Inside SPI_connect.
- */
+/* Reads outbox.pauses. What waited because of one that has ended is looked at again. Inside SPI_connect. */
 void
 outbox_store_load_pauses(OutboxRelay *relay)
 {
 	OutboxPauseList list = {0};
-	bool		changed;
 
 	outbox_spi_read("SELECT aggregate_type, subject FROM outbox.pauses ORDER BY 1, 2", 0, NULL, NULL);
 	list.pauses = MemoryContextAlloc(TopMemoryContext, sizeof(OutboxPause) * (SPI_processed + 1));
@@ -120,11 +121,9 @@ outbox_store_load_pauses(OutboxRelay *relay)
 		list.all |= pause->aggregate_type == NULL && pause->subject == NULL;
 	}
 	SPI_freetuptable(SPI_tuptable);
-	changed = !same_pauses(&list, &relay->pauses);
+	outbox_destinations_resume(relay, ended_pauses(&relay->pauses, &list));
 	free_pauses(&relay->pauses);
 	relay->pauses = list;
-	if (changed)
-		outbox_destinations_each(relay, outbox_schedule_retry_now);
 }
 
 /* -------------------------------------------------------------- requests */
@@ -266,13 +265,14 @@ enact(OutboxRelay *relay, const Request *request)
 	if (request->kind == REQUEST_DISCARD)
 	{
 		outbox_doubt_forget(relay, request->position);
+		relay->unordered_up_to = Max(relay->unordered_up_to, request->position);
 		if (!outbox_tracker_settle(relay->tracker, request->position))
 			outbox_out_of_memory();
 	}
 	else if (outbox_tracker_is_settled(relay->tracker, request->position))
 	{
 		/* It was terminal: new to the schedule, unless it has been redriven before. */
-		if (!outbox_schedule_defer(schedule, key, request->position, request->created_at))
+		if (!outbox_schedule_defer(schedule, key, request->position, outbox_clock_since(request->created_at), 0))
 			outbox_out_of_memory();
 		relay->redrive_until = outbox_clock_now() + REDRIVE_US;
 	}

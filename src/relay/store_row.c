@@ -19,6 +19,7 @@
 #include "relay/destination.h"
 #include "relay/store.h"
 #include "relay/store_read.h"
+#include "runtime/clock.h"
 #include "runtime/relays.h"
 #include "runtime/settings.h"
 
@@ -31,6 +32,24 @@ typedef struct Reading
 	const OutboxRoute *route;
 	OutboxEvent *event;
 } Reading;
+
+/* Rows compete with the heads that were in memory before the read, so that one read can take many. */
+OutboxReader
+outbox_reader_begin(OutboxRelay *relay)
+{
+	for (int i = 0; i < relay->destination_count; i++)
+		relay->destinations[i].front = outbox_schedule_front(relay->destinations[i].schedule);
+	return (OutboxReader) {.relay = relay, .budget = OUTBOX_READ_BATCH, .now = outbox_clock_now(), .since = OUTBOX_LONG_AGO};
+}
+
+/* When the scan's row was enqueued, by the relay's clock. The system's clock may have been set back since. */
+int64
+outbox_reader_since(const OutboxReader *reader, const OutboxLogScan *scan)
+{
+	int64 since = outbox_clock_at(outbox_log_scan_int64(scan, scan->tuple, LOG_CREATED_AT, 0));
+
+	return Min(since, reader->now);
+}
 
 /*
  * A visible row isn't necessarily durable: with synchronous_commit = off its
@@ -181,9 +200,10 @@ build_event(Reading *reading)
 
 /* The event of a row, with the schedule's key. One that can't be read becomes a broken event. */
 OutboxEvent *
-outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, HeapTuple tuple, const OutboxRoute *route)
+outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, const OutboxRoute *route)
 {
 	OutboxRelay *relay = reader->relay;
+	HeapTuple tuple = scan->tuple;
 	Reading		reading = {relay, scan, tuple, route};
 	const char *error;
 	OutboxEvent *event;
@@ -196,6 +216,8 @@ outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, HeapTuple t
 								   psprintf("could not read the event: %s", error));
 	event->destination = (int) (outbox_destinations_of_route(relay, route) - relay->destinations);
 	event->schedule.aggregate = outbox_store_key(relay, event->agg_hash, event->schedule.position);
+	event->schedule.priority = (int16) outbox_log_scan_priority(scan);
+	event->schedule.since = outbox_reader_since(reader, scan);
 	return event;
 }
 

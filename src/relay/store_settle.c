@@ -415,9 +415,10 @@ outbox_store_own_watermark(OutboxRelay *relay)
 	open = Min(open, outbox_feed_lowest_pushed(relay->database, relay->member.place));
 	if (relay->late.count > 0)
 		open = Min(open, relay->late.ranges[0].lo);
-	open = Min(open, outbox_store_first_open(relay));
 	highest = Min(highest, relay->read_up_to);
-	return Min(highest, open - 1);
+	relay->met_up_to = Min(highest, open - 1);
+	open = outbox_store_first_open(relay);
+	return Min(relay->met_up_to, open - 1);
 }
 
 static void

@@ -14,6 +14,7 @@
 #include "storage/ipc.h"
 
 #include "relay/destination.h"
+#include "relay/pace.h"
 #include "runtime/clock.h"
 #include "runtime/settings.h"
 
@@ -39,7 +40,7 @@ static bool
 has_work(const OutboxRelay *relay, bool can_read, int64 now)
 {
 	if (can_read || relay->reload_wanted || relay->rerouted || relay->acked_count > 0 || relay->failure_count > 0 ||
-		outbox_destinations_catch_up_from(relay) != PG_INT64_MAX)
+		outbox_pace_catch_up_from(relay) != PG_INT64_MAX)
 		return true;
 	for (int i = 0; i < relay->destination_count; i++)
 	{

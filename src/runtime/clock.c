@@ -5,8 +5,8 @@
  * Waits, timeouts, leases and the turn among ready heads go by CLOCK_BOOTTIME, so that
  * an administrator or NTP who sets the clock neither delays nor hurries them.
  * Only what a user gave as a point in time (not_before, next_attempt_at) is
- * converted, by the distance of the two clocks; when that changes, waits are
- * judged anew.
+ * converted, by the distance of the two clocks; when that changes, waits
+ * for a not_before follow.
  */
 #include "runtime/clock.h"
 
@@ -56,10 +56,20 @@ outbox_clock_at(TimestampTz when)
 	if (!distance_known)
 		(void) outbox_clock_was_set();
 	if (TIMESTAMP_IS_NOBEGIN(when))
-		return 0;
+		return OUTBOX_LONG_AGO;
 	if (TIMESTAMP_IS_NOEND(when) || pg_sub_s64_overflow(when, distance, &result))
 		return PG_INT64_MAX;
-	return Max(result, 0);
+	return Max(result, OUTBOX_LONG_AGO);
+}
+
+/* The same for a time that has passed, although the system's clock may have been set back since. */
+int64
+outbox_clock_since(TimestampTz when)
+{
+	int64 since = outbox_clock_at(when);
+	int64 now = outbox_clock_now();
+
+	return Min(since, now);
 }
 
 /* The reverse, for what users see. */

@@ -127,6 +127,13 @@ outbox_feed_raise_max_assigned(OutboxDatabase *database, int64 position)
 	raise_to(&database->max_assigned, (uint64) position);
 }
 
+/* An event up to this position may have a priority above 0, so relays must look for it. */
+void
+outbox_feed_note_urgent(OutboxDatabase *database, int64 position)
+{
+	raise_to(&database->urgent_up_to, (uint64) position);
+}
+
 /* The current transaction has drawn this position, after outbox_feed_announce(). */
 void
 outbox_feed_note_position(OutboxDatabase *database, int64 position)

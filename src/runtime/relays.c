@@ -28,6 +28,9 @@ init_place(OutboxPlace *place)
 	pg_atomic_init_u64(&place->give_back, 0);
 	pg_atomic_init_u64(&place->published, 0);
 	pg_atomic_init_u64(&place->known_pending, 0);
+	pg_atomic_init_u64(&place->scheduled, 0);
+	pg_atomic_init_u32(&place->crowded, 0);
+	pg_atomic_init_u64(&place->unread_from, 0);
 	pg_atomic_init_u64(&place->read_up_to, 0);
 	pg_atomic_init_u64(&place->in_flight, 0);
 	pg_atomic_init_u64(&place->oldest_pending, 0);
@@ -83,6 +86,8 @@ outbox_relays_shmem_reset(OutboxDatabase *database)
 		memset(&place->status, 0, sizeof(place->status));
 		pg_atomic_write_u64(&place->published, 0);
 		pg_atomic_write_u64(&place->known_pending, 0);
+		pg_atomic_write_u64(&place->scheduled, 0);
+		pg_atomic_write_u64(&place->unread_from, 0);
 		pg_atomic_write_u64(&place->read_up_to, 0);
 		pg_atomic_write_u64(&place->oldest_pending, 0);
 		pg_atomic_write_u64(&place->late_since, 0);

@@ -66,9 +66,12 @@ typedef struct OutboxPlace
 	OutboxRelayStatus status;	/* guarded by status_lock */
 	pg_atomic_uint64 published; /* acks recorded since the server started */
 	pg_atomic_uint64 known_pending; /* events known to the relay that aren't terminal */
+	pg_atomic_uint64 scheduled; /* those of them that wait for a not_before, their own or a predecessor's */
+	pg_atomic_uint32 crowded; /* it has reached outbox.max_waiting_aggregates */
+	pg_atomic_uint64 unread_from; /* it may not know of pending events from here on; 0: it has no slots */
 	pg_atomic_uint64 read_up_to;	/* end of the relay's sequential pass */
 	pg_atomic_uint64 in_flight; /* handed to the broker, no answer yet */
-	pg_atomic_uint64 oldest_pending;	/* TimestampTz of the oldest known pending event, 0: none */
+	pg_atomic_uint64 oldest_pending;	/* TimestampTz since when the oldest known event has been due, 0: none is */
 	pg_atomic_uint64 late_since;	/* TimestampTz: an event waits since then, longer than outbox.lag_warning; 0: none does */
 	OutboxCounts counts;		/* since the last reset */
 	pg_atomic_uint64 open_from;	/* its lowest known position that isn't terminal, PG_INT64_MAX: none */

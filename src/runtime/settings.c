@@ -55,6 +55,7 @@ char *outbox_archive_directory;
 char *outbox_archive_url;
 int outbox_archive_compression;
 int outbox_relay_memory;
+int outbox_max_waiting_aggregates;
 int outbox_workers;
 int outbox_lease_ttl;
 int outbox_max_payload;
@@ -369,6 +370,9 @@ define_relay_settings(void)
 							"A relay may exceed it by one event.",
 							&outbox_relay_memory, 64 * 1024, 1024, MAX_KILOBYTES, PGC_SUSET, GUC_UNIT_KB,
 							NULL, NULL, NULL);
+	DefineCustomIntVariable("outbox.max_waiting_aggregates", "Maximum number of aggregates that a relay keeps waiting.",
+							"These are scheduled, paused, retried and blocked aggregates. Each needs up to 128 bytes beside outbox.relay_memory. A relay that has this many reads no new events.",
+							&outbox_max_waiting_aggregates, 16000000, 1000, INT_MAX, PGC_SUSET, 0, NULL, NULL, NULL);
 }
 
 static void

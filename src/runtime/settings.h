@@ -53,6 +53,7 @@ extern char *outbox_archive_directory;
 extern char *outbox_archive_url;
 extern int	outbox_archive_compression;
 extern int	outbox_relay_memory;
+extern int outbox_max_waiting_aggregates;
 extern int outbox_workers;
 extern int outbox_lease_ttl;
 

@@ -107,6 +107,7 @@ init_database(OutboxDatabase *database, char *memory, int tranche)
 	pg_atomic_init_u32(&database->ready_for, 0);
 	pg_atomic_init_u32(&database->stale, 0);
 	pg_atomic_init_u64(&database->max_assigned, 0);
+	pg_atomic_init_u64(&database->urgent_up_to, 0);
 	pg_atomic_init_u32(&database->origin_changes, 0);
 	pg_atomic_init_u32(&database->origin_checked, 0);
 	pg_atomic_init_u32(&database->is_sidecar, 0);

@@ -89,6 +89,7 @@ outbox_stream_status_take(OutboxDatabase *database, int place, const char *strea
 		*record = (OutboxStreamStatus) {.state = OUTBOX_RELAY_STARTING, .since = GetCurrentTimestamp()};
 		strlcpy(record->stream, stream, sizeof(record->stream));
 		pg_atomic_init_u64(&record->pending, 0);
+		pg_atomic_init_u64(&record->scheduled, 0);
 		pg_atomic_init_u64(&record->in_flight, 0);
 		pg_atomic_init_u64(&record->oldest_pending, 0);
 	}
@@ -121,6 +122,7 @@ append_copy(OutboxStreamList *list, OutboxStreamStatus *record)
 	memcpy(copy, record, offsetof(OutboxStreamStatus, pending));
 	pg_atomic_init_u64(&copy->pending, pg_atomic_read_u64(&record->pending));
 	pg_atomic_init_u64(&copy->in_flight, pg_atomic_read_u64(&record->in_flight));
+	pg_atomic_init_u64(&copy->scheduled, pg_atomic_read_u64(&record->scheduled));
 	pg_atomic_init_u64(&copy->oldest_pending, pg_atomic_read_u64(&record->oldest_pending));
 }
 

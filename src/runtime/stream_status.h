@@ -21,6 +21,7 @@ typedef struct OutboxStreamStatus
 	TimestampTz looked_at; /* when the facts were found; 0: nothing is known of the stream */
 	OutboxStreamFacts facts;
 	pg_atomic_uint64 pending; /* among the events that the relay has read */
+	pg_atomic_uint64 scheduled; /* among those */
 	pg_atomic_uint64 in_flight;
 	pg_atomic_uint64 oldest_pending; /* TimestampTz; 0: none */
 } OutboxStreamStatus;

@@ -21,7 +21,10 @@ typedef struct OutboxPauseList
 	bool		all;			/* one of them pauses everything */
 } OutboxPauseList;
 
-/* Whether an event of this type and subject is paused. */
-extern bool outbox_pause_holds(const OutboxPauseList *list, const char *aggregate_type, const char *subject);
+/* From 1 to 63. Different pauses may have the same number. */
+extern int outbox_pause_number(const OutboxPause *pause);
+
+/* The number of a pause that holds an event of this type and subject, or 0. */
+extern int outbox_pause_holds(const OutboxPauseList *list, const char *aggregate_type, const char *subject);
 
 #endif /* OUTBOX_PAUSE_H */

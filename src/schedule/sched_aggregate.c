@@ -1,7 +1,7 @@
 /*
  * sched_aggregate.c
  *	  One aggregate's record: its queue of events, what it deferred, and its
- *	  way between ready, waiting and empty.
+ *	  way between the states.
  *
  * Only creating a record takes memory, so every later transition succeeds.
  * The states and their order are drawn in schedule.c.
@@ -10,40 +10,21 @@
 
 #include <stdlib.h>
 
-#define USECS_PER_PRIORITY INT64_C(1000000)
-
 /* ---------- records and their events ---------- */
 
-/*
- * The only place that allocates after creation: with the record comes its room
- * in the heaps, so that no later transition can fail.
- */
 Aggregate *
 outbox_sched_aggregate_create(Schedule *schedule, uint64_t key)
 {
-	Aggregate  *aggregate;
+	Aggregate *aggregate = calloc(1, sizeof(Aggregate));
 
-	if (!outbox_sched_heap_reserve(&schedule->heaps, schedule->table.count + 1))
-		return NULL;
-	aggregate = calloc(1, sizeof(Aggregate));
 	if (aggregate == NULL)
 		return NULL;
 	aggregate->key = key;
-	aggregate->state = AGGREGATE_EMPTY;
+	aggregate->state = AGGREGATE_LOOSE;
 	aggregate->deferred_from = INT64_MAX;
-	aggregate->deferred_created = INT64_MAX;
+	aggregate->deferred_since = INT64_MAX;
 	outbox_sched_table_insert(&schedule->table, aggregate);
 	return aggregate;
-}
-
-/* Nothing of the aggregate is known any more. */
-void
-outbox_sched_aggregate_free(Schedule *schedule, Aggregate *aggregate)
-{
-	SchedAssert(aggregate->held == 0 && aggregate->deferred == 0 && !aggregate->in_refill);
-	outbox_sched_table_remove(&schedule->table, aggregate);
-	free(aggregate);
-	(void) outbox_sched_heap_reserve(&schedule->heaps, schedule->table.count);
 }
 
 void
@@ -67,22 +48,26 @@ outbox_sched_aggregate_release(Schedule *schedule, Aggregate *aggregate, SchedEv
 	aggregate->held--;
 	schedule->held--;
 	schedule->event_bytes -= event->bytes;
+	schedule->retried -= event->retried;
+	schedule->retried_bytes -= event->retried ? event->bytes : 0;
 	free(event);
 }
 
 /* One more event is known by position only. */
 static void
-count_deferred(Schedule *schedule, Aggregate *aggregate, int64_t position, int64_t created)
+count_deferred(Schedule *schedule, Aggregate *aggregate, int64_t position, int64_t since, int priority)
 {
 	aggregate->deferred++;
 	schedule->deferred++;
+	schedule->scheduled += aggregate->state == AGGREGATE_SCHEDULED;
 	if (position < aggregate->deferred_from)
 	{
 		aggregate->deferred_from = position;
+		aggregate->priority = (int8_t) priority;
 		aggregate->failures = 0; /* they were another event's */
 	}
-	if (created < aggregate->deferred_created)
-		aggregate->deferred_created = created;
+	aggregate->deferred_since = outbox_sched_min(aggregate->deferred_since, since);
+	aggregate->is_single = false;
 }
 
 /* Frees the events of a queue, except those in flight, and counts them as deferred. */
@@ -93,7 +78,7 @@ outbox_sched_aggregate_forget(Schedule *schedule, Aggregate *aggregate)
 
 	if (aggregate->state == AGGREGATE_IN_FLIGHT)
 	{
-		for (uint32_t i = 1; i < aggregate->sent; i++)
+		for (int i = 1; i < aggregate->sent; i++)
 			event = event->next;
 		aggregate->tail = event;
 		event = event->next;
@@ -106,7 +91,8 @@ outbox_sched_aggregate_forget(Schedule *schedule, Aggregate *aggregate)
 	{
 		SchedEvent *next = event->next;
 
-		count_deferred(schedule, aggregate, event->position, event->created);
+		count_deferred(schedule, aggregate, event->position, event->since, event->priority);
+		aggregate->is_single = aggregate->deferred == 1;
 		outbox_sched_aggregate_release(schedule, aggregate, event);
 		event = next;
 	}
@@ -114,46 +100,86 @@ outbox_sched_aggregate_forget(Schedule *schedule, Aggregate *aggregate)
 
 /* ---------- transitions ---------- */
 
-/* An aggregate without events, and in no heap, waits for the time to read them again. */
+/* Every change of state goes through here. An aggregate's first event must not change while it is in a heap. */
 void
-outbox_sched_aggregate_start_wait(Schedule *schedule, Aggregate *aggregate, int64_t until,
-								  int32_t failures, bool retry)
+outbox_sched_aggregate_move(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t key)
+{
+	if (aggregate->state < AGGREGATE_HEAPS)
+		outbox_sched_heap_remove(&schedule->heaps[aggregate->state], aggregate);
+	schedule->scheduled += ((state == AGGREGATE_SCHEDULED) - (aggregate->state == AGGREGATE_SCHEDULED)) * aggregate->deferred;
+	aggregate->state = state;
+	aggregate->heap_key = key;
+	if (state < AGGREGATE_HEAPS)
+		outbox_sched_heap_push(&schedule->heaps[state], aggregate);
+}
+
+/* An aggregate without events waits. until is not used for one that is stopped. */
+void
+outbox_sched_aggregate_start_wait(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t until,
+								  int32_t failures, int cause)
+{
+	int64_t key = state == AGGREGATE_STOPPED ? aggregate->deferred_since : until;
+
+	SchedAssert(aggregate->held == 0 && aggregate->deferred > 0);
+	if (state == AGGREGATE_SCHEDULED && (until == INT64_MAX || __builtin_add_overflow(until, schedule->distance, &key)))
+		key = INT64_MAX;
+	aggregate->failures = failures;
+	aggregate->cause = (uint8_t) cause;
+	outbox_sched_aggregate_move(schedule, aggregate, state, key);
+}
+
+/* An aggregate without events is to be read again when its rank has its turn. */
+void
+outbox_sched_aggregate_want_head(Schedule *schedule, Aggregate *aggregate)
 {
 	SchedAssert(aggregate->held == 0 && aggregate->deferred > 0);
-	aggregate->state = AGGREGATE_WAITING;
-	aggregate->heap_key = until;
-	aggregate->failures = failures;
-	aggregate->retry_wait = retry;
-	outbox_sched_heap_push(&schedule->heaps.waiting, aggregate, aggregate->deferred_from);
+	outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_EMPTY, outbox_schedule_rank(aggregate->deferred_since, aggregate->priority));
 }
 
 void
-outbox_sched_aggregate_end_wait(Schedule *schedule, Aggregate *aggregate)
-{
-	outbox_sched_heap_remove(&schedule->heaps.waiting, aggregate);
-	aggregate->state = AGGREGATE_EMPTY;
-	outbox_sched_refill_check(schedule, aggregate);
-}
-
-/* The first event of a queue has no predecessor any more: it gets ready, or has to wait. */
-void
-outbox_sched_aggregate_start_head(Schedule *schedule, Aggregate *aggregate, int64_t now)
+outbox_sched_aggregate_get_ready(Schedule *schedule, Aggregate *aggregate)
 {
 	const SchedEvent *head = aggregate->head;
 
-	if (head->not_before > now)
-	{
-		int64_t		until = head->not_before;
-		int32_t		failures = head->failures;
+	outbox_sched_aggregate_move(schedule, aggregate, head->retried ? AGGREGATE_RETRIED : AGGREGATE_READY,
+								outbox_schedule_rank(head->since, head->priority));
+}
 
-		aggregate->state = AGGREGATE_EMPTY;
+/* The first event of a queue has no predecessor any more: it gets ready, or has to wait. */
+static void
+start_head(Schedule *schedule, Aggregate *aggregate, int64_t now)
+{
+	SchedEvent *head = aggregate->head;
+
+	if (head->blocks || head->not_before > now)
+	{
+		SchedEvent waiting = *head;
+
 		outbox_sched_aggregate_forget(schedule, aggregate);
-		outbox_sched_aggregate_start_wait(schedule, aggregate, until, failures, false);
+		outbox_sched_aggregate_start_wait(schedule, aggregate, waiting.blocks ? AGGREGATE_STOPPED : AGGREGATE_SCHEDULED,
+										  waiting.not_before, waiting.failures, CAUSE_EVENT);
 		return;
 	}
-	aggregate->state = AGGREGATE_READY;
-	aggregate->heap_key = now - head->priority * USECS_PER_PRIORITY;
-	outbox_sched_heap_push(&schedule->heaps.ready, aggregate, head->position);
+	if (head->not_before != 0)
+		head->since = outbox_sched_max(head->since, head->not_before);
+	outbox_sched_aggregate_get_ready(schedule, aggregate);
+	outbox_sched_refill_check(schedule, aggregate);
+}
+
+/* Finds the next state of a loose aggregate. One of which nothing is known any more is freed. */
+void
+outbox_sched_aggregate_go_on(Schedule *schedule, Aggregate *aggregate, int64_t now)
+{
+	SchedAssert(aggregate->state == AGGREGATE_LOOSE);
+	if (aggregate->head != NULL)
+		start_head(schedule, aggregate, now);
+	else if (aggregate->deferred > 0)
+		outbox_sched_aggregate_want_head(schedule, aggregate);
+	else
+	{
+		outbox_sched_table_remove(&schedule->table, aggregate);
+		free(aggregate);
+	}
 }
 
 /*
@@ -162,65 +188,17 @@ outbox_sched_aggregate_start_head(Schedule *schedule, Aggregate *aggregate, int6
  * all can be read again in order.
  */
 void
-outbox_sched_aggregate_defer(Schedule *schedule, Aggregate *aggregate, int64_t position, int64_t created)
+outbox_sched_aggregate_defer(Schedule *schedule, Aggregate *aggregate, int64_t position, int64_t since, int priority)
 {
-	bool		first = position < aggregate->deferred_from;
-
-	if (aggregate->held > 0 && position < aggregate->tail->position)
+	if (aggregate->held > 0 ? position < aggregate->tail->position : position < aggregate->deferred_from)
 	{
-		if (aggregate->state == AGGREGATE_READY)
-		{
-			outbox_sched_heap_remove(&schedule->heaps.ready, aggregate);
-			aggregate->state = AGGREGATE_EMPTY;
-		}
+		if (aggregate->state != AGGREGATE_IN_FLIGHT)
+			outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
 		outbox_sched_aggregate_forget(schedule, aggregate);
 	}
-	count_deferred(schedule, aggregate, position, created);
-	if (aggregate->state == AGGREGATE_WAITING && first)
-		outbox_sched_aggregate_end_wait(schedule, aggregate);
+	count_deferred(schedule, aggregate, position, since, priority);
+	if (aggregate->state == AGGREGATE_LOOSE)
+		outbox_sched_aggregate_want_head(schedule, aggregate);
 	else
 		outbox_sched_refill_check(schedule, aggregate);
-}
-
-/*
- * Of a run in flight one event counts: what follows it should be held when its
- * ack comes, but not be read in driblets while the run fills the queue.
- */
-static bool
-is_low(const Schedule *schedule, const Aggregate *aggregate)
-{
-	int32_t		low = outbox_sched_low_water(schedule);
-	int32_t		sent = aggregate->state == AGGREGATE_IN_FLIGHT ? (int32_t) aggregate->sent : 1;
-
-	return aggregate->held - (sent - 1) <= low && aggregate->held <= schedule->limits.max_queue - (low > 0 ? low : 1);
-}
-
-bool
-outbox_sched_wants_refill(const Schedule *schedule, const Aggregate *aggregate)
-{
-	if (aggregate->deferred == 0 || aggregate->state == AGGREGATE_WAITING || !is_low(schedule, aggregate))
-		return false;
-
-	/* If the head fails again, all that was read behind it is forgotten again. */
-	if (aggregate->head != NULL && aggregate->head->failures > 0)
-		return false;
-
-	/* A read from an earlier position would bring the events in flight once more. */
-	return aggregate->state != AGGREGATE_IN_FLIGHT ||
-		aggregate->deferred_from > aggregate->tail->position;
-}
-
-/* Called after each change that may have made an aggregate want a refill. */
-void
-outbox_sched_refill_check(Schedule *schedule, Aggregate *aggregate)
-{
-	if (aggregate->in_refill || !outbox_sched_wants_refill(schedule, aggregate))
-		return;
-	aggregate->in_refill = true;
-	aggregate->next_in_refill = NULL;
-	if (schedule->refill_last != NULL)
-		schedule->refill_last->next_in_refill = aggregate;
-	else
-		schedule->refill_first = aggregate;
-	schedule->refill_last = aggregate;
 }

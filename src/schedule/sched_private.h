@@ -1,7 +1,7 @@
 /*
  * sched_private.h
  *	  What schedule.c shares with its parts: the record of an aggregate, the
- *	  table that finds it, the two heaps that order it, the refill queue.
+ *	  table that finds it, and the heaps that order it.
  *
  * Only schedule.c and sched_*.c include this file.
  */
@@ -22,16 +22,27 @@
 #define SchedAssert(condition) ((void) 0)
 #endif
 
+/* Each of the first states has a heap. From EMPTY to SCHEDULED the aggregate holds no event. */
 typedef enum AggregateState
 {
-	AGGREGATE_EMPTY,			/* holds no event, has deferred ones: in the refill queue */
-	AGGREGATE_READY,			/* head in memory, in the ready heap */
-	AGGREGATE_IN_FLIGHT,		/* head handed out, or a run of events, in no heap */
-	AGGREGATE_WAITING			/* holds no event, in the wait heap */
+	AGGREGATE_READY, /* its head is in memory; by rank */
+	AGGREGATE_RETRIED, /* the same for a head that has waited for a retry */
+	AGGREGATE_EMPTY, /* its head is due, and must be read again; by rank */
+	AGGREGATE_WAITING, /* for a retry; by its time */
+	AGGREGATE_STOPPED, /* paused, or held by a dead letter; by age */
+	AGGREGATE_SCHEDULED, /* for a not_before; by that time on the system's clock */
+	AGGREGATE_IN_FLIGHT, /* head handed out, or a run of events */
+	AGGREGATE_LOOSE /* new, or just being read again */
 } AggregateState;
 
+#define AGGREGATE_HEAPS AGGREGATE_IN_FLIGHT
+
+/* Why an aggregate is WAITING or STOPPED. A pause is known by its own number instead. */
+#define CAUSE_EVENT 0
+#define CAUSE_BROKER 1
+
 /*
- * One aggregate with known events, 88 bytes: with malloc's header exactly 96,
+ * One aggregate with known events, 104 bytes: with malloc's header exactly 112,
  * and there may be millions. All positions held are below deferred_from,
  * except those of events in flight: a redriven event may come in before them.
  */
@@ -39,23 +50,23 @@ typedef struct Aggregate
 {
 	uint64_t	key;
 	struct Aggregate *next_in_bucket;
-	struct Aggregate *next_in_refill;
+	struct Aggregate *child; /* these three belong to sched_heap.c */
+	struct Aggregate *sibling;
+	struct Aggregate *previous; /* the sibling before it, or its parent */
 	SchedEvent *head;			/* events held, by position; the first ones may be in flight */
 	SchedEvent *tail;
 	int64_t		deferred;		/* how many are to be read again */
 	int64_t		deferred_from;	/* the lowest of them; INT64_MAX: none */
-	int64_t		deferred_created;	/* created time of the oldest of them; INT64_MAX: none */
-	int64_t		heap_key;		/* ready, in flight: place among the ready; waiting: until when */
+	int64_t deferred_since; /* of the oldest of them; INT64_MAX: none */
+	int64_t heap_key;
 	int32_t		failures;		/* of the event at deferred_from, while it isn't held */
-	int32_t		held;
-	union
-	{
-		uint32_t	heap_index;	/* ready, waiting: where in its heap, kept up by sched_heap.c */
-		uint32_t	sent;		/* in flight: so many of the events held, from the first on */
-	};
+	uint16_t held;
+	uint16_t sent; /* in flight: so many of the events held, from the first on */
+	int8_t priority; /* of the event at deferred_from */
 	uint8_t		state;			/* AggregateState */
-	bool		in_refill;		/* linked in the refill queue */
-	bool		retry_wait;		/* outbox_schedule_retry_now() ends the wait */
+	uint8_t cause;
+	bool is_single; /* the event at deferred_from is known to be the only deferred one */
+	bool is_low; /* it is in Schedule.low */
 } Aggregate;
 
 /* Chained hash table. The number of buckets is 2^bits. */
@@ -72,82 +83,80 @@ extern Aggregate *outbox_sched_table_find(const AggregateTable *table, uint64_t 
 extern void outbox_sched_table_insert(AggregateTable *table, Aggregate *aggregate);
 extern void outbox_sched_table_remove(AggregateTable *table, Aggregate *aggregate);
 
-/* The key and position are copied here so that comparing doesn't touch the aggregates. */
-typedef struct HeapEntry
-{
-	int64_t		key;
-	int64_t		position;		/* breaks ties */
-	Aggregate  *aggregate;
-} HeapEntry;
-
-/* Smallest (key, position) first; entry i lies at root[i * step]. */
 typedef struct Heap
 {
-	HeapEntry  *root;
-	ptrdiff_t	step;
-	size_t		count;
+	Aggregate *root;
+	int64_t count;
 } Heap;
 
-/*
- * The ready and the wait heap in one array, growing towards each other: an
- * aggregate is in one of them at most, so room for as many entries as there
- * are aggregates means that no push ever needs memory.
- */
-typedef struct HeapPair
-{
-	HeapEntry  *entries;
-	size_t		capacity;
-	Heap		ready;
-	Heap		waiting;
-} HeapPair;
+extern void outbox_sched_heap_push(Heap *heap, Aggregate *aggregate);
+extern void outbox_sched_heap_remove(Heap *heap, Aggregate *aggregate);
+extern Aggregate *outbox_sched_heap_take_all(Heap *heap);
 
-static inline HeapEntry *
-outbox_sched_heap_entry(const Heap *heap, size_t i)
-{
-	return heap->root + (ptrdiff_t) i * heap->step;
-}
+/* What a record costs beside its own size: malloc's header, and a bucket. */
+#define AGGREGATE_BYTES (sizeof(Aggregate) + 8 + sizeof(Aggregate *))
 
-extern bool outbox_sched_heap_reserve(HeapPair *pair, size_t aggregates);
-extern void outbox_sched_heap_free(HeapPair *pair);
-extern void outbox_sched_heap_push(Heap *heap, Aggregate *aggregate, int64_t position);
-extern void outbox_sched_heap_remove(Heap *heap, const Aggregate *aggregate);
-extern void outbox_sched_heap_rebuild(Heap *heap);
-
-/* What a record costs beside its own size: malloc's header, heap entry, bucket. */
-#define AGGREGATE_BYTES (sizeof(Aggregate) + 8 + sizeof(HeapEntry) + sizeof(Aggregate *))
+/* So many queues can be refilled before they are empty. */
+#define LOW_QUEUES 256
 
 struct Schedule
 {
 	ScheduleLimits limits;
 	AggregateTable table;
-	HeapPair	heaps;
-	Aggregate  *refill_first;	/* FIFO of aggregates to be read again */
-	Aggregate  *refill_last;
+	Heap heaps[AGGREGATE_HEAPS];
+	int64_t now; /* these two as of the last tick */
+	int64_t distance;
 	int64_t		held;
 	int64_t		in_flight;
 	int64_t		deferred;
+	int64_t scheduled;
 	size_t		event_bytes;
+	int64_t retried; /* heads in memory that have waited for a retry */
+	size_t retried_bytes;
+	int64_t last_rank; /* of the last READY head that was given */
+	bool gave_retry; /* the last head that was given had waited for a retry */
+	uint64_t oldest_key; /* the last answer of outbox_schedule_oldest() */
+	size_t searched; /* buckets that it has searched */
+
+	/* A ring with the keys of aggregates whose queue has run low. Some may be stale. */
+	uint64_t low[LOW_QUEUES];
+	unsigned low_first;
+	unsigned low_count;
 
 	/* The refill between next_refill and refill_end; NULL: none. */
 	Aggregate  *refilling;
 	int64_t		refill_found;	/* deferred events that were added, or skipped */
 	bool		refill_moved;	/* at least one was added or skipped */
 	int64_t		refill_position; /* of the last one */
-	int64_t		refill_created;
+	int64_t refill_since;
 	bool		refill_cut;		/* one was given that the queue had no place for */
+	bool refill_retries; /* the aggregate has waited for a retry */
 };
+
+static inline int64_t
+outbox_sched_min(int64_t a, int64_t b)
+{
+	return a < b ? a : b;
+}
+
+static inline int64_t
+outbox_sched_max(int64_t a, int64_t b)
+{
+	return a > b ? a : b;
+}
+
+static inline int64_t
+outbox_sched_waiting(const Schedule *schedule)
+{
+	return schedule->heaps[AGGREGATE_WAITING].count + schedule->heaps[AGGREGATE_STOPPED].count + schedule->heaps[AGGREGATE_SCHEDULED].count;
+}
 
 static inline size_t
 outbox_sched_all_bytes(const Schedule *schedule)
 {
-	return schedule->event_bytes + schedule->table.count * AGGREGATE_BYTES;
-}
+	size_t unloaded = (size_t) (outbox_sched_waiting(schedule) + schedule->heaps[AGGREGATE_EMPTY].count);
 
-/* At this length a queue is refilled: early, so that its head is never waited for. */
-static inline int32_t
-outbox_sched_low_water(const Schedule *schedule)
-{
-	return schedule->limits.max_queue / 4;
+	return schedule->event_bytes + (schedule->table.count - unloaded) * AGGREGATE_BYTES;
 }
 
 /* Once one event is deferred all later ones must be, or they would overtake it. */
@@ -159,17 +168,21 @@ outbox_sched_must_defer(const Schedule *schedule, const Aggregate *aggregate)
 
 /* sched_aggregate.c */
 extern Aggregate *outbox_sched_aggregate_create(Schedule *schedule, uint64_t key);
-extern void outbox_sched_aggregate_free(Schedule *schedule, Aggregate *aggregate);
 extern void outbox_sched_aggregate_append(Schedule *schedule, Aggregate *aggregate, SchedEvent *event);
 extern void outbox_sched_aggregate_release(Schedule *schedule, Aggregate *aggregate, SchedEvent *event);
 extern void outbox_sched_aggregate_forget(Schedule *schedule, Aggregate *aggregate);
-extern void outbox_sched_aggregate_defer(Schedule *schedule, Aggregate *aggregate, int64_t position,
-										 int64_t created);
-extern void outbox_sched_aggregate_start_head(Schedule *schedule, Aggregate *aggregate, int64_t now);
-extern void outbox_sched_aggregate_start_wait(Schedule *schedule, Aggregate *aggregate, int64_t until,
-											  int32_t failures, bool retry);
-extern void outbox_sched_aggregate_end_wait(Schedule *schedule, Aggregate *aggregate);
-extern bool outbox_sched_wants_refill(const Schedule *schedule, const Aggregate *aggregate);
+extern void outbox_sched_aggregate_defer(Schedule *schedule, Aggregate *aggregate, int64_t position, int64_t since, int priority);
+extern void outbox_sched_aggregate_move(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t key);
+extern void outbox_sched_aggregate_want_head(Schedule *schedule, Aggregate *aggregate);
+extern void outbox_sched_aggregate_get_ready(Schedule *schedule, Aggregate *aggregate);
+extern void outbox_sched_aggregate_go_on(Schedule *schedule, Aggregate *aggregate, int64_t now);
+extern void outbox_sched_aggregate_start_wait(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t until,
+											  int32_t failures, int cause);
+
+/* sched_refill.c */
 extern void outbox_sched_refill_check(Schedule *schedule, Aggregate *aggregate);
+
+/* sched_wait.c */
+extern int64_t outbox_sched_next_retry(const Schedule *schedule);
 
 #endif							/* OUTBOX_SCHED_PRIVATE_H */

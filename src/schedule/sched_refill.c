@@ -2,90 +2,136 @@
  * sched_refill.c
  *	  Which aggregates' events are to be read again, and taking them in.
  *
- * Owns the refill queue. An entry there may be stale, because taking one out
- * of the middle would need a second link: whether it still wants a refill is
- * asked again when its turn comes.
+ * Retries come first, since they have a share of their own. Then come the aggregates without a head, by rank.
+ * Last are those whose queue runs low, so that their next head is not waited for.
  */
 #include "schedule/sched_private.h"
 
 #include <stdlib.h>
 
-static Aggregate *
-pop_refill(Schedule *schedule)
-{
-	Aggregate  *aggregate = schedule->refill_first;
+/* Fewer events are not worth a search of the index. */
+#define MIN_REFILL 8
 
-	if (aggregate == NULL)
-		return NULL;
-	schedule->refill_first = aggregate->next_in_refill;
-	if (schedule->refill_first == NULL)
-		schedule->refill_last = NULL;
-	aggregate->in_refill = false;
-	return aggregate;
+#define READ_AGAIN_US 10000
+
+/* How long a refill makes a queue. The aggregates share the room, or a few of them would leave none for the other heads. */
+static int
+queue_length(const Schedule *schedule)
+{
+	int64_t active = (int64_t) schedule->table.count - outbox_sched_waiting(schedule);
+	int64_t share = INT64_C(2) * OUTBOX_READ_AHEAD * schedule->limits.window / outbox_sched_max(active, 1);
+
+	return (int) outbox_sched_min(outbox_sched_max(share, MIN_REFILL), schedule->limits.max_queue);
 }
 
 /*
- * A quarter of the budget is kept for events that are read again, however much
- * of it the records of waiting aggregates take; else, with very many of those,
- * the rest would be sent one by one. And a first one is always let in.
+ * Of a run in flight one event counts: what follows it should be held when its
+ * ack comes, but not be read in driblets while the run fills the queue.
  */
 static bool
-may_refill(const Schedule *schedule)
+runs_low(const Schedule *schedule, const Aggregate *aggregate)
 {
-	return outbox_schedule_has_room(schedule) ||
-		schedule->event_bytes < schedule->limits.max_bytes / 4 ||
-		schedule->held == 0;
+	int sent = aggregate->state == AGGREGATE_IN_FLIGHT ? aggregate->sent : 1;
+	int length;
+
+	/* If the head fails again, all that was read behind it is forgotten again. */
+	if (aggregate->deferred == 0 || aggregate->held == 0 || aggregate->head->failures > 0)
+		return false;
+
+	/* A read from an earlier position would bring the events in flight once more. */
+	if (aggregate->deferred_from <= aggregate->tail->position)
+		return false;
+	length = queue_length(schedule);
+	return aggregate->held - (sent - 1) <= length / 4 && aggregate->held <= length - outbox_sched_max(length / 4, 1);
+}
+
+/* Called after each change that may have made a queue run low. */
+void
+outbox_sched_refill_check(Schedule *schedule, Aggregate *aggregate)
+{
+	if (aggregate->is_low || schedule->low_count == LOW_QUEUES || !runs_low(schedule, aggregate))
+		return;
+	aggregate->is_low = true;
+	schedule->low[(schedule->low_first + schedule->low_count++) % LOW_QUEUES] = aggregate->key;
+}
+
+static Aggregate *
+pop_low(Schedule *schedule)
+{
+	while (schedule->low_count > 0)
+	{
+		Aggregate *aggregate = outbox_sched_table_find(&schedule->table, schedule->low[schedule->low_first++ % LOW_QUEUES]);
+
+		schedule->low_count--;
+		if (aggregate == NULL)
+			continue;
+		aggregate->is_low = false;
+		if (runs_low(schedule, aggregate))
+			return aggregate;
+	}
+	return NULL;
+}
+
+/* The aggregate without a head that is to be read now, or NULL. */
+static Aggregate *
+next_head(const Schedule *schedule, int64_t front, int64_t unread)
+{
+	Aggregate *best = schedule->heaps[AGGREGATE_EMPTY].root;
+
+	if (outbox_sched_next_retry(schedule) <= schedule->now)
+		return schedule->heaps[AGGREGATE_WAITING].root;
+	if (best == NULL || best->heap_key > outbox_sched_min(unread, outbox_schedule_unloaded(schedule)))
+		return NULL;
+	return best->heap_key < front || schedule->heaps[AGGREGATE_READY].count < (int64_t) OUTBOX_READ_AHEAD * schedule->limits.window ? best : NULL;
 }
 
 bool
-outbox_schedule_refill_is_due(const Schedule *schedule, int64_t now)
+outbox_schedule_refill_is_due(const Schedule *schedule, int64_t unread)
 {
-	const Heap *waiting = &schedule->heaps.waiting;
+	int64_t front = outbox_schedule_front(schedule);
 
-	return schedule->refill_first != NULL || (waiting->count > 0 && waiting->root->key <= now);
+	return outbox_schedule_has_room(schedule) && (next_head(schedule, front, unread) != NULL || (schedule->low_count > 0 && unread >= front));
 }
 
 bool
-outbox_schedule_next_refill(Schedule *schedule, int64_t now, ScheduleRefill *refill)
+outbox_schedule_next_refill(Schedule *schedule, int64_t front, int64_t unread, ScheduleRefill *refill)
 {
-	const Heap *waiting = &schedule->heaps.waiting;
 	Aggregate  *aggregate;
 
 	/* The caller failed in the middle of the last one. */
 	if (schedule->refilling != NULL)
-		outbox_schedule_refill_end(schedule, schedule->refilling->key, false, now);
+		outbox_schedule_refill_end(schedule, false, 0, schedule->now);
 
-	/* Even without room, or the timer would go off again and again. */
-	while (waiting->count > 0 && waiting->root->key <= now && waiting->root->key < INT64_MAX)
-		outbox_sched_aggregate_end_wait(schedule, waiting->root->aggregate);
-
-	if (!may_refill(schedule))
+	if (!outbox_schedule_has_room(schedule))
 		return false;
-	do
-	{
-		aggregate = pop_refill(schedule);
-		if (aggregate == NULL)
-			return false;
-	} while (!outbox_sched_wants_refill(schedule, aggregate));
+	aggregate = next_head(schedule, front, unread);
+	if (aggregate == NULL && unread >= front)
+		aggregate = pop_low(schedule);
+	if (aggregate == NULL)
+		return false;
 
 	schedule->refilling = aggregate;
 	schedule->refill_found = 0;
 	schedule->refill_moved = false;
 	schedule->refill_cut = false;
+	schedule->refill_retries = aggregate->state == AGGREGATE_WAITING;
+	if (aggregate->held == 0)
+		outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
 	refill->aggregate = aggregate->key;
 	refill->from_position = aggregate->deferred_from;
-	refill->max_events = aggregate->failures > 0 ? 1 : schedule->limits.max_queue - aggregate->held;
+	refill->max_events = aggregate->failures > 0 ? 1 : queue_length(schedule) - aggregate->held;
+	refill->is_single = aggregate->is_single;
 	return true;
 }
 
 /* The refill has got to this event. */
 static void
-come_by(Schedule *schedule, int64_t position, int64_t created, bool counted)
+come_by(Schedule *schedule, int64_t position, int64_t since, bool counted)
 {
 	schedule->refill_found += counted;
 	schedule->refill_moved = true;
 	schedule->refill_position = position;
-	schedule->refill_created = created;
+	schedule->refill_since = since;
 }
 
 ScheduleAdd
@@ -103,21 +149,23 @@ outbox_schedule_refill_add(Schedule *schedule, SchedEvent *event)
 		free(event);
 		return SCHEDULE_DEFERRED;
 	}
+	/* What is behind a scheduled event has been due only as long as that one. */
+	event->since = outbox_sched_max(event->since, aggregate->deferred_since);
 	outbox_sched_aggregate_append(schedule, aggregate, event);
-	come_by(schedule, event->position, event->created, true);
+	come_by(schedule, event->position, event->since, true);
 	return SCHEDULE_QUEUED;
 }
 
 void
-outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t created, bool known)
+outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t since, bool known)
 {
 	if (!schedule->refill_cut)
-		come_by(schedule, position, created, known);
+		come_by(schedule, position, since, known);
 }
 
 /* Corrects what is known of the deferred events after a refill came by some of them. */
 static void
-settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted)
+settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted, int priority)
 {
 	int64_t		found = schedule->refill_found;
 
@@ -125,56 +173,56 @@ settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted)
 	{
 		found = aggregate->deferred;
 		aggregate->deferred_from = INT64_MAX;
-		aggregate->deferred_created = INT64_MAX;
+		aggregate->deferred_since = INT64_MAX;
 	}
-	else if (schedule->refill_moved)
+	else
 	{
 		/* The read may have seen events that were never counted; more follow in any case. */
 		if (found >= aggregate->deferred)
 			found = aggregate->deferred - 1;
 		aggregate->deferred_from = schedule->refill_position + 1;
-		if (aggregate->deferred_created < schedule->refill_created)
-			aggregate->deferred_created = schedule->refill_created;
+		aggregate->deferred_since = outbox_sched_max(aggregate->deferred_since, schedule->refill_since);
+		aggregate->priority = (int8_t) priority;
 	}
-	else
-		return;
 	aggregate->deferred -= found;
 	aggregate->failures = 0;
+	aggregate->is_single = false;
 	schedule->deferred -= found;
 }
 
 void
-outbox_schedule_refill_end(Schedule *schedule, uint64_t aggregate_key, bool exhausted, int64_t now)
+outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int priority, int64_t now)
 {
 	Aggregate  *aggregate = schedule->refilling;
-	SchedEvent *head;
+	SchedEvent *head = aggregate->head;
 
-	SchedAssert(aggregate != NULL && aggregate->key == aggregate_key);
-	(void) aggregate_key;
 	schedule->refilling = NULL;
 
-	/* The head that failed, unless somebody settled it meanwhile: then the next counts from 0. */
-	head = aggregate->head;
-	if (aggregate->state == AGGREGATE_EMPTY && head != NULL &&
-		head->position == aggregate->deferred_from && head->failures < aggregate->failures)
-		head->failures = aggregate->failures;
-	settle_deferred(schedule, aggregate, exhausted && !schedule->refill_cut);
-
-	if (aggregate->state == AGGREGATE_EMPTY)
+	/* A read that has failed must not hold up the other heads, nor be tried again at once. */
+	if (!exhausted && !schedule->refill_moved)
 	{
-		if (head != NULL)
-			outbox_sched_aggregate_start_head(schedule, aggregate, now);
-		else if (aggregate->deferred == 0)
-		{
-			outbox_sched_aggregate_free(schedule, aggregate);
-			return;
-		}
+		if (aggregate->state == AGGREGATE_LOOSE)
+			outbox_sched_aggregate_start_wait(schedule, aggregate, AGGREGATE_WAITING, now + READ_AGAIN_US, aggregate->failures, CAUSE_EVENT);
+		return;
 	}
-	outbox_sched_refill_check(schedule, aggregate);
+
+	/* The head that failed, unless somebody settled it meanwhile: then the next counts from 0. */
+	if (aggregate->state == AGGREGATE_LOOSE && head != NULL && head->position == aggregate->deferred_from)
+	{
+		head->failures = (int32_t) outbox_sched_max(head->failures, aggregate->failures);
+		head->retried = schedule->refill_retries;
+		schedule->retried += head->retried;
+		schedule->retried_bytes += head->retried ? head->bytes : 0;
+	}
+	settle_deferred(schedule, aggregate, exhausted && !schedule->refill_cut, priority);
+	if (aggregate->state == AGGREGATE_LOOSE)
+		outbox_sched_aggregate_go_on(schedule, aggregate, now);
+	else
+		outbox_sched_refill_check(schedule, aggregate);
 }
 
 bool
 outbox_schedule_has_room(const Schedule *schedule)
 {
-	return outbox_sched_all_bytes(schedule) < schedule->limits.max_bytes;
+	return schedule->held == 0 || outbox_sched_all_bytes(schedule) < schedule->limits.max_bytes;
 }

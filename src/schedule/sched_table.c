@@ -78,7 +78,8 @@ outbox_sched_table_insert(AggregateTable *table, Aggregate *aggregate)
 {
 	Aggregate **bucket;
 
-	if (table->count >= (size_t) 1 << table->bits)
+	/* At most 11 bytes of buckets for each record. */
+	if (table->count >= (size_t) 3 << (table->bits - 1))
 		rehash(table, table->bits + 1);
 	bucket = &table->buckets[bucket_of(aggregate->key, table->bits)];
 	aggregate->next_in_bucket = *bucket;

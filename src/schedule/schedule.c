@@ -16,13 +16,12 @@
  *		refill_end	|  |	 a successor held	   |	 | done, only deferred
  *					|  | not_before				   |	 | ones left
  *					|  v						   |	 v
- *				   EMPTY <----- WAITING <----------+   EMPTY
- *					   wait over		 retry, hold
+ *				   EMPTY <----- (a wait) <---------+   EMPTY
+ *					   wait over	retry, pause, hold
  *
- * EMPTY, and READY or IN_FLIGHT with a short queue and more deferred, stand in
- * the refill queue. The parts: sched_aggregate.c moves a record between the
- * states, sched_refill.c reads again what was deferred, sched_table.c finds
- * records, sched_heap.c orders them.
+ * The parts: sched_aggregate.c moves a record between the states,
+ * sched_refill.c reads again what was deferred, sched_wait.c ends waits,
+ * sched_table.c finds records, sched_heap.c orders them.
  */
 #include "schedule/sched_private.h"
 
@@ -40,32 +39,18 @@ outbox_schedule_create(const ScheduleLimits *limits)
 		free(schedule);
 		return NULL;
 	}
+	schedule->last_rank = INT64_MIN;
 	outbox_schedule_set_limits(schedule, limits);
 	return schedule;
 }
 
-/*
- * A shorter max_queue forgets nothing: what is held too much is sent off
- * first. A longer one raises the low-water mark, below which any queue that has
- * deferred events must stand in the refill queue.
- */
+/* A shorter max_queue forgets nothing: what is held too much is sent off first. */
 void
 outbox_schedule_set_limits(Schedule *schedule, const ScheduleLimits *limits)
 {
-	bool		longer = limits->max_queue > schedule->limits.max_queue;
-
 	schedule->limits = *limits;
 	if (schedule->limits.max_queue < 1)
 		schedule->limits.max_queue = 1;
-	if (!longer)
-		return;
-	for (size_t i = 0; i < (size_t) 1 << schedule->table.bits; i++)
-	{
-		Aggregate  *aggregate = schedule->table.buckets[i];
-
-		for (; aggregate != NULL; aggregate = aggregate->next_in_bucket)
-			outbox_sched_refill_check(schedule, aggregate);
-	}
 }
 
 void
@@ -93,7 +78,6 @@ outbox_schedule_destroy(Schedule *schedule)
 		}
 	}
 	outbox_sched_table_free(&schedule->table);
-	outbox_sched_heap_free(&schedule->heaps);
 	free(schedule);
 }
 
@@ -108,7 +92,7 @@ outbox_schedule_would_defer(const Schedule *schedule, uint64_t aggregate_key)
 }
 
 bool
-outbox_schedule_defer(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t created)
+outbox_schedule_defer(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t since, int priority)
 {
 	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
 
@@ -116,7 +100,7 @@ outbox_schedule_defer(Schedule *schedule, uint64_t aggregate_key, int64_t positi
 		aggregate = outbox_sched_aggregate_create(schedule, aggregate_key);
 	if (aggregate == NULL)
 		return false;
-	outbox_sched_aggregate_defer(schedule, aggregate, position, created);
+	outbox_sched_aggregate_defer(schedule, aggregate, position, since, priority);
 	return true;
 }
 
@@ -131,12 +115,12 @@ outbox_schedule_add(Schedule *schedule, SchedEvent *event, int64_t now)
 		if (aggregate == NULL)
 			return SCHEDULE_NO_MEMORY;
 		outbox_sched_aggregate_append(schedule, aggregate, event);
-		outbox_sched_aggregate_start_head(schedule, aggregate, now);
+		outbox_sched_aggregate_go_on(schedule, aggregate, now);
 		return aggregate->state == AGGREGATE_READY ? SCHEDULE_QUEUED : SCHEDULE_DEFERRED;
 	}
 	if (outbox_sched_must_defer(schedule, aggregate) || event->position < aggregate->tail->position)
 	{
-		outbox_sched_aggregate_defer(schedule, aggregate, event->position, event->created);
+		outbox_sched_aggregate_defer(schedule, aggregate, event->position, event->since, event->priority);
 		free(event);
 		return SCHEDULE_DEFERRED;
 	}
@@ -145,7 +129,7 @@ outbox_schedule_add(Schedule *schedule, SchedEvent *event, int64_t now)
 }
 
 bool
-outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t created,
+outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t since,
 					 int64_t retry_at, int32_t failures)
 {
 	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
@@ -159,34 +143,57 @@ outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t positio
 	first = aggregate->deferred_from;
 	if (aggregate->head != NULL && aggregate->head->position < first)
 		first = aggregate->head->position;
-	outbox_sched_aggregate_defer(schedule, aggregate, position, created);
+	outbox_sched_aggregate_defer(schedule, aggregate, position, since, 0);
 
-	/*
-	 * Only a head waits. Behind another event, or one in flight, this one's
-	 * turn comes when it is read again. The place in the refill queue that
-	 * outbox_sched_aggregate_defer() gave it does no harm.
-	 */
+	/* Only a head waits. Behind another event, or one in flight, this one's turn comes when it is read again. */
 	if (position < first && aggregate->state == AGGREGATE_EMPTY)
-		outbox_sched_aggregate_start_wait(schedule, aggregate, retry_at, failures, false);
+		outbox_sched_aggregate_start_wait(schedule, aggregate, retry_at == INT64_MAX ? AGGREGATE_STOPPED : AGGREGATE_WAITING,
+										  retry_at, failures, CAUSE_EVENT);
 	return true;
 }
 
 /* ---------- events go out ---------- */
 
-SchedEvent *
-outbox_schedule_next(Schedule *schedule, int64_t now)
+/*
+ * The best ready head, unless a better one is still to be read. If there is no room for that, half a window may
+ * go anyway, to make some.
+ */
+static Aggregate *
+best_ready(const Schedule *schedule, int64_t unread)
 {
-	Aggregate  *aggregate;
+	Aggregate *best = schedule->heaps[AGGREGATE_READY].root;
 
-	(void) now;					/* the keys of ready heads don't change with time */
-	if (schedule->heaps.ready.count == 0)
+	if (best == NULL || best->heap_key <= outbox_sched_min(unread, outbox_schedule_unloaded(schedule)))
+		return best;
+	return !outbox_schedule_has_room(schedule) && schedule->in_flight <= schedule->limits.window / 2 ? best : NULL;
+}
+
+SchedEvent *
+outbox_schedule_next(Schedule *schedule, int64_t unread)
+{
+	Aggregate *aggregate = best_ready(schedule, unread);
+	Aggregate *retried = schedule->heaps[AGGREGATE_RETRIED].root;
+
+	/* Retries get every other turn. By their age they would go first again and again. */
+	schedule->gave_retry = retried != NULL && (aggregate == NULL || !schedule->gave_retry);
+	if (schedule->gave_retry)
+		aggregate = retried;
+	else if (aggregate != NULL)
+		schedule->last_rank = aggregate->heap_key;
+	else
 		return NULL;
-	aggregate = schedule->heaps.ready.root->aggregate;
-	outbox_sched_heap_remove(&schedule->heaps.ready, aggregate);
-	aggregate->state = AGGREGATE_IN_FLIGHT;
+	outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_IN_FLIGHT, 0);
 	aggregate->sent = 1;
 	schedule->in_flight++;
 	return aggregate->head;
+}
+
+int64_t
+outbox_schedule_front(const Schedule *schedule)
+{
+	const Aggregate *first = schedule->heaps[AGGREGATE_READY].root;
+
+	return first != NULL ? first->heap_key : schedule->last_rank;
 }
 
 int
@@ -218,7 +225,7 @@ outbox_schedule_take_run(Schedule *schedule, SchedEvent *first, int count)
 	Aggregate  *aggregate = aggregate_in_flight(schedule, first);
 
 	SchedAssert(aggregate->sent == 1 && count >= 1 && count <= aggregate->held);
-	aggregate->sent = (uint32_t) count;
+	aggregate->sent = (uint16_t) count;
 	schedule->in_flight += count - 1;
 	outbox_sched_refill_check(schedule, aggregate);
 }
@@ -232,13 +239,12 @@ outbox_schedule_return(Schedule *schedule, SchedEvent *event)
 	if (aggregate->deferred_from < aggregate->tail->position)
 	{
 		/* One came in meanwhile that goes before some of these, or before all. */
-		aggregate->state = AGGREGATE_EMPTY;
+		outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
 		outbox_sched_aggregate_forget(schedule, aggregate);
-		outbox_sched_refill_check(schedule, aggregate);
-		return;
+		outbox_sched_aggregate_want_head(schedule, aggregate);
 	}
-	aggregate->state = AGGREGATE_READY;
-	outbox_sched_heap_push(&schedule->heaps.ready, aggregate, event->position);
+	else
+		outbox_sched_aggregate_get_ready(schedule, aggregate);
 }
 
 void
@@ -250,6 +256,8 @@ outbox_schedule_done(Schedule *schedule, SchedEvent *event, int64_t now)
 	aggregate->head = event->next;
 	if (aggregate->head == NULL)
 		aggregate->tail = NULL;
+	else
+		aggregate->head->since = outbox_sched_max(aggregate->head->since, event->since);
 	outbox_sched_aggregate_release(schedule, aggregate, event);
 
 	if (--aggregate->sent > 0)
@@ -258,61 +266,56 @@ outbox_schedule_done(Schedule *schedule, SchedEvent *event, int64_t now)
 		outbox_sched_refill_check(schedule, aggregate);
 		return;
 	}
-	aggregate->state = AGGREGATE_EMPTY;
-	if (aggregate->head != NULL)
-		outbox_sched_aggregate_start_head(schedule, aggregate, now);
-	else if (aggregate->deferred == 0)
-	{
-		outbox_sched_aggregate_free(schedule, aggregate);
-		return;
-	}
-	outbox_sched_refill_check(schedule, aggregate);
+	outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
+	outbox_sched_aggregate_go_on(schedule, aggregate, now);
 }
 
 /* Takes what is in flight back, and its aggregate waits, unless something came in before it meanwhile. */
 static void
-put_off(Schedule *schedule, SchedEvent *event, int64_t until, int32_t failures, bool retry)
+put_off(Schedule *schedule, SchedEvent *event, AggregateState state, int64_t until, int32_t failures, int cause)
 {
 	Aggregate  *aggregate = aggregate_in_flight(schedule, event);
 	bool		still_head = event->position < aggregate->deferred_from;
 
 	schedule->in_flight -= aggregate->sent;
-	aggregate->state = AGGREGATE_EMPTY;
+	outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
 	outbox_sched_aggregate_forget(schedule, aggregate);
 
 	/* What came in before it while it was in flight needn't wait with it. */
 	if (still_head)
-		outbox_sched_aggregate_start_wait(schedule, aggregate, until, failures, retry);
+		outbox_sched_aggregate_start_wait(schedule, aggregate, state, until, failures, cause);
 	else
-		outbox_sched_refill_check(schedule, aggregate);
+		outbox_sched_aggregate_want_head(schedule, aggregate);
 }
 
 void
 outbox_schedule_retry(Schedule *schedule, SchedEvent *event, int64_t retry_at, int32_t failures)
 {
-	put_off(schedule, event, retry_at, failures, true);
+	put_off(schedule, event, AGGREGATE_WAITING, retry_at, failures, CAUSE_BROKER);
 }
 
 void
 outbox_schedule_postpone(Schedule *schedule, SchedEvent *event, int64_t retry_at, int32_t failures)
 {
-	put_off(schedule, event, retry_at, failures, false);
+	put_off(schedule, event, AGGREGATE_WAITING, retry_at, failures, CAUSE_EVENT);
 }
 
 void
 outbox_schedule_hold(Schedule *schedule, SchedEvent *event)
 {
-	put_off(schedule, event, INT64_MAX, 0, false);
+	put_off(schedule, event, AGGREGATE_STOPPED, 0, 0, CAUSE_EVENT);
 }
 
-/* ---------- waits ---------- */
-
-int64_t
-outbox_schedule_next_timer(const Schedule *schedule)
+void
+outbox_schedule_delay(Schedule *schedule, SchedEvent *event, int64_t until)
 {
-	const Heap *waiting = &schedule->heaps.waiting;
+	put_off(schedule, event, AGGREGATE_SCHEDULED, until, event->failures, CAUSE_EVENT);
+}
 
-	return waiting->count > 0 ? waiting->root->key : INT64_MAX;
+void
+outbox_schedule_pause(Schedule *schedule, SchedEvent *event, int pause)
+{
+	put_off(schedule, event, AGGREGATE_STOPPED, 0, event->failures, pause);
 }
 
 void
@@ -322,54 +325,13 @@ outbox_schedule_reread(Schedule *schedule, uint64_t aggregate_key)
 
 	if (aggregate == NULL)
 		return;
-	if (aggregate->state == AGGREGATE_WAITING)
-	{
-		outbox_sched_aggregate_end_wait(schedule, aggregate);
-		return;
-	}
-	if (aggregate->state == AGGREGATE_READY)
-	{
-		outbox_sched_heap_remove(&schedule->heaps.ready, aggregate);
-		aggregate->state = AGGREGATE_EMPTY;
-	}
-	if (aggregate->held > 0)
-		outbox_sched_aggregate_forget(schedule, aggregate);
-	outbox_sched_refill_check(schedule, aggregate);
-}
-
-/* In one pass over the heap, because after an outage nearly all waits end. */
-static void
-end_waits(Schedule *schedule, bool retries_only)
-{
-	Heap	   *waiting = &schedule->heaps.waiting;
-	size_t		kept = 0;
-
-	for (size_t i = 0; i < waiting->count; i++)
-	{
-		HeapEntry	entry = *outbox_sched_heap_entry(waiting, i);
-
-		if (retries_only && !entry.aggregate->retry_wait)
-		{
-			*outbox_sched_heap_entry(waiting, kept++) = entry;
-			continue;
-		}
-		entry.aggregate->state = AGGREGATE_EMPTY;
-		outbox_sched_refill_check(schedule, entry.aggregate);
-	}
-	waiting->count = kept;
-	outbox_sched_heap_rebuild(waiting);
-}
-
-void
-outbox_schedule_retry_now(Schedule *schedule)
-{
-	end_waits(schedule, true);
-}
-
-void
-outbox_schedule_end_waits(Schedule *schedule)
-{
-	end_waits(schedule, false);
+	if (aggregate->state != AGGREGATE_IN_FLIGHT)
+		outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
+	outbox_sched_aggregate_forget(schedule, aggregate);
+	if (aggregate->state == AGGREGATE_LOOSE)
+		outbox_sched_aggregate_want_head(schedule, aggregate);
+	else
+		outbox_sched_refill_check(schedule, aggregate);
 }
 
 /* ---------- for reports ---------- */
@@ -381,54 +343,10 @@ outbox_schedule_get_counts(const Schedule *schedule, ScheduleCounts *counts)
 	counts->in_flight = schedule->in_flight;
 	counts->deferred = schedule->deferred;
 	counts->aggregates = (int64_t) schedule->table.count;
-	counts->waiting = (int64_t) schedule->heaps.waiting.count;
+	counts->waiting = outbox_sched_waiting(schedule);
+	counts->unloaded = counts->waiting + schedule->heaps[AGGREGATE_EMPTY].count;
+	counts->scheduled = schedule->scheduled;
 	counts->bytes = outbox_sched_all_bytes(schedule);
-}
-
-int64_t
-outbox_schedule_oldest(const Schedule *schedule)
-{
-	int64_t		oldest = INT64_MAX;
-
-	for (size_t i = 0; i < (size_t) 1 << schedule->table.bits; i++)
-	{
-		const Aggregate *aggregate = schedule->table.buckets[i];
-
-		for (; aggregate != NULL; aggregate = aggregate->next_in_bucket)
-		{
-			if (aggregate->head != NULL && aggregate->head->created < oldest)
-				oldest = aggregate->head->created;
-			if (aggregate->deferred_created < oldest)
-				oldest = aggregate->deferred_created;
-		}
-	}
-	return oldest;
-}
-
-int64_t
-outbox_schedule_oldest_due(const Schedule *schedule, int64_t now, int64_t distance)
-{
-	int64_t		oldest = INT64_MAX;
-
-	for (size_t i = 0; i < (size_t) 1 << schedule->table.bits; i++)
-	{
-		const Aggregate *aggregate = schedule->table.buckets[i];
-
-		for (; aggregate != NULL; aggregate = aggregate->next_in_bucket)
-		{
-			const SchedEvent *head = aggregate->head;
-			int64_t		due = aggregate->deferred_created;
-
-			/* A wait for not_before, neither a retry nor a verdict; what is behind waits by its user's wish, too. */
-			if (aggregate->state == AGGREGATE_WAITING && !aggregate->retry_wait && aggregate->failures == 0 && aggregate->heap_key > now)
-				continue;
-			if (head != NULL)
-				due = head->not_before > 0 && head->not_before + distance > head->created ? head->not_before + distance : head->created;
-			if (due < oldest)
-				oldest = due;
-		}
-	}
-	return oldest;
 }
 
 /* ---------- back-off ---------- */

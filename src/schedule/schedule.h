@@ -10,13 +10,13 @@
  *	- Within one aggregate events leave in position order, and one only after
  *	  its predecessor was reported done.
  *	- Aggregates don't wait for each other.
- *	- Among ready heads the one with the smallest (ready time - priority
- *	  seconds, position) goes first: a step of priority is worth one second of
- *	  waiting, so low priorities are delayed by a bounded time, never starved.
+ *	- Heads go by their rank, the smallest first: the time since which they
+ *	  have been due, less one second for each step of priority. So low
+ *	  priorities are delayed by a bounded time, never starved.
  *	- Memory is bounded: an aggregate holds at most max_queue events; what
  *	  comes beyond is forgotten ("deferred") and asked for again (a "refill")
- *	  when the queue runs low. An aggregate that has to wait (retry,
- *	  not_before) holds no events at all.
+ *	  when the queue runs low. An aggregate that has to wait (retry, pause,
+ *	  not_before) holds no events at all, and takes no room from the others.
  *	- A head that has failed is read again alone, so the cost of a retry does
  *	  not depend on how many events wait behind it.
  */
@@ -26,6 +26,17 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+
+#include "wire/encode.h"
+
+static inline int64_t
+outbox_schedule_rank(int64_t since, int priority)
+{
+	return since - priority * INT64_C(1000000);
+}
+
+/* Events are read ahead of the broker by so many windows, not further: it is only memory. */
+#define OUTBOX_READ_AHEAD 4
 
 typedef struct Schedule Schedule;
 
@@ -40,16 +51,19 @@ typedef struct SchedEvent
 	int64_t		position;		/* place in the log, > 0 */
 	uint64_t	aggregate;		/* 64-bit hash that identifies the aggregate */
 	int64_t		not_before;		/* not sent before this time; 0: at once; INT64_MAX: never */
-	int64_t		created;		/* when it was enqueued, for outbox_schedule_oldest() */
+	int64_t since; /* when it was enqueued; as a head, since when it has been due */
 	size_t		bytes;			/* what it counts against the budget */
 	int32_t		failures;		/* failed attempts in a row, for the back-off */
 	int16_t		priority;		/* -100 .. 100, higher goes first */
+	bool blocks; /* it holds up its aggregate, as after outbox_schedule_hold() */
+	bool retried; /* the schedule's own */
 } SchedEvent;
 
 typedef struct ScheduleLimits
 {
 	size_t		max_bytes;		/* of all events held; see outbox_schedule_has_room() */
-	int			max_queue;		/* events held per aggregate, at least 1 */
+	int			max_queue;		/* events held per aggregate, from 1 to 65535 */
+	int window; /* events in flight at most */
 } ScheduleLimits;
 
 typedef struct ScheduleCounts
@@ -59,7 +73,9 @@ typedef struct ScheduleCounts
 	int64_t		deferred;		/* known, not held, to be read again */
 	int64_t		aggregates;		/* with at least one known event */
 	int64_t		waiting;		/* aggregates in a wait */
-	size_t		bytes;			/* of held events, and of the aggregates' own records */
+	int64_t unloaded; /* aggregates without an event in memory, those in a wait included */
+	int64_t scheduled; /* deferred events whose aggregate waits for a not_before */
+	size_t bytes; /* of held events, and of the records of their aggregates */
 } ScheduleCounts;
 
 typedef enum ScheduleAdd
@@ -75,12 +91,19 @@ typedef struct ScheduleRefill
 	uint64_t	aggregate;
 	int64_t		from_position;	/* first position wanted, inclusive */
 	int			max_events;		/* how many to read at most */
+	bool is_single; /* the event at from_position is the only one */
 } ScheduleRefill;
 
 /* NULL: out of memory. */
 extern Schedule *outbox_schedule_create(const ScheduleLimits *limits);
 extern void outbox_schedule_set_limits(Schedule *schedule, const ScheduleLimits *limits);
 extern void outbox_schedule_destroy(Schedule *schedule);
+
+/*
+ * To be called in each round, before anything else. Ends the waits for not_before that are over. distance leads
+ * from the schedule's clock to the system's, so those waits follow when that clock is set.
+ */
+extern void outbox_schedule_tick(Schedule *schedule, int64_t now, int64_t distance);
 
 /* False once max_bytes is reached: read no further until it is true again. */
 extern bool outbox_schedule_has_room(const Schedule *schedule);
@@ -90,8 +113,8 @@ extern bool outbox_schedule_has_room(const Schedule *schedule);
  * caller may spare itself building it and call outbox_schedule_defer().
  */
 extern bool outbox_schedule_would_defer(const Schedule *schedule, uint64_t aggregate);
-extern bool outbox_schedule_defer(Schedule *schedule, uint64_t aggregate, int64_t position,
-								  int64_t created);	/* false: no memory */
+extern bool outbox_schedule_defer(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t since,
+								  int priority); /* false: no memory */
 
 /*
  * Takes an event that was not known before. Events of one aggregate come in
@@ -103,8 +126,17 @@ extern bool outbox_schedule_defer(Schedule *schedule, uint64_t aggregate, int64_
  */
 extern ScheduleAdd outbox_schedule_add(Schedule *schedule, SchedEvent *event, int64_t now);
 
-/* The next event to send, now in flight; NULL when no head is ready. */
-extern SchedEvent *outbox_schedule_next(Schedule *schedule, int64_t now);
+/*
+ * The next event to send, now in flight; NULL when no head is ready, or a better one is to be read first. unread
+ * is the best rank among the events that the schedule doesn't know yet.
+ */
+extern SchedEvent *outbox_schedule_next(Schedule *schedule, int64_t unread);
+
+/* The rank of the best ready head, or else of the last one that was given. Retries don't count. */
+extern int64_t outbox_schedule_front(const Schedule *schedule);
+
+/* The best rank among the due heads that are not in memory, without retries; INT64_MAX if there is none. */
+extern int64_t outbox_schedule_unloaded(const Schedule *schedule);
 
 /*
  * A run: several events of an aggregate that are sent together and have one
@@ -137,11 +169,18 @@ extern void outbox_schedule_postpone(Schedule *schedule, SchedEvent *event, int6
 /* The same for an event that holds up its aggregate until outbox_schedule_reread(). */
 extern void outbox_schedule_hold(Schedule *schedule, SchedEvent *event);
 
+/* The same for one that must wait for this time, like a not_before. */
+extern void outbox_schedule_delay(Schedule *schedule, SchedEvent *event, int64_t until);
+
+/* The same for a paused one, until outbox_schedule_resume() has the bit with this number, from 1 to 63. */
+extern void outbox_schedule_pause(Schedule *schedule, SchedEvent *event, int pause);
+extern void outbox_schedule_resume(Schedule *schedule, uint64_t pauses);
+
 /*
  * For start-up: an event that was postponed earlier, or is held (INT64_MAX),
  * known by position only. False: no memory.
  */
-extern bool outbox_schedule_wait(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t created,
+extern bool outbox_schedule_wait(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t since,
 								 int64_t retry_at, int32_t failures);
 
 /*
@@ -153,14 +192,11 @@ extern void outbox_schedule_reread(Schedule *schedule, uint64_t aggregate);
 /* Ends the waits of outbox_schedule_retry(): the cause is gone. */
 extern void outbox_schedule_retry_now(Schedule *schedule);
 
-/* Ends every wait, so that each is judged anew: the clock was set, say. */
-extern void outbox_schedule_end_waits(Schedule *schedule);
-
 /*
  * The next aggregate whose events should be read again: one whose wait is
  * over, or whose queue ran low while more is deferred. False when there is
- * none, or when there is no room: the budget is used up, held events take a
- * quarter of it or more, and at least one is held. So there is always progress.
+ * none, or no room. front is what outbox_schedule_front() said before this
+ * series of refills. The room is left to the unread events if they go first.
  *
  * The caller then reads the aggregate's events that are visible and not
  * terminal, from from_position on, passes each in position order to
@@ -169,33 +205,25 @@ extern void outbox_schedule_end_waits(Schedule *schedule);
  * that are terminal by now it passes to outbox_schedule_refill_skip(); known:
  * the schedule counted it as deferred. It may stop early, for want of room say,
  * but adds or skips one event at least. exhausted: the read found no further
- * event beyond those. A failed read ends with nothing added and exhausted
- * false: it is asked for again, behind the others.
+ * event beyond those; otherwise priority is that of the next one. A failed
+ * read ends with nothing added and exhausted false: it is asked for again soon.
  */
-extern bool outbox_schedule_next_refill(Schedule *schedule, int64_t now, ScheduleRefill *refill);
-extern bool outbox_schedule_refill_is_due(const Schedule *schedule, int64_t now); /* a hint: it may give none */
+extern bool outbox_schedule_next_refill(Schedule *schedule, int64_t front, int64_t unread, ScheduleRefill *refill);
+extern bool outbox_schedule_refill_is_due(const Schedule *schedule, int64_t unread); /* a hint: it may give none */
 extern ScheduleAdd outbox_schedule_refill_add(Schedule *schedule, SchedEvent *event);
-extern void outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t created, bool known);
-extern void outbox_schedule_refill_end(Schedule *schedule, uint64_t aggregate, bool exhausted, int64_t now);
+extern void outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t since, bool known);
+extern void outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int priority, int64_t now);
 
-/* When the earliest wait ends (never earlier than needed); INT64_MAX: none. */
+/* When the earliest wait ends; INT64_MAX: none. A retry for which there is no room doesn't count. */
 extern int64_t outbox_schedule_next_timer(const Schedule *schedule);
 
 extern void outbox_schedule_get_counts(const Schedule *schedule, ScheduleCounts *counts);
 
 /*
- * The created time of the oldest known event, from a walk over all aggregates;
- * INT64_MAX: none. Takes created to grow with the position in an aggregate, and
- * may be a little early for one that was refilled in part.
+ * Since when the oldest event has been due; INT64_MAX if none is. Among very many aggregates it can take
+ * several calls to find that one, and until then the answer is that of a younger one.
  */
-extern int64_t outbox_schedule_oldest(const Schedule *schedule);
-
-/*
- * Since when the event that has waited longest could have gone out as far as its
- * user is concerned: enqueued, and not_before is over. INT64_MAX: there is none.
- * distance: that of "created" to the schedule's time. Looks at all aggregates.
- */
-extern int64_t outbox_schedule_oldest_due(const Schedule *schedule, int64_t now, int64_t distance);
+extern int64_t outbox_schedule_oldest(Schedule *schedule);
 
 /*
  * Delay after so many failures in a row, at least 1, in microseconds:

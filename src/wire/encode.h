@@ -14,6 +14,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define OUTBOX_MIN_PRIORITY (-100)
+#define OUTBOX_MAX_PRIORITY 100
+
 /* Bounds in bytes, terminating NUL not counted. */
 #define OUTBOX_MAX_AGGREGATE_TYPE 255
 #define OUTBOX_MAX_AGGREGATE_ID 512

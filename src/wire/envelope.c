@@ -23,6 +23,9 @@
 #include "wire/encode.h"
 #include "wire/json.h"
 
+/* The year 2262, in which nats-server's nanoseconds overflow. It would deliver a later message at once. */
+#define END_OF_SCHEDULES_US INT64_C(9214646400000000)
+
 /* Collects what goes into the block; strings by their offset, as the buffer moves. */
 typedef struct Builder
 {
@@ -251,7 +254,7 @@ add_user_header(Builder *builder, const OutboxRow *row, const char *key, const c
 	}
 	if (strcmp(key, OUTBOX_SCHEDULE_HEADER) == 0)
 	{
-		if (builder->envelope->schedule_prefix != NULL && row->not_before != 0)
+		if (builder->envelope->schedule_prefix != NULL && row->not_before != 0 && row->not_before < END_OF_SCHEDULES_US)
 			add_schedule(builder, row);
 		return;
 	}

@@ -99,6 +99,12 @@ outbox_log_scan_position(const OutboxLogScan *scan)
 	return scan->tuple == NULL ? PG_INT64_MAX : outbox_log_scan_int64(scan, scan->tuple, LOG_POSITION, 0);
 }
 
+int
+outbox_log_scan_priority(const OutboxLogScan *scan)
+{
+	return ((SimTuple *) scan->tuple)->row->priority;
+}
+
 /* ---------- src/log/held.c ---------- */
 
 /* An event as the relay holds it; what the broker gets is its position. */
@@ -136,8 +142,6 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 	/* Half of them may wait with the stream. */
 	event->message.schedule = row->not_before != 0 && row->position % 2 == 0 ? "@at" : NULL;
 	event->schedule.not_before = event->message.schedule == NULL ? event->due : 0;
-	event->schedule.created = row->created;
-	event->schedule.priority = row->priority;
 	event->schedule.bytes = row->size;
 	sim_check_built(row);
 	sim_weigh(event, row->size);

@@ -67,6 +67,7 @@ int			outbox_max_pending;
 int			outbox_lag_warning = 2000;
 int			outbox_poison_policy;
 int			outbox_relay_memory;
+int outbox_max_waiting_aggregates = 16000000;
 int			outbox_workers;
 int			outbox_lease_ttl;
 int			outbox_max_open_aggregates = 64;

@@ -19,6 +19,7 @@ schedule_ldflags = $(wrap_malloc)
 schedule_model_ldflags = $(wrap_malloc)
 schedule_run_ldflags = $(wrap_malloc)
 schedule_speed_ldflags = $(wrap_malloc)
+schedule_wait_ldflags = $(wrap_malloc)
 tracker_ldflags = $(wrap_malloc),--wrap=free
 archive_file_ldflags = -lcrypto -lz -lzstd
 archive_line_ldflags = -lcrypto

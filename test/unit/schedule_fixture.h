@@ -53,7 +53,7 @@ new_event(uint64_t aggregate, int64_t position)
 
 	event->aggregate = aggregate;
 	event->position = position;
-	event->created = position * 10;
+	event->since = position * 10;
 	event->bytes = 100;
 	return event;
 }
@@ -80,7 +80,7 @@ is_empty(const Schedule *schedule)
 static inline int64_t
 take_done(Schedule *schedule, int64_t now)
 {
-	SchedEvent *event = outbox_schedule_next(schedule, now);
+	SchedEvent *event = outbox_schedule_next(schedule, INT64_MAX);
 	int64_t		position = -1;
 
 	if (event != NULL)
@@ -94,7 +94,7 @@ take_done(Schedule *schedule, int64_t now)
 static inline Schedule *
 new_schedule(int max_queue)
 {
-	ScheduleLimits limits = {.max_bytes = 1 << 20, .max_queue = max_queue};
+	ScheduleLimits limits = {.max_bytes = 1 << 20, .max_queue = max_queue, .window = 1 << 20};
 
 	return outbox_schedule_create(&limits);
 }
@@ -103,6 +103,16 @@ static inline ScheduleAdd
 add(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t now)
 {
 	return outbox_schedule_add(schedule, new_event(aggregate, position), now);
+}
+
+static inline void
+add_since(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t since, int priority)
+{
+	SchedEvent *event = new_event(aggregate, position);
+
+	event->since = since;
+	event->priority = (int16_t) priority;
+	outbox_schedule_add(schedule, event, since);
 }
 
 static inline void
@@ -115,7 +125,15 @@ add_many(Schedule *schedule, uint64_t aggregate, int64_t first, int64_t last)
 static inline SchedEvent *
 take(Schedule *schedule)
 {
-	return outbox_schedule_next(schedule, 0);
+	return outbox_schedule_next(schedule, INT64_MAX);
+}
+
+/* A round's first refill, while nothing is unread. */
+static inline bool
+next_refill(Schedule *schedule, int64_t now, ScheduleRefill *refill)
+{
+	outbox_schedule_tick(schedule, now, 0);
+	return outbox_schedule_next_refill(schedule, outbox_schedule_front(schedule), INT64_MAX, refill);
 }
 
 /* Answers a refill with the positions first .. last. */
@@ -125,7 +143,7 @@ refill_range(Schedule *schedule, const ScheduleRefill *refill, int64_t first, in
 {
 	for (int64_t position = first; position <= last; position++)
 		outbox_schedule_refill_add(schedule, new_event(refill->aggregate, position));
-	outbox_schedule_refill_end(schedule, refill->aggregate, exhausted, now);
+	outbox_schedule_refill_end(schedule, exhausted, 0, now);
 }
 
 #endif							/* OUTBOX_SCHEDULE_FIXTURE_H */

@@ -21,6 +21,8 @@ typedef struct LogEvent
 	int64_t		not_before;
 	int64_t		given_not_before;	/* that of its copy in the schedule */
 	int32_t		attempts;		/* the expected ones, when it is next given */
+	int64_t since; /* that of its copy in the schedule */
+	bool retried; /* the same */
 	int16_t		priority;
 	bool		known;			/* the schedule was told of it */
 	bool		settled;
@@ -41,7 +43,9 @@ typedef struct ModelAggregate
 	int			n_sent;			/* in flight: so many of the first ones held */
 	int64_t		deferred;
 	int64_t		deferred_from;
-	int64_t		key;			/* ready: urgency; waiting: until */
+	int64_t deferred_since;
+	int64_t		key;			/* ready: rank; waiting: until */
+	bool scheduled; /* it waits for a not_before */
 	bool		retry_wait;
 	int32_t		attempts;
 } ModelAggregate;
@@ -57,6 +61,7 @@ typedef struct Run
 	int64_t		now;
 	uint64_t	seed;
 	int			step;
+	bool gave_retry;
 	bool		wrong;
 	int64_t		sent;
 } Run;
@@ -96,6 +101,8 @@ build_event(Run *run, int index)
 	SchedEvent *event = new_event(key_of(entry->aggregate), entry->position);
 
 	entry->given_not_before = entry->not_before;
+	entry->since = event->since;
+	entry->retried = false;
 	event->not_before = entry->not_before;
 	event->priority = entry->priority;
 	return event;
@@ -110,12 +117,13 @@ model_would_defer(const Run *run, const ModelAggregate *aggregate)
 }
 
 static void
-model_count_deferred(Run *run, ModelAggregate *aggregate, int64_t position)
+model_count_deferred(ModelAggregate *aggregate, int64_t position, int64_t since)
 {
 	aggregate->deferred++;
 	if (position < aggregate->deferred_from)
 		aggregate->deferred_from = position;
-	(void) run;
+	if (since < aggregate->deferred_since)
+		aggregate->deferred_since = since;
 }
 
 static int
@@ -128,7 +136,7 @@ static void
 model_forget(Run *run, ModelAggregate *aggregate, int keep)
 {
 	for (int i = keep; i < aggregate->n_held; i++)
-		model_count_deferred(run, aggregate, run->log[aggregate->held[i]].position);
+		model_count_deferred(aggregate, run->log[aggregate->held[i]].position, run->log[aggregate->held[i]].since);
 	if (aggregate->n_held > keep)
 		aggregate->n_held = keep;
 }
@@ -140,6 +148,7 @@ model_wait(ModelAggregate *aggregate, int64_t until, int32_t attempts, bool retr
 	aggregate->key = until;
 	aggregate->attempts = attempts;
 	aggregate->retry_wait = retry;
+	aggregate->scheduled = false;
 }
 
 static void
@@ -151,10 +160,13 @@ model_start_head(Run *run, ModelAggregate *aggregate)
 	{
 		model_forget(run, aggregate, 0);
 		model_wait(aggregate, head->given_not_before, head->attempts, false);
+		aggregate->scheduled = true;
 		return;
 	}
 	aggregate->state = MODEL_READY;
-	aggregate->key = run->now - head->priority * SECOND;
+	if (head->given_not_before > head->since)
+		head->since = head->given_not_before;
+	aggregate->key = head->since - head->priority * SECOND;
 }
 
 static void
@@ -170,7 +182,7 @@ model_defer(Run *run, ModelAggregate *aggregate, int64_t position)
 		if (aggregate->state == MODEL_READY)
 			aggregate->state = MODEL_EMPTY;
 	}
-	model_count_deferred(run, aggregate, position);
+	model_count_deferred(aggregate, position, position * 10);
 	if (first)
 		aggregate->attempts = 0;
 	if (first && aggregate->state == MODEL_WAITING)
@@ -191,7 +203,7 @@ static void
 model_reset(ModelAggregate *aggregate)
 {
 	memset(aggregate, 0, sizeof(*aggregate));
-	aggregate->deferred_from = INT64_MAX;
+	aggregate->deferred_from = aggregate->deferred_since = INT64_MAX;
 }
 
 static bool
@@ -222,6 +234,7 @@ compare_counts(Run *run)
 		expected.deferred += aggregate->deferred;
 		expected.aggregates += aggregate->state != MODEL_NONE;
 		expected.waiting += aggregate->state == MODEL_WAITING;
+		expected.scheduled += aggregate->state == MODEL_WAITING && aggregate->scheduled ? aggregate->deferred : 0;
 		expect(run, outbox_schedule_would_defer(run->schedule, key_of(i)) == model_would_defer(run, aggregate));
 	}
 	expect(run, counts.held == expected.held);
@@ -229,8 +242,9 @@ compare_counts(Run *run)
 	expect(run, counts.deferred == expected.deferred);
 	expect(run, counts.aggregates == expected.aggregates);
 	expect(run, counts.waiting == expected.waiting);
-	expect(run, counts.bytes >= (size_t) (100 * expected.held) && (counts.bytes > 0) == (expected.aggregates > 0));
-	expect(run, outbox_schedule_has_room(run->schedule) == (counts.bytes < run->limits.max_bytes));
+	expect(run, counts.scheduled == expected.scheduled);
+	expect(run, counts.bytes >= (size_t) (100 * expected.held) && (counts.bytes > 0) == (expected.held > 0));
+	expect(run, outbox_schedule_has_room(run->schedule) == (counts.bytes < run->limits.max_bytes || counts.held == 0));
 }
 
 /* The steps. */
@@ -274,9 +288,9 @@ tell(Run *run, int index)
 	allocations_left = refused ? 0 : -1;
 	if (how == 0)
 		result = outbox_schedule_add(run->schedule, event, run->now);
-	else if (how == 1 && !outbox_schedule_defer(run->schedule, key, entry->position, entry->position * 10))
+	else if (how == 1 && !outbox_schedule_defer(run->schedule, key, entry->position, entry->position * 10, 0))
 		result = SCHEDULE_NO_MEMORY;
-	else if (how == 2 && !outbox_schedule_wait(run->schedule, key, entry->position, 0, until, attempts))
+	else if (how == 2 && !outbox_schedule_wait(run->schedule, key, entry->position, entry->position * 10, until, attempts))
 		result = SCHEDULE_NO_MEMORY;
 	allocations_left = -1;
 
@@ -330,20 +344,27 @@ index_of(const Run *run, int64_t position)
 static void
 step_next(Run *run)
 {
-	SchedEvent *event = outbox_schedule_next(run->schedule, run->now);
-	ModelAggregate *best = NULL;
+	int64_t unloaded = outbox_schedule_unloaded(run->schedule);
+	SchedEvent *event = outbox_schedule_next(run->schedule, INT64_MAX);
+	ModelAggregate *bests[2] = {NULL, NULL}; /* of the others, and of the retries */
+	ModelAggregate *best;
 	LogEvent   *entry;
 	int			index;
 
 	for (int i = 0; i < run->n_aggregates; i++)
 	{
 		ModelAggregate *aggregate = &run->model[i];
+		ModelAggregate **so_far = &bests[run->log[aggregate->held[0]].retried];
 
 		if (aggregate->state == MODEL_READY &&
-			(best == NULL || aggregate->key < best->key ||
-			 (aggregate->key == best->key && aggregate->held[0] < best->held[0])))
-			best = aggregate;
+			(*so_far == NULL || aggregate->key < (*so_far)->key ||
+			 (aggregate->key == (*so_far)->key && aggregate->held[0] < (*so_far)->held[0])))
+			*so_far = aggregate;
 	}
+	if (bests[0] != NULL && bests[0]->key > unloaded && outbox_schedule_has_room(run->schedule))
+		bests[0] = NULL;
+	run->gave_retry = bests[1] != NULL && (bests[0] == NULL || !run->gave_retry);
+	best = bests[run->gave_retry];
 	expect(run, (event == NULL) == (best == NULL));
 	if (event == NULL || best == NULL)
 		return;
@@ -387,6 +408,8 @@ settle_first(Run *run, ModelAggregate *aggregate)
 	entry->settled = true;
 	run->sent++;
 	memmove(aggregate->held, aggregate->held + 1, sizeof(int) * (size_t) --aggregate->n_held);
+	if (aggregate->n_held > 0 && run->log[aggregate->held[0]].since < entry->since)
+		run->log[aggregate->held[0]].since = entry->since;
 	if (--aggregate->n_sent > 0)
 		return;
 	aggregate->state = MODEL_EMPTY;
@@ -449,6 +472,7 @@ step_outcome(Run *run, bool only_done)
 
 		outbox_schedule_return(run->schedule, entry->in_flight);
 		aggregate->state = still_head ? MODEL_READY : MODEL_EMPTY;
+		aggregate->key = entry->since - entry->priority * SECOND;
 		if (!still_head)
 			model_forget(run, aggregate, 0);
 	}
@@ -457,7 +481,7 @@ step_outcome(Run *run, bool only_done)
 
 /* Answers one refill as a caller would who reads its aggregate's open events from the log. */
 static void
-answer_refill(Run *run, const ScheduleRefill *refill)
+answer_refill(Run *run, const ScheduleRefill *refill, bool retries)
 {
 	int			number = aggregate_of(run, refill->aggregate);
 	ModelAggregate *aggregate = &run->model[number];
@@ -466,6 +490,7 @@ answer_refill(Run *run, const ScheduleRefill *refill)
 	int			found = 0;
 	bool		exhausted = true;
 	int			last = -1;
+	int64_t last_since = 0;
 
 	for (int i = 0; i < run->n_events; i++)
 	{
@@ -481,6 +506,7 @@ answer_refill(Run *run, const ScheduleRefill *refill)
 			outbox_schedule_refill_skip(run->schedule, entry->position, 0, entry->settled_deferred);
 			found += entry->settled_deferred;
 			last = i;
+			last_since = 0;
 			continue;
 		}
 		if (added == limit)
@@ -492,26 +518,34 @@ answer_refill(Run *run, const ScheduleRefill *refill)
 		entry->attempts = aggregate->state == MODEL_EMPTY && entry->position == aggregate->deferred_from ?
 			aggregate->attempts : 0;
 		expect(run, outbox_schedule_refill_add(run->schedule, build_event(run, i)) == SCHEDULE_QUEUED);
+		entry->retried = retries && entry->position == aggregate->deferred_from;
+		if (entry->since < aggregate->deferred_since)
+			entry->since = aggregate->deferred_since;
+		last_since = entry->since;
 		aggregate->held[aggregate->n_held++] = last = i;
 		added++;
 		found++;
 	}
 	if (added == limit && one_in(2))
 		exhausted = false;		/* a read with LIMIT can't tell */
-	outbox_schedule_refill_end(run->schedule, refill->aggregate, exhausted, run->now);
+	outbox_schedule_refill_end(run->schedule, exhausted, 0, run->now);
 
 	if (exhausted)
 	{
 		aggregate->deferred = 0;
-		aggregate->deferred_from = INT64_MAX;
+		aggregate->deferred_from = aggregate->deferred_since = INT64_MAX;
 	}
 	else if (last >= 0)
 	{
+		if (aggregate->deferred_since < last_since)
+			aggregate->deferred_since = last_since;
 		aggregate->deferred = aggregate->deferred > found ? aggregate->deferred - found : 1;
 		aggregate->deferred_from = run->log[last].position + 1;
 	}
 	if (exhausted || last >= 0)
 		aggregate->attempts = 0;
+	else if (aggregate->state == MODEL_EMPTY)
+		model_wait(aggregate, run->now + 10000, aggregate->attempts, false);
 	if (aggregate->state == MODEL_EMPTY && aggregate->n_held > 0)
 		model_start_head(run, aggregate);
 	else if (aggregate->state == MODEL_EMPTY && aggregate->deferred == 0)
@@ -522,40 +556,42 @@ static void
 step_refill(Run *run)
 {
 	ScheduleRefill refill;
-	ScheduleCounts counts = counts_of(run->schedule);
-	bool		wanted = false;
-	bool		given = outbox_schedule_next_refill(run->schedule, run->now, &refill);
-	int64_t		timer = INT64_MAX;
+	bool has_room = outbox_schedule_has_room(run->schedule);
+	bool needed = false;
+	bool given = next_refill(run->schedule, run->now, &refill);
+	ModelAggregate *aggregate;
+	int64_t timer = INT64_MAX;
+	bool retries;
 
-	for (int i = 0; i < run->n_aggregates; i++)
+	for (aggregate = run->model; aggregate < run->model + run->n_aggregates; aggregate++)
 	{
-		ModelAggregate *aggregate = &run->model[i];
-
-		if (aggregate->state == MODEL_WAITING && aggregate->key <= run->now)
+		if (aggregate->state == MODEL_WAITING && aggregate->scheduled && aggregate->key <= run->now)
+		{
 			aggregate->state = MODEL_EMPTY;
-		if (aggregate->state == MODEL_WAITING && aggregate->key < timer)
+			aggregate->deferred_since = aggregate->key;
+		}
+		if (aggregate->state == MODEL_WAITING && aggregate->scheduled && aggregate->key < timer)
 			timer = aggregate->key;
-		wanted |= model_wants_refill(run, aggregate);
+		needed |= aggregate->state == MODEL_EMPTY;
 	}
-	expect(run, outbox_schedule_next_timer(run->schedule) == timer);
+	expect(run, outbox_schedule_next_timer(run->schedule) <= timer);
 
-	/* Without room it may go either way, but never stops while nothing is held. */
-	if (counts.bytes < run->limits.max_bytes || counts.held == 0)
-		expect(run, given == wanted);
-	expect(run, wanted || !given);
-	if (given)
-	{
-		int			number = aggregate_of(run, refill.aggregate);
-
-		expect(run, number >= 0);
-		if (number < 0)
-			return;
-		expect(run, model_wants_refill(run, &run->model[number]));
-		expect(run, refill.from_position == run->model[number].deferred_from);
-		expect(run, refill.max_events == (run->model[number].attempts > 0 ? 1 : run->limits.max_queue - run->model[number].n_held));
-		if (!run->wrong)
-			answer_refill(run, &refill);
-	}
+	/* Retries and queues that run low may have to wait. That they get their turn is seen at the end. */
+	expect(run, has_room ? given || !needed : !given);
+	if (!given)
+		return;
+	expect(run, aggregate_of(run, refill.aggregate) >= 0);
+	if (run->wrong)
+		return;
+	aggregate = &run->model[aggregate_of(run, refill.aggregate)];
+	retries = aggregate->state == MODEL_WAITING && aggregate->key <= run->now;
+	if (retries)
+		aggregate->state = MODEL_EMPTY;
+	expect(run, model_wants_refill(run, aggregate));
+	expect(run, refill.from_position == aggregate->deferred_from && (!refill.is_single || aggregate->deferred == 1));
+	expect(run, refill.max_events == (aggregate->attempts > 0 ? 1 : run->limits.max_queue - aggregate->n_held));
+	if (!run->wrong)
+		answer_refill(run, &refill, retries);
 }
 
 /* Somebody else settles a deferred event, redrives a settled one, or ends waits. */
@@ -576,7 +612,7 @@ step_operator(Run *run)
 			outbox_schedule_retry_now(run->schedule);
 			for (int i = 0; i < run->n_aggregates; i++)
 				if (run->model[i].state == MODEL_WAITING && run->model[i].retry_wait)
-					run->model[i].state = MODEL_EMPTY;
+					run->model[i].key = 0;
 			break;
 		case 1:
 			outbox_schedule_reread(run->schedule, key_of(number));
@@ -628,7 +664,7 @@ drain(Run *run)
 				outbox_schedule_reread(run->schedule, key_of(i));
 				model_reread(run, &run->model[i]);
 			}
-			if (outbox_schedule_next_timer(run->schedule) < INT64_MAX)
+			if (outbox_schedule_next_timer(run->schedule) < INT64_MAX && outbox_schedule_next_timer(run->schedule) > run->now)
 				run->now = outbox_schedule_next_timer(run->schedule);
 		}
 		step_refill(run);
@@ -652,6 +688,7 @@ random_run(Run *run, uint64_t seed)
 	run->n_aggregates = 1 + below(MAX_AGGREGATES);
 	run->limits.max_queue = 1 + below(12);
 	run->limits.max_bytes = one_in(2) ? 1 << 20 : (size_t) below(3000);
+	run->limits.window = 1 << 20;
 	run->schedule = outbox_schedule_create(&run->limits);
 	for (int i = 0; i < run->n_aggregates; i++)
 		model_reset(&run->model[i]);

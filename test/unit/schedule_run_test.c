@@ -30,9 +30,9 @@ test_run(void)
 	outbox_schedule_retry(schedule, first, 5 * SECOND, 1);
 	ok(counts_of(schedule).deferred == 5 && counts_of(schedule).in_flight == 1 && outbox_schedule_next_timer(schedule) == 5 * SECOND,
 	   "one that is to be retried is forgotten like a single event");
-	ok(outbox_schedule_next_refill(schedule, 5 * SECOND, &refill) && refill.from_position == 2, "and read again from its first");
+	ok(next_refill(schedule, 5 * SECOND, &refill) && refill.from_position == 2, "and read again from its first");
 	refill_range(schedule, &refill, 2, 6, true, 5 * SECOND);
-	first = outbox_schedule_next(schedule, 5 * SECOND);
+	first = outbox_schedule_next(schedule, INT64_MAX);
 	ok(first->position == 2 && first->failures == 1 && outbox_schedule_behind(first)->failures == 0, "whose failure is remembered");
 	outbox_schedule_destroy(schedule);
 }
@@ -47,14 +47,14 @@ test_run_refill(void)
 
 	add_many(schedule, 7, 1, 20);
 	first = take(schedule);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "a full queue isn't refilled");
+	ok(!next_refill(schedule, 0, &refill), "a full queue isn't refilled");
 	outbox_schedule_take_run(schedule, first, 6);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "nor behind a run while there are others");
+	ok(!next_refill(schedule, 0, &refill), "nor behind a run while there are others");
 	outbox_schedule_return(schedule, first);
 	outbox_schedule_take_run(schedule, take(schedule), 8);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "nor one that the run fills");
+	ok(!next_refill(schedule, 0, &refill), "nor one that the run fills");
 	outbox_schedule_done(schedule, first, 0);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "or nearly");
+	ok(!next_refill(schedule, 0, &refill), "or nearly");
 	outbox_schedule_destroy(schedule);
 
 	schedule = new_schedule(8);
@@ -66,16 +66,16 @@ test_run_refill(void)
 	outbox_schedule_done(schedule, first, 0);
 	first = take(schedule);
 	outbox_schedule_take_run(schedule, first, 6);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 13 && refill.max_events == 2,
+	ok(next_refill(schedule, 0, &refill) && refill.from_position == 13 && refill.max_events == 2,
 	   "but one with room, for what comes after the run");
 	refill_range(schedule, &refill, 13, 14, false, 0);
-	outbox_schedule_defer(schedule, 7, 5, 0);
-	ok(counts_of(schedule).held == 6 && !outbox_schedule_next_refill(schedule, 0, &refill),
+	outbox_schedule_defer(schedule, 7, 5, 0, 0);
+	ok(counts_of(schedule).held == 6 && !next_refill(schedule, 0, &refill),
 	   "an event that comes in before the last of a run sends back what follows the run, and waits for it");
 	outbox_schedule_return(schedule, first);
-	ok(counts_of(schedule).held == 0 && outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 3,
+	ok(counts_of(schedule).held == 0 && next_refill(schedule, 0, &refill) && refill.from_position == 3,
 	   "a run that is returned then is read again with it");
-	outbox_schedule_refill_end(schedule, 7, false, 0);
+	outbox_schedule_refill_end(schedule, false, 0, 0);
 	outbox_schedule_destroy(schedule);
 }
 

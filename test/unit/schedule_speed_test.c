@@ -24,7 +24,7 @@ test_million_aggregates(void)
 	{
 		N = 1000000
 	};
-	ScheduleLimits limits = {.max_bytes = (size_t) 1 << 40, .max_queue = 100};
+	ScheduleLimits limits = {.max_bytes = (size_t) 1 << 40, .max_queue = 100, .window = 1 << 20};
 	Schedule   *schedule = outbox_schedule_create(&limits);
 	SchedEvent **events = malloc(N * sizeof(SchedEvent *));
 	double		start;
@@ -51,9 +51,9 @@ test_million_aggregates(void)
 	for (int i = 0; i < N; i++)
 		outbox_schedule_wait(schedule, mix((uint64_t) i), i + 1, 0, 1 + (int64_t) (mix((uint64_t) i) % N), 1);
 	start = seconds();
-	outbox_schedule_end_waits(schedule);
-	diag("retry_now of a million waits: %.0f ms", (seconds() - start) * 1e3);
-	ok(counts_of(schedule).waiting == 0, "a million waits end");
+	outbox_schedule_retry_now(schedule);
+	diag("retry_now beside a million waits: %.0f ms", (seconds() - start) * 1e3);
+	ok(counts_of(schedule).waiting == N && counts_of(schedule).bytes == 0, "a million waits take no room");
 	outbox_schedule_destroy(schedule);
 	free(events);
 }
@@ -65,7 +65,7 @@ test_hot_aggregates(void)
 	{
 		N = 1000000, AGGREGATES = 10000, IN_FLIGHT = 4000
 	};
-	ScheduleLimits limits = {.max_bytes = (size_t) 1 << 40, .max_queue = 1000};
+	ScheduleLimits limits = {.max_bytes = (size_t) 1 << 40, .max_queue = 1000, .window = 1 << 20};
 	Schedule   *schedule = outbox_schedule_create(&limits);
 	SchedEvent **in_flight = malloc(IN_FLIGHT * sizeof(SchedEvent *));
 	double		start;
@@ -81,7 +81,7 @@ test_hot_aggregates(void)
 	{
 		SchedEvent *event = NULL;
 
-		while (out < IN_FLIGHT && (event = outbox_schedule_next(schedule, now)) != NULL)
+		while (out < IN_FLIGHT && (event = outbox_schedule_next(schedule, INT64_MAX)) != NULL)
 			in_flight[out++] = event;
 		for (; out > 0 && (out > IN_FLIGHT / 2 || event == NULL); count++)
 			outbox_schedule_done(schedule, in_flight[--out], now);

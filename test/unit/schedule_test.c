@@ -63,13 +63,11 @@ static void
 test_urgency(void)
 {
 	Schedule   *schedule = new_schedule(10);
-	SchedEvent *event = new_event(4, 40);
 
-	add(schedule, 3, 30, 2 * SECOND);
-	add(schedule, 2, 20, 1 * SECOND);
-	add(schedule, 1, 10, 2 * SECOND);
-	event->priority = 2;
-	outbox_schedule_add(schedule, event, 2 * SECOND + 1);	/* counts as ready at 0.000001 s */
+	add_since(schedule, 3, 30, 2 * SECOND, 0);
+	add_since(schedule, 2, 20, 1 * SECOND, 0);
+	add_since(schedule, 1, 10, 2 * SECOND, 0);
+	add_since(schedule, 4, 40, 2 * SECOND + 1, 2); /* counts as due at 0.000001 s */
 	ok(take_done(schedule, 0) == 40 && take_done(schedule, 0) == 20,
 	   "a step of priority is worth a second of waiting");
 	ok(take_done(schedule, 0) == 10 && take_done(schedule, 0) == 30, "equally urgent heads go by position");
@@ -97,6 +95,7 @@ test_priority_ages(void)
 
 			position++;
 			high->priority = 50;
+			high->since = now;
 			outbox_schedule_add(schedule, high, now);
 		}
 		for (int i = 0; i < 10 && !found; i++, served++)
@@ -124,7 +123,7 @@ test_queue_limit(void)
 	   "a queue below its limit takes more");
 	ok(add(schedule, 1, 8, 0) == SCHEDULE_QUEUED && outbox_schedule_would_defer(schedule, 1) &&
 	   add(schedule, 1, 9, 0) == SCHEDULE_DEFERRED, "at its limit it defers");
-	ok(outbox_schedule_defer(schedule, 1, 10, 100) && counts_of(schedule).held == 8 &&
+	ok(outbox_schedule_defer(schedule, 1, 10, 100, 0) && counts_of(schedule).held == 8 &&
 	   counts_of(schedule).deferred == 2, "by position only, too");
 	take_done(schedule, 0);
 	ok(outbox_schedule_would_defer(schedule, 1) && add(schedule, 1, 11, 0) == SCHEDULE_DEFERRED,
@@ -132,16 +131,16 @@ test_queue_limit(void)
 
 	for (int i = 0; i < 4; i++)
 		take_done(schedule, 0);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "no refill above the low-water mark");
+	ok(!next_refill(schedule, 0, &refill), "no refill above the low-water mark");
 	take_done(schedule, 0);
 	event = take(schedule);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.aggregate == 1 && refill.from_position == 9 &&
+	ok(next_refill(schedule, 0, &refill) && refill.aggregate == 1 && refill.from_position == 9 &&
 	   refill.max_events == 6, "a quarter full it is refilled, from the first deferred position");
 	refill_range(schedule, &refill, 9, 10, false, 0);
 	ok(counts_of(schedule).deferred == 1 && outbox_schedule_would_defer(schedule, 1),
 	   "a read that wasn't exhausted leaves at least one deferred");
 	outbox_schedule_done(schedule, event, 0);
-	ok(take_done(schedule, 0) == 8 && outbox_schedule_next_refill(schedule, 0, &refill) &&
+	ok(take_done(schedule, 0) == 8 && next_refill(schedule, 0, &refill) &&
 	   refill.from_position == 11, "the next refill goes on behind it");
 	refill_range(schedule, &refill, 11, 12, true, 0);
 	ok(counts_of(schedule).deferred == 0 && add(schedule, 1, 13, 0) == SCHEDULE_QUEUED,
@@ -161,22 +160,23 @@ test_refill_corners(void)
 	add_many(schedule, 1, 1, 9);
 	for (int i = 0; i < 4; i++)
 		take_done(schedule, 0);
-	outbox_schedule_next_refill(schedule, 0, &refill);
+	next_refill(schedule, 0, &refill);
 	refill_range(schedule, &refill, 5, 4, false, 0);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 5 &&
-	   counts_of(schedule).deferred == 5, "a read that failed is asked for again");
+	ok(!next_refill(schedule, 0, &refill) && next_refill(schedule, SECOND, &refill) && refill.from_position == 5 &&
+		   counts_of(schedule).deferred == 5,
+	   "a read that failed is asked for again a moment later");
 	outbox_schedule_refill_add(schedule, new_event(1, 5));
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 6 && refill.max_events == 3,
+	ok(next_refill(schedule, 0, &refill) && refill.from_position == 6 && refill.max_events == 3,
 	   "and so is one that was broken off, without what it gave");
 	refill_range(schedule, &refill, 6, 9, true, 0);
 	ok(counts_of(schedule).held == 4 && counts_of(schedule).deferred == 1,
 	   "more than max_events stays deferred, even if the read says exhausted");
 	for (int64_t position = 5; position <= 8; position++)
 		ok(take_done(schedule, 0) == position, "%lld in its turn", (long long) position);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 9, "9 is asked for");
+	ok(next_refill(schedule, 0, &refill) && refill.from_position == 9, "9 is asked for");
 	refill_range(schedule, &refill, 9, 8, true, 0);
 	ok(is_empty(schedule), "nothing found, nothing kept");
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "nor asked for");
+	ok(!next_refill(schedule, 0, &refill), "nor asked for");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -190,32 +190,11 @@ test_queue_of_one(void)
 	ok(add(schedule, 1, 1, 0) == SCHEDULE_QUEUED && add(schedule, 1, 2, 0) == SCHEDULE_DEFERRED,
 	   "a queue takes one event at least");
 	event = take(schedule);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "no refill while that is in flight");
+	ok(!next_refill(schedule, 0, &refill), "no refill while that is in flight");
 	outbox_schedule_done(schedule, event, 0);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.max_events == 1, "then for one event");
+	ok(next_refill(schedule, 0, &refill) && refill.max_events == 1, "then for one event");
 	refill_range(schedule, &refill, 2, 2, true, 0);
 	ok(take_done(schedule, 0) == 2 && is_empty(schedule), "which is sent");
-	outbox_schedule_destroy(schedule);
-}
-
-static void
-test_refills_take_turns(void)
-{
-	Schedule   *schedule = new_schedule(4);
-	ScheduleRefill refill;
-	bool		fair = true;
-
-	for (uint64_t aggregate = 0; aggregate < 50; aggregate++)
-		outbox_schedule_defer(schedule, aggregate, (int64_t) aggregate + 1, 0);
-	for (int round = 0; round < 3; round++)
-	{
-		for (uint64_t aggregate = 0; aggregate < 50; aggregate++)
-		{
-			fair &= outbox_schedule_next_refill(schedule, 0, &refill) && refill.aggregate == aggregate;
-			outbox_schedule_refill_end(schedule, refill.aggregate, false, 0);
-		}
-	}
-	ok(fair, "aggregates are refilled in turn");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -233,23 +212,23 @@ test_retry(void)
 	   counts_of(schedule).in_flight == 0, "an aggregate that waits for a retry holds no events");
 	ok(take_done(schedule, 0) == 4 && take_done(schedule, 0) == -1, "another one isn't delayed");
 	ok(add(schedule, 1, 5, 10) == SCHEDULE_DEFERRED, "new events of the first are deferred");
-	ok(outbox_schedule_next_timer(schedule) == 50 && !outbox_schedule_next_refill(schedule, 49, &refill),
+	ok(outbox_schedule_next_timer(schedule) == 50 && !next_refill(schedule, 49, &refill),
 	   "nothing is read before its time");
-	ok(outbox_schedule_next_refill(schedule, 50, &refill) && refill.from_position == 1 && refill.max_events == 1,
+	ok(next_refill(schedule, 50, &refill) && refill.from_position == 1 && refill.max_events == 1,
 	   "at its time the head is, alone");
 	ok(outbox_schedule_next_timer(schedule) == INT64_MAX && counts_of(schedule).waiting == 0, "the timer is off");
 	refill_range(schedule, &refill, 1, 1, false, 50);
 	event = take(schedule);
 	ok(event->position == 1 && event->failures == 3, "the head knows its failed attempts");
-	ok(!outbox_schedule_next_refill(schedule, 50, &refill), "nothing is read behind it while it may fail again");
+	ok(!next_refill(schedule, 50, &refill), "nothing is read behind it while it may fail again");
 	outbox_schedule_done(schedule, event, 50);
-	ok(outbox_schedule_next_refill(schedule, 50, &refill) && refill.from_position == 2 && refill.max_events == 8, "but when it is done");
+	ok(next_refill(schedule, 50, &refill) && refill.from_position == 2 && refill.max_events == 8, "but when it is done");
 	refill_range(schedule, &refill, 2, 2, false, 50);
 	event = take(schedule);
 	ok(event->position == 2 && event->failures == 0, "the next starts with none");
 	outbox_schedule_retry(schedule, event, 60, 7);
-	ok(!outbox_schedule_next_refill(schedule, 59, &refill) &&
-	   outbox_schedule_next_refill(schedule, 60, &refill) && refill.from_position == 2,
+	ok(!next_refill(schedule, 59, &refill) &&
+	   next_refill(schedule, 60, &refill) && refill.from_position == 2,
 	   "a refill that was queued before the wait is asked for only after it");
 	refill_range(schedule, &refill, 3, 3, false, 60);
 	event = take(schedule);
@@ -276,23 +255,20 @@ test_retry_now(void)
 	outbox_schedule_wait(schedule, 41, 41, 0, INT64_MAX, 9);
 	ok(counts_of(schedule).waiting == 41, "all wait");
 	outbox_schedule_retry_now(schedule);
-	ok(counts_of(schedule).waiting == 11 && outbox_schedule_next_timer(schedule) == 1004,
-	   "retry_now ends the retry waits, not the others");
-	while (outbox_schedule_next_refill(schedule, 10, &refill))
+	while (next_refill(schedule, 10, &refill))
 	{
 		refills += refill.aggregate % 4 != 0;
-		outbox_schedule_refill_end(schedule, refill.aggregate, true, 10);
+		outbox_schedule_refill_end(schedule, true, 0, 10);
 	}
-	ok(refills == 30, "their events are read again");
+	ok(refills == 30 && counts_of(schedule).waiting == 11 && outbox_schedule_next_timer(schedule) == 1004,
+	   "retry_now ends the retry waits, not the others");
 	outbox_schedule_reread(schedule, 8);
 	outbox_schedule_reread(schedule, 9); /* unknown by now */
-	ok(outbox_schedule_next_refill(schedule, 10, &refill) && refill.aggregate == 8,
+	ok(next_refill(schedule, 10, &refill) && refill.aggregate == 8,
 	   "reread ends the wait of one aggregate");
 	refill_range(schedule, &refill, 8, 8, true, 10);
 	ok(take_done(schedule, 10) == 8, "and its event is sent");
 	ok(outbox_schedule_next_timer(schedule) == 1004 && counts_of(schedule).waiting == 10, "the others still wait");
-	outbox_schedule_end_waits(schedule);
-	ok(counts_of(schedule).waiting == 0 && outbox_schedule_next_timer(schedule) == INT64_MAX, "end_waits ends them all");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -309,17 +285,17 @@ test_hold_and_skip(void)
 	ok(counts_of(schedule).waiting == 1 && counts_of(schedule).deferred == 4 && take(schedule) == NULL,
 	   "a held event holds its aggregate");
 	outbox_schedule_reread(schedule, 1);
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 1, "until it is read again");
+	ok(next_refill(schedule, 0, &refill) && refill.from_position == 1, "until it is read again");
 	outbox_schedule_refill_skip(schedule, 1, 0, true);
-	outbox_schedule_refill_end(schedule, 1, false, 0);
-	ok(counts_of(schedule).deferred == 3 && outbox_schedule_next_refill(schedule, 0, &refill) &&
+	outbox_schedule_refill_end(schedule, false, 0, 0);
+	ok(counts_of(schedule).deferred == 3 && next_refill(schedule, 0, &refill) &&
 		   refill.from_position == 2,
 	   "a refill that only skipped goes on behind that");
 	refill_range(schedule, &refill, 2, 4, true, 0);
 	ok(take(schedule)->position == 2, "a skipped event is not sent");
 	outbox_schedule_reread(schedule, 1);
 	ok(counts_of(schedule).held == 1 && counts_of(schedule).deferred == 2, "reread forgets all but the one in flight");
-	ok(outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 3, "and wants them again");
+	ok(next_refill(schedule, 0, &refill) && refill.from_position == 3, "and wants them again");
 	outbox_schedule_refill_skip(schedule, 3, 0, true);
 	refill_range(schedule, &refill, 4, 4, true, 0);
 	ok(counts_of(schedule).held == 2 && counts_of(schedule).deferred == 0, "without the one that is terminal now");
@@ -339,7 +315,7 @@ test_not_before(void)
 	   "behind another event not_before doesn't matter yet");
 	ok(take_done(schedule, 99) == 1 && counts_of(schedule).waiting == 1 && counts_of(schedule).held == 0 &&
 	   outbox_schedule_next_timer(schedule) == 100, "as head it waits and holds no memory");
-	outbox_schedule_next_refill(schedule, 100, &refill);
+	next_refill(schedule, 100, &refill);
 	event = new_event(1, 2);
 	event->not_before = 200;		/* rescheduled */
 	event->failures = 2;
@@ -347,7 +323,7 @@ test_not_before(void)
 	refill_range(schedule, &refill, 3, 3, true, 100);
 	ok(take(schedule) == NULL && outbox_schedule_next_timer(schedule) == 200 && counts_of(schedule).deferred == 2,
 	   "also after a refill");
-	outbox_schedule_next_refill(schedule, 200, &refill);
+	next_refill(schedule, 200, &refill);
 	refill_range(schedule, &refill, 2, 3, true, 200);
 	event = take(schedule);
 	ok(event->position == 2 && event->failures == 2, "its attempts are remembered");
@@ -359,7 +335,7 @@ test_not_before(void)
 	ok(outbox_schedule_add(schedule, event, 0) == SCHEDULE_DEFERRED, "a head that is never sent is deferred");
 	outbox_schedule_retry_now(schedule);
 	ok(outbox_schedule_next_timer(schedule) == INT64_MAX && counts_of(schedule).waiting == 1 &&
-	   !outbox_schedule_next_refill(schedule, INT64_MAX, &refill), "and sets no timer");
+	   !next_refill(schedule, INT64_MAX - 1, &refill), "and sets no timer");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -386,20 +362,20 @@ test_many_waits(void)
 	/* Half of them are taken out of the middle of the heap. */
 	for (int i = 0; i < N / 2; i++)
 		outbox_schedule_reread(schedule, (uint64_t) below(N));
-	while (outbox_schedule_next_refill(schedule, 0, &refill))
+	while (next_refill(schedule, 0, &refill))
 	{
-		outbox_schedule_refill_end(schedule, refill.aggregate, true, 0);
+		outbox_schedule_refill_end(schedule, true, 0, 0);
 		ended++;
 	}
 	while (counts_of(schedule).waiting > 0)
 	{
 		int64_t		timer = outbox_schedule_next_timer(schedule);
 
-		wrong += outbox_schedule_next_refill(schedule, timer - 1, &refill);
-		while (outbox_schedule_next_refill(schedule, timer, &refill))
+		wrong += next_refill(schedule, timer - 1, &refill);
+		while (next_refill(schedule, timer, &refill))
 		{
 			wrong += until[refill.aggregate] != timer;
-			outbox_schedule_refill_end(schedule, refill.aggregate, true, timer);
+			outbox_schedule_refill_end(schedule, true, 0, timer);
 			ended++;
 		}
 	}
@@ -420,7 +396,7 @@ test_wait_at_start(void)
 	   outbox_schedule_next_timer(schedule) == 100, "one behind it doesn't change its wait");
 	ok(outbox_schedule_wait(schedule, 1, 9, 3, 300, 2) && outbox_schedule_next_timer(schedule) == 300,
 	   "one before it does");
-	ok(!outbox_schedule_next_refill(schedule, 299, &refill) && outbox_schedule_next_refill(schedule, 300, &refill) &&
+	ok(!next_refill(schedule, 299, &refill) && next_refill(schedule, 300, &refill) &&
 	   refill.from_position == 9, "it is read when that is over");
 	refill_range(schedule, &refill, 9, 12, true, 300);
 	event = take(schedule);
@@ -442,31 +418,31 @@ test_redriven(void)
 	add_many(schedule, 1, 10, 12);
 	ok(add(schedule, 1, 5, 0) == SCHEDULE_DEFERRED && take(schedule) == NULL && counts_of(schedule).deferred == 4,
 	   "a redriven event goes before a head that is ready");
-	outbox_schedule_next_refill(schedule, 0, &refill);
+	next_refill(schedule, 0, &refill);
 	ok(refill.from_position == 5, "all are read again, from it on");
 	outbox_schedule_refill_add(schedule, new_event(1, 5));
 	refill_range(schedule, &refill, 10, 12, true, 0);
 	ok(take_done(schedule, 0) == 5, "it is sent first");
 	event = take(schedule);
 	add(schedule, 1, 6, 0);
-	ok(counts_of(schedule).held == 1 && !outbox_schedule_next_refill(schedule, 0, &refill),
+	ok(counts_of(schedule).held == 1 && !next_refill(schedule, 0, &refill),
 	   "while a later event is in flight it isn't read");
 	outbox_schedule_return(schedule, event);
-	ok(take(schedule) == NULL && outbox_schedule_next_refill(schedule, 0, &refill) && refill.from_position == 6,
+	ok(take(schedule) == NULL && next_refill(schedule, 0, &refill) && refill.from_position == 6,
 	   "it goes before one that was returned");
 	outbox_schedule_refill_add(schedule, new_event(1, 6));
 	refill_range(schedule, &refill, 10, 12, true, 0);
 	ok(take_done(schedule, 0) == 6 && (event = take(schedule))->position == 10, "and then that goes");
 	add(schedule, 1, 7, 0);
 	outbox_schedule_retry(schedule, event, 1000, 4);
-	ok(counts_of(schedule).waiting == 0 && outbox_schedule_next_refill(schedule, 0, &refill) &&
+	ok(counts_of(schedule).waiting == 0 && next_refill(schedule, 0, &refill) &&
 	   refill.from_position == 7, "it doesn't wait for the retry of a later one");
 	outbox_schedule_refill_add(schedule, new_event(1, 7));
 	refill_range(schedule, &refill, 10, 12, true, 0);
 	ok(take_done(schedule, 0) == 7, "but goes at once");
 	outbox_schedule_retry(schedule, take(schedule), 1000, 4);
 	add(schedule, 1, 8, 0);
-	ok(counts_of(schedule).waiting == 0 && outbox_schedule_next_refill(schedule, 0, &refill) &&
+	ok(counts_of(schedule).waiting == 0 && next_refill(schedule, 0, &refill) &&
 	   refill.from_position == 8, "nor for one that waits already");
 	outbox_schedule_destroy(schedule);
 }
@@ -474,7 +450,7 @@ test_redriven(void)
 static void
 test_budget(void)
 {
-	ScheduleLimits limits = {.max_bytes = 2000, .max_queue = 100};
+	ScheduleLimits limits = {.max_bytes = 2000, .max_queue = 100, .window = 1 << 20};
 	Schedule   *schedule = outbox_schedule_create(&limits);
 	ScheduleRefill refill;
 	int			events = 0;
@@ -482,30 +458,30 @@ test_budget(void)
 	while (outbox_schedule_has_room(schedule) && events < 100)
 		add(schedule, 1, ++events, 0);
 	ok(events == 19, "room for %d events of 100 bytes and a record", events);
-	outbox_schedule_defer(schedule, 2, 200, 0);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "no refill without room");
+	outbox_schedule_defer(schedule, 2, 200, 0, 0);
+	ok(!next_refill(schedule, 0, &refill), "no refill without room");
 	take_done(schedule, 0);
 	take_done(schedule, 0);
-	ok(outbox_schedule_has_room(schedule) && outbox_schedule_next_refill(schedule, 0, &refill), "and one with it");
-	outbox_schedule_refill_end(schedule, 2, true, 0);
+	ok(outbox_schedule_has_room(schedule) && next_refill(schedule, 0, &refill), "and one with it");
+	outbox_schedule_refill_end(schedule, true, 0, 0);
 	while (take_done(schedule, 0) > 0)
 		;
 	ok(is_empty(schedule), "all bytes are given back");
 
-	/* Records alone exceed the budget. */
+	/* The records alone would exceed the budget. */
 	for (uint64_t aggregate = 0; aggregate < 100; aggregate++)
-		outbox_schedule_defer(schedule, aggregate, 1, 0);
+		outbox_schedule_defer(schedule, aggregate, 1, 0, 0);
 	events = 0;
-	for (; outbox_schedule_next_refill(schedule, 0, &refill) && events < 100; events++)
+	for (; next_refill(schedule, 0, &refill) && events < 100; events++)
 		refill_range(schedule, &refill, 1, 1, true, 0);
-	ok(!outbox_schedule_has_room(schedule) && events == 5,
-	   "a quarter of the budget stays open to refills (%d events)", events);
+	ok(!outbox_schedule_has_room(schedule) && events == 10,
+	   "only aggregates with an event in memory count (%d events)", events);
 	limits.max_bytes = 0;
 	outbox_schedule_set_limits(schedule, &limits);
-	ok(!outbox_schedule_next_refill(schedule, 0, &refill), "none of an empty budget does");
+	ok(!next_refill(schedule, 0, &refill), "none of an empty budget does");
 	while (take_done(schedule, 0) > 0)
 		;
-	for (events = 5; outbox_schedule_next_refill(schedule, 0, &refill); events++)
+	for (events = 10; next_refill(schedule, 0, &refill); events++)
 	{
 		refill_range(schedule, &refill, 1, 1, true, 0);
 		take_done(schedule, 0);
@@ -523,46 +499,16 @@ test_oldest(void)
 
 	ok(outbox_schedule_oldest(schedule) == INT64_MAX, "nothing is oldest in an empty schedule");
 	add_many(schedule, 1, 5, 8);
-	outbox_schedule_defer(schedule, 2, 6, 60);
+	outbox_schedule_defer(schedule, 2, 6, 60, 0);
 	ok(outbox_schedule_oldest(schedule) == 50, "the oldest event may be in memory");
 	event = take(schedule);
 	ok(outbox_schedule_oldest(schedule) == 50, "or in flight");
 	outbox_schedule_retry(schedule, event, 10, 1);
 	ok(outbox_schedule_oldest(schedule) == 50, "or waiting");
 	outbox_schedule_reread(schedule, 1);
-	outbox_schedule_next_refill(schedule, 0, &refill);
-	outbox_schedule_refill_end(schedule, refill.aggregate, refill.aggregate == 1, 0);
-	outbox_schedule_next_refill(schedule, 0, &refill);
-	outbox_schedule_refill_end(schedule, refill.aggregate, refill.aggregate == 1, 0);
+	next_refill(schedule, 0, &refill);
+	outbox_schedule_refill_end(schedule, true, 0, 0);
 	ok(outbox_schedule_oldest(schedule) == 60, "or deferred");
-	outbox_schedule_destroy(schedule);
-}
-
-/* What is scheduled for later isn't late; what has failed, or whose time has come, is. created = time + 1000. */
-static void
-test_oldest_due(void)
-{
-	Schedule   *schedule = new_schedule(2);
-	SchedEvent *event = new_event(1, 1);
-
-	ok(outbox_schedule_oldest_due(schedule, 0, 1000) == INT64_MAX, "nothing is due in an empty schedule");
-	event->created = 1001;
-	event->not_before = 500;
-	outbox_schedule_add(schedule, event, 10);
-	ok(outbox_schedule_oldest_due(schedule, 499, 1000) == INT64_MAX, "nor before its not_before");
-	add_many(schedule, 2, 5, 8);
-	ok(outbox_schedule_oldest_due(schedule, 499, 1000) == 50, "others are due since they were enqueued");
-	event = take(schedule);
-	outbox_schedule_retry(schedule, event, 9999, 1);
-	ok(outbox_schedule_oldest_due(schedule, 499, 1000) == 50, "also while they wait for a retry");
-	outbox_schedule_destroy(schedule);
-
-	schedule = new_schedule(2);
-	event = new_event(1, 1);
-	event->created = 1001;
-	event->not_before = 500;
-	outbox_schedule_add(schedule, event, 600);
-	ok(outbox_schedule_oldest_due(schedule, 700, 1000) == 1500, "a scheduled one since then");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -578,7 +524,6 @@ test_no_memory(void)
 {
 	Schedule   *schedule;
 	bool		clean = true;
-	int			refused = 0;
 
 	for (int n = 0; n < 2; n++)
 	{
@@ -589,7 +534,7 @@ test_no_memory(void)
 	allocations_left = -1;
 	ok(clean, "creation without memory gives NULL");
 
-	/* Enough aggregates for the heaps and the table to grow a few times. */
+	/* Enough aggregates for the table to grow a few times. */
 	schedule = new_schedule(4);
 	for (int64_t i = 1; i <= 3000; i++)
 	{
@@ -598,18 +543,12 @@ test_no_memory(void)
 
 		allocations_left = 0;
 		clean &= outbox_schedule_add(schedule, event, 0) == SCHEDULE_NO_MEMORY &&
-			!outbox_schedule_defer(schedule, (uint64_t) i, i, 0) &&
+			!outbox_schedule_defer(schedule, (uint64_t) i, i, 0, 0) &&
 			!outbox_schedule_wait(schedule, (uint64_t) i, i, 0, 9, 1) &&
 			!outbox_schedule_would_defer(schedule, (uint64_t) i) &&
 			same_counts(before, counts_of(schedule));
-		allocations_left = 1;
-		if (outbox_schedule_add(schedule, event, 0) == SCHEDULE_NO_MEMORY)
-		{
-			refused++;
-			allocations_left = 1;	/* for the record; the table can't grow */
-			clean &= same_counts(before, counts_of(schedule)) &&
-				outbox_schedule_add(schedule, event, 0) == SCHEDULE_QUEUED;
-		}
+		allocations_left = 1; /* for the record; the table can't grow */
+		clean &= outbox_schedule_add(schedule, event, 0) == SCHEDULE_QUEUED;
 		allocations_left = 0;	/* with the record there, the rest needs none */
 		if (i % 2 == 0)
 			outbox_schedule_retry(schedule, take(schedule), i, 1);
@@ -618,7 +557,6 @@ test_no_memory(void)
 		allocations_left = -1;
 	}
 	ok(clean, "without memory nothing changes");
-	ok(refused >= 4, "also where a heap would have to grow (%d times)", refused);
 	ok(counts_of(schedule).waiting == 1500 && counts_of(schedule).held == 1500, "everything else goes on");
 
 	allocations_left = 0;
@@ -721,7 +659,6 @@ main(void)
 	test_queue_limit();
 	test_refill_corners();
 	test_queue_of_one();
-	test_refills_take_turns();
 	test_retry();
 	test_retry_now();
 	test_hold_and_skip();
@@ -731,7 +668,6 @@ main(void)
 	test_redriven();
 	test_budget();
 	test_oldest();
-	test_oldest_due();
 	test_no_memory();
 	test_backoff_table();
 	test_backoff_random();

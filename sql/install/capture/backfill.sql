@@ -99,10 +99,10 @@ BEGIN
             HINT = 'Add it and restart the server. See docs/failures.md, "Library not preloaded".';
     END IF;
     PERFORM outbox.require_armed();
-    RETURN relays.backlog;
+    RETURN relays.backlog - coalesce(outbox.scheduled_events(NULL, NULL), 0);
 END $$;
 COMMENT ON FUNCTION outbox.backfill_backlog IS
-'part of outbox.backfill(): the number of pending events, or null if it is unknown; fails if the database is not armed';
+'part of outbox.backfill(): the number of due events, or null if it is unknown; fails if the database is not armed';
 
 -- Most roles can't see in pg_stat_activity whether another role's session is still in the same statement.
 CREATE FUNCTION outbox.backfill_is_running(target regclass, id bigint)
@@ -230,7 +230,8 @@ RETURNS integer LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $
                      > least(greatest(5000, 5 * batch_size), l.max_pending / 4) THEN 0
                 ELSE greatest(1, least(batch_size, rate / 20, l.max_pending / 10,
                                        current_setting('outbox.max_open_aggregates')::integer / 10)) END
-    FROM (SELECT min(nullif(s.value::numeric, 0)) AS max_pending
+    -- Scheduled events use up a part of outbox.max_pending.
+    FROM (SELECT min(nullif(s.value::numeric, 0)) - coalesce(outbox.scheduled_events(NULL, NULL), 0) AS max_pending
           FROM (SELECT current_setting('outbox.max_pending')
                 UNION ALL
                 SELECT substring(c FROM '^outbox[.]max_pending=([0-9]+)$')
@@ -416,9 +417,8 @@ COMMENT ON PROCEDURE outbox.backfill IS
 - `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
   that of the inserts may keep it from ending.
 
-It waits while more than 5,000 events are pending, or five times `batch_size` if that is more. It also waits while more
-than a quarter of `outbox.max_pending` are pending. Scheduled events count as pending, so if you keep thousands of
-them, raise `batch_size` above their number. Notices report the progress.
+It waits while more than 5,000 events are due, or five times `batch_size` if that is more. It also waits while they take
+more than a quarter of what the scheduled events leave of `outbox.max_pending`. Notices report the progress.
 
 It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
 cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock

@@ -122,6 +122,7 @@ DECLARE
     t record;
     f record;
     l record;
+    scheduled bigint := coalesce(outbox.scheduled_events(NULL, NULL), 0);
 BEGIN
     -- a pause is not a failure
     SELECT sum(x.backlog) AS backlog, max(x.oldest_pending_age) AS oldest, sum(x.in_flight) AS in_flight, count(x.pid) AS relays,
@@ -134,7 +135,9 @@ BEGIN
     SELECT * INTO l FROM outbox.latency x WHERE x.stage = 'commit to ack';
     RETURN '<dl class="tiles">' || concat(
         outbox.html_tile('Waiting', outbox.html_number(s.backlog),
-            CASE WHEN s.backlog > 0 THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision) ELSE 'nothing waits' END,
+            concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
+                      CASE WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                           WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
             CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
         outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),
         outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),

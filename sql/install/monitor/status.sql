@@ -10,6 +10,8 @@ COMMENT ON FUNCTION outbox.status() IS
 'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
 
 - `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
+  It includes scheduled events, which outbox.stat_relays counts.
+- `oldest_pending_age` is how long the oldest event has been due. It is null if none is due.
 - `published` counts events since the server started.
 - `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
 
@@ -55,7 +57,8 @@ COMMENT ON FUNCTION outbox.reset_stats() IS
 
 CREATE VIEW outbox.stat_relays AS
 SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, c.settles, c.batches, c.connects, c.last_published,
-       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset
+       coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset,
+       outbox.scheduled_events(c.relay, NULL) AS scheduled
 FROM outbox.relay_counters() c
 LEFT JOIN outbox.status() s ON s.database = pg_catalog.current_database() AND s.relay = c.relay;
 COMMENT ON VIEW outbox.stat_relays IS 'counters for each relay of this database';
@@ -71,6 +74,8 @@ COMMENT ON COLUMN outbox.stat_relays.batches IS 'atomic batches';
 COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
 COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
 COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
+COMMENT ON COLUMN outbox.stat_relays.scheduled IS
+'the pending events that are not due yet, because of their not_before or that of an earlier event of their aggregate';
 
 CREATE VIEW outbox.stat_streams AS
 SELECT g.name AS stream, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,

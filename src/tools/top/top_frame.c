@@ -118,9 +118,13 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 	Parts		parts = {.width = frame->width};
 	char		number[32];
 	double		backlog = top_double(now, TOP_SUMMARY, 0, 3);
+	double scheduled = top_double(now, TOP_SUMMARY, 0, 14);
 
 	top_number(backlog, number, sizeof(number));
 	put(&parts, "Waiting " TOP_BOLD "%s", number);
+	top_number(scheduled, number, sizeof(number));
+	if (scheduled > 0)
+		put(&parts, "scheduled " TOP_BOLD "%s", number);
 	top_number(top_double(now, TOP_SUMMARY, 0, 13), number, sizeof(number));
 	if (top_double(now, TOP_SUMMARY, 0, 13) > 0)
 		put(&parts, "unhandled " TOP_BOLD "%s", number);
@@ -136,7 +140,7 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 					"%s%s" TOP_PLAIN "/s",
 			names[i], i == 2 && rate > 0 ? TOP_WARN : TOP_BOLD, number);
 	}
-	if (backlog > 0)
+	if (backlog > scheduled)
 	{
 		top_age(top_double(now, TOP_SUMMARY, 0, 4), number, sizeof(number));
 		put(&parts, "oldest " TOP_BOLD "%s", number);
@@ -307,6 +311,7 @@ static const char *const help_lines[] = {
 	"",
 	TOP_BOLD "Figures",
 	"Waiting      committed and not published yet",
+	"scheduled    those of them that are not due yet",
 	"unhandled    messages that are known to wait for subscriptions",
 	"in, out      events committed, and published, in a second",
 	"Commit to ack, enqueue to commit, ack to settle: see outbox.latency",

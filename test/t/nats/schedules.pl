@@ -140,6 +140,9 @@ SKIP:
 	ok(wait_for_query($node, $db, "SELECT state = 'done' FROM outbox.replays WHERE batch_id = '$batch'"), 'replayed');
 	is_deeply([ map { [ $_->{headers}{'ce-id'}, $_->{headers}{'Nats-Schedule'} ] } messages_under('replay.wide.order.late', 'REPLAY') ],
 		[ [ $late, undef ] ], 'at once, under its own subject');
+	my $far = enqueue_for('far', 300 * 366 * 86400);
+	ok(wait_for_query($node, $db, q{SELECT sum(scheduled) = 1 FROM outbox.stat_relays}) && publish_state($far) eq 'pending',
+		'a time beyond what the server can count waits here');
 	$node->append_conf('postgresql.conf', 'outbox.workers = 0');
 	$node->restart;
 	my $outside = enqueue_for('outside', 3600);

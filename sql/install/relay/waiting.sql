@@ -1,0 +1,91 @@
+-- -------------------------------------------------- scheduled and late events
+
+CREATE FUNCTION outbox.relay_waits(
+    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_relay_waits';
+COMMENT ON FUNCTION outbox.relay_waits() IS
+'a row for each relay of this database with what waits and where it reads, and one for each of its streams';
+
+CREATE FUNCTION outbox.scheduled_events(relay integer, stream text) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT coalesce(sum(w.scheduled), 0) FROM outbox.relay_waits() w
+            WHERE w.relay = coalesce($1, w.relay) AND w.stream IS NOT DISTINCT FROM $2);
+END $$;
+COMMENT ON FUNCTION outbox.scheduled_events IS
+'the number of pending events that wait for a not_before; a null argument means all relays or all streams';
+
+-- It reads the log itself, so it does not depend on a relay that is stuck. It gives up on a range that is just being
+-- removed. If the rows that it reads are all old and none of them is late, is_sure is false.
+CREATE FUNCTION outbox.first_late_event(from_position bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 2000;
+    cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
+    last record;
+BEGIN
+    SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last
+    FROM (SELECT x.position, x.created_at FROM outbox.log x
+          WHERE x.position >= from_position ORDER BY x.position LIMIT most) l;
+    IF last.old > 0 THEN
+        SELECT e.position, e.since INTO first_late_event."position", first_late_event.since
+        FROM (SELECT DISTINCT ON (l.aggregate_type, l.aggregate_id)
+                     l.aggregate_type, l.aggregate_id, l.position, greatest(l.created_at, l.not_before) AS since
+              FROM outbox.log l
+              WHERE l.position BETWEEN from_position AND last.position AND greatest(l.created_at, l.not_before) < cutoff
+                AND outbox.settled_at(l.position) IS NULL
+                AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = l.position AND d.state <> 'r')
+              ORDER BY l.aggregate_type, l.aggregate_id, l.position LIMIT 20) e
+        -- An event is not due before its predecessors are.
+        WHERE NOT current_setting('outbox.preserve_aggregate_order')::boolean OR NOT EXISTS (
+            SELECT FROM outbox.log p
+            WHERE p.agg_key = ANY ((SELECT outbox.aggregate_keys(e.aggregate_type, e.aggregate_id))::bigint[])
+              AND p.position < e.position AND p.not_before >= cutoff)
+        ORDER BY e.since LIMIT 1;
+    END IF;
+    is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
+EXCEPTION WHEN lock_not_available THEN
+    is_sure := true;
+END $$;
+COMMENT ON FUNCTION outbox.first_late_event IS
+'part of outbox.health(): an event that has been due for too long, among the first ones from a position on';
+
+-- Relays know the age of what they have read. The log is searched where that ends, and where they began.
+CREATE FUNCTION outbox.waiting_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT 'too_many_waiting',
+               format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
+        FROM outbox.relay_waits() w WHERE w.is_crowded;
+    IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
+        RETURN QUERY
+            SELECT 'backlog_late',
+                   coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
+                            format('relay %s has not yet read the old events from position %s on', s.relay, s.position)),
+                   NULL
+            FROM (SELECT w.relay, w.unread_from FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+                  UNION ALL
+                  SELECT NULL, coalesce(max(m.position), 0) + 1 FROM outbox.watermark m) s (relay, position),
+                 outbox.first_late_event(s.position) e
+            WHERE e.position IS NOT NULL OR s.relay IS NOT NULL AND NOT e.is_sure
+            ORDER BY e.since LIMIT 1;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.waiting_findings() IS 'too many waiting aggregates, and late events, for outbox.health()';
+CALL outbox.declare_reason('too_many_waiting', 'critical', found_by => 'outbox.waiting_findings',
+    section => 'Too many waiting aggregates', meaning => 'a relay has reached outbox.max_waiting_aggregates',
+    remedy => 'Raise outbox.max_waiting_aggregates and reload, or end what makes the aggregates wait.');
+
+-- Views call it with the rights of whoever reads them. It shows only a number.
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'scheduled_events', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{relay_waits, first_late_event, waiting_findings}'::name[]), '1.3.0';

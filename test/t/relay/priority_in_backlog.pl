@@ -1,0 +1,88 @@
+# Priorities hold over a backlog that is far larger than what the relay has in memory: with and without order, for
+# a running relay, after a restart, and for outbox.claim().
+
+use strict;
+use warnings;
+
+use OutboxLife;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $WINDOW = 64;
+my $BACKLOG = 6000;
+
+my $db = 'postgres';
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => <<"CONF");
+outbox.max_in_flight = $WINDOW
+outbox.relay_memory = 1MB
+log_statement = none
+jit = off
+CONF
+use_node($node, $db);
+
+# The event type names the class. "behind" is urgent, but follows the last newsletter of its aggregate.
+sub fill
+{
+	my ($type) = @_;
+
+	return sql(<<"SQL");
+SELECT outbox.pause();
+SELECT count(outbox.enqueue('$type', i::text, 'newsletter', '{}', priority => -50)) FROM generate_series(1, $BACKLOG) i;
+SELECT count(outbox.enqueue('$type', 'o' || i, 'order', '{}')) FROM generate_series(1, $BACKLOG / 2) i;
+SELECT outbox.enqueue('$type', '$BACKLOG', 'behind', '{}', priority => 100);
+SELECT outbox.enqueue('$type', 'r', 'reset', '{}', priority => 50);
+SQL
+}
+
+sub check_places
+{
+	my ($name, $ordered, @classes) = @_;
+	my %place;
+
+	$place{ $classes[$_] } = $_ foreach 0 .. $#classes;
+	is(scalar(@classes), 1.5 * $BACKLOG + 2, "$name: all are sent");
+	cmp_ok($place{reset}, '<=', 2 * $WINDOW, "$name: a high priority overtakes the default");
+	cmp_ok($place{order}, '<=', $BACKLOG / 2 + 2 * $WINDOW, "$name: the default overtakes a low one");
+	cmp_ok($place{behind}, $ordered ? '>' : '<=', $ordered ? $BACKLOG : 2 * $WINDOW, "$name: an aggregate's order");
+	return;
+}
+
+sub through_relay
+{
+	my ($type, $ordered, $restart) = @_;
+
+	fill($type);
+	$node->restart if $restart;
+	sql('SELECT outbox.resume()');
+	wait_drained($node, $db) or die "$type: not published";
+	return check_places($type, $ordered, map { $_->{headers}{'ce-type'} } $nats->dump('OUTBOX', "outbox.$type.>"));
+}
+
+sub through_claims
+{
+	my ($type, $ordered) = @_;
+
+	fill($type);
+	sql('SELECT outbox.resume()');
+	wait_for_query($node, $db, 'SELECT count(pid) = 0 FROM outbox.status()') or die 'a relay stays';
+	my $claim = "WITH c AS MATERIALIZED (SELECT * FROM outbox.claim($WINDOW, '0'))
+		SELECT string_agg(event_type, ' '), outbox.settle(array_agg(position)) FROM c HAVING count(*) > 0;";
+	return check_places($type, $ordered, grep { /\D/ } split(/[\s|]+/, sql($claim x (2 * $BACKLOG / $WINDOW))));
+}
+
+foreach my $order (qw(on off))
+{
+	alter_system($node, "outbox.preserve_aggregate_order = $order", 'outbox.workers = 1');
+	wait_relay($node, $db) or die 'no relay';
+	through_relay("running_$order", $order eq 'on', 0);
+	through_relay("restarted_$order", $order eq 'on', 1);
+	is_deeply([ check_order($nats, 'OUTBOX') ], [], 'no event has passed an earlier one') if $order eq 'on';
+	alter_system($node, 'outbox.workers = 0');
+	wait_for_query($node, $db, 'SELECT count(pid) = 0 FROM outbox.status()') or die 'the relay stays';
+	through_claims("claimed_$order", $order eq 'on');
+}
+
+check_no_crash($node);
+done_testing();
