@@ -585,7 +585,8 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, 
 -- ---- sql/install/relay/waiting.sql
 
 CREATE FUNCTION outbox.relay_waits(
-    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean)
+    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean,
+    OUT due_from timestamptz)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_relay_waits'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'relay_waits' AND prosrc = 'outbox_library_version';
@@ -602,32 +603,35 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.scheduled_events IS
 'the number of pending events that wait for a not_before; a null argument means all relays or all streams';
-CREATE FUNCTION outbox.first_late_event(from_position bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+CREATE FUNCTION outbox.first_late_event(after bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
     most CONSTANT integer := 2000;
     cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
+    watermark bigint := (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m);
     last record;
 BEGIN
     SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last
     FROM (SELECT x.position, x.created_at FROM outbox.log x
-          WHERE x.position >= from_position ORDER BY x.position LIMIT most) l;
+          WHERE x.position > after ORDER BY x.position LIMIT most) l;
     IF last.old > 0 THEN
         SELECT e.position, e.since INTO first_late_event."position", first_late_event.since
         FROM (SELECT DISTINCT ON (l.aggregate_type, l.aggregate_id)
                      l.aggregate_type, l.aggregate_id, l.position, greatest(l.created_at, l.not_before) AS since
               FROM outbox.log l
-              WHERE l.position BETWEEN from_position AND last.position AND greatest(l.created_at, l.not_before) < cutoff
+              WHERE l.position > after AND l.position <= last.position AND greatest(l.created_at, l.not_before) < cutoff
                 AND outbox.settled_at(l.position) IS NULL
                 AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = l.position AND d.state <> 'r')
-              ORDER BY l.aggregate_type, l.aggregate_id, l.position LIMIT 20) e
-        -- An event is not due before its predecessors are.
+              ORDER BY l.aggregate_type, l.aggregate_id, l.position) e
+        -- An event is not due before each predecessor is due or gone.
         WHERE NOT current_setting('outbox.preserve_aggregate_order')::boolean OR NOT EXISTS (
-            SELECT FROM outbox.log p
+            SELECT FROM outbox.log p LEFT JOIN outbox.delivery d ON d.position = p.position
             WHERE p.agg_key = ANY ((SELECT outbox.aggregate_keys(e.aggregate_type, e.aggregate_id))::bigint[])
-              AND p.position < e.position AND p.not_before >= cutoff)
+              AND p.position > watermark AND p.position < e.position AND p.not_before >= cutoff
+              AND coalesce(d.discarded_at, outbox.settled_at(p.position), cutoff) >= cutoff
+            OFFSET 0)
         ORDER BY e.since LIMIT 1;
     END IF;
     is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
@@ -635,7 +639,7 @@ EXCEPTION WHEN lock_not_available THEN
     is_sure := true;
 END $$;
 COMMENT ON FUNCTION outbox.first_late_event IS
-'part of outbox.health(): an event that has been due for too long, among the first ones from a position on';
+'part of outbox.health(): an event that has been due for too long, among the first ones after a position';
 CREATE FUNCTION outbox.waiting_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -647,14 +651,21 @@ BEGIN
                format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
         FROM outbox.relay_waits() w WHERE w.is_crowded;
     IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
+        -- An outside relay judges nothing between its calls. Its figure may be a second old.
+        RETURN QUERY
+            SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', w.relay, w.due_from), NULL
+            FROM outbox.relay_waits() w WHERE w.due_from < clock_timestamp() - outbox.lag_limit() - interval '1 s';
+        IF FOUND THEN
+            RETURN;
+        END IF;
         RETURN QUERY
             SELECT 'backlog_late',
                    coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
-                            format('relay %s has not yet read the old events from position %s on', s.relay, s.position)),
+                            format('relay %s has not yet read the old events after position %s', s.relay, s.position)),
                    NULL
-            FROM (SELECT w.relay, w.unread_from FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+            FROM (SELECT w.relay, w.unread_from - 1 FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
                   UNION ALL
-                  SELECT NULL, coalesce(max(m.position), 0) + 1 FROM outbox.watermark m) s (relay, position),
+                  SELECT NULL, coalesce(max(m.position), 0) FROM outbox.watermark m) s (relay, position),
                  outbox.first_late_event(s.position) e
             WHERE e.position IS NOT NULL OR s.relay IS NOT NULL AND NOT e.is_sure
             ORDER BY e.since LIMIT 1;
@@ -675,7 +686,7 @@ COMMENT ON FUNCTION outbox.status() IS
 
 - `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
   It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event has been due. It is null if none is due.
+- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
 - `published` counts events since the server started.
 - `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
 CREATE OR REPLACE VIEW outbox.stat_relays AS
@@ -697,7 +708,7 @@ COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
 COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
 COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
 COMMENT ON COLUMN outbox.stat_relays.scheduled IS
-'the pending events that are not due yet, because of their not_before or that of an earlier event of their aggregate';
+'of the events that the relay has read, those whose aggregate waits for a not_before';
 CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_streams');
 COMMENT ON COLUMN outbox.stat_streams.stream IS 'the JetStream stream';
 CALL outbox.copy_comments('outbox.stat_relays', 'outbox.stat_aggregate_types');
@@ -864,14 +875,15 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats
 CREATE OR REPLACE VIEW outbox.stream_status AS
 SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight, coalesce(g.published, 0) AS published, coalesce(g.bytes, 0) AS bytes,
        coalesce(g.failed, 0) AS failed, coalesce(g.dead_letters, 0) AS dead_letters, g.last_published, s.last_error,
-       outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END) AS scheduled
+       CASE WHEN s.backlog IS NOT NULL THEN outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END)
+       END AS scheduled
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
 COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
-COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them that are not due yet';
+COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them whose aggregate waits for a not_before';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
@@ -2349,7 +2361,8 @@ BEGIN
     RETURN '<dl class="tiles">' || concat(
         outbox.html_tile('Waiting', outbox.html_number(s.backlog),
             concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
-                      CASE WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                      CASE WHEN s.oldest IS NULL AND s.backlog > scheduled THEN 'age not known'
+                           WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
                            WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
             CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
         outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),

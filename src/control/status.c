@@ -23,7 +23,7 @@
 
 #define STATUS_COLUMNS 13
 #define STREAM_COLUMNS 9
-#define WAIT_COLUMNS 5
+#define WAIT_COLUMNS 6
 
 /* A database whose relay has been due for longer than this has none. */
 #define OVERDUE_US INT64CONST(5000000)
@@ -287,9 +287,12 @@ put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStr
 {
 	OutboxPlace *place = &database->relays->places[number];
 	int64 unread_from = pg_atomic_read_u64(&place->unread_from);
+	TimestampTz due_from = pg_atomic_read_u64(&place->due_from);
+	bool is_gone = pg_atomic_read_u32(&place->pid) == 0;
 	Datum values[WAIT_COLUMNS] = {Int32GetDatum(number), 0, Int64GetDatum(pg_atomic_read_u64(&place->scheduled)),
-								  Int64GetDatum(unread_from), BoolGetDatum(pg_atomic_read_u32(&place->crowded) != 0)};
-	bool nulls[WAIT_COLUMNS] = {false, true, false, unread_from == 0 || pg_atomic_read_u32(&place->pid) == 0, false};
+								  Int64GetDatum(unread_from), BoolGetDatum(pg_atomic_read_u32(&place->crowded) != 0),
+								  TimestampTzGetDatum(due_from)};
+	bool nulls[WAIT_COLUMNS] = {false, true, false, unread_from == 0 || is_gone, false, due_from == 0 || is_gone};
 
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 	if (number >= OUTBOX_SERVER_RELAYS)

@@ -11,6 +11,7 @@
 #include "miscadmin.h"
 #include "pgstat.h"
 #include "storage/latch.h"
+#include "storage/proc.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/jsonb.h"
@@ -218,12 +219,22 @@ wait_for_events(OutboxRelay *relay, int64 until)
 	outbox_membership_renew(relay);
 }
 
+/* Until when a claim may read on although its wait is over. A cancel would throw away all that the session has read. */
+static int64
+reading_deadline(void)
+{
+	int ms = StatementTimeout > 0 ? Min(StatementTimeout / 4, LOOK_MS) : LOOK_MS;
+
+	return outbox_clock_now() + ms * INT64CONST(1000);
+}
+
 /* outbox.claim(max_events integer, wait interval) */
 Datum
 outbox_claim(PG_FUNCTION_ARGS)
 {
 	int			max = PG_GETARG_INT32(0);
 	int64		until = outbox_clock_deadline(PG_GETARG_INTERVAL_P(1), "wait");
+	int64 read_until = reading_deadline();
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxRelay *relay;
 
@@ -235,7 +246,7 @@ outbox_claim(PG_FUNCTION_ARGS)
 	relay = outbox_session_ready(true);
 	/* A verdict or a discard frees others once this transaction has committed: nothing to wait for. */
 	while (claim_once(relay, result, max) == 0 && relay->failure_count == 0 && relay->request_count == 0 &&
-		   (outbox_clock_now() < until || can_read_on(relay)))
+		   (outbox_clock_now() < until || (outbox_clock_now() < read_until && can_read_on(relay))))
 		wait_for_events(relay, until);
 	return (Datum) 0;
 }

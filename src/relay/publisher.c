@@ -239,10 +239,10 @@ next_event(OutboxRelay *relay, OutboxDestination *destination, const BrokerStatu
 
 		if (event->message.schedule != NULL && event->due <= now)
 			event->message.schedule = NULL;
-		if (pause != 0)
-			outbox_schedule_pause(destination->schedule, &event->schedule, pause);
-		else if (event->message.schedule != NULL && !status->takes_schedules)
+		if (event->message.schedule != NULL && !status->takes_schedules)
 			outbox_schedule_delay(destination->schedule, &event->schedule, event->due);
+		else if (pause != 0)
+			outbox_schedule_pause(destination->schedule, &event->schedule, pause);
 		else
 			return event;
 	}

@@ -113,6 +113,7 @@ leave(int code, Datum arg)
 	pg_atomic_write_u64(&session->self->scheduled, 0);
 	pg_atomic_write_u32(&session->self->crowded, 0);
 	pg_atomic_write_u64(&session->self->oldest_pending, 0);
+	pg_atomic_write_u64(&session->self->due_from, 0);
 	pg_atomic_write_u64(&session->self->late_since, 0);
 	outbox_store_unload(session);
 	session = NULL;

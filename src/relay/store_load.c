@@ -166,7 +166,7 @@ load_waiting_row(OutboxRelay *relay, uint64 i, int64 watermark)
 static void
 load_waiting(OutboxRelay *relay, int64 watermark)
 {
-	const char *query = "SELECT d.position, d.agg_hash, l.created_at, d.next_attempt_at, d.attempts, d.state"
+	const char *query = "SELECT d.position, d.agg_hash, greatest(l.created_at, l.not_before), d.next_attempt_at, d.attempts, d.state"
 						" FROM outbox.delivery d JOIN outbox.log l ON l.position = d.position"
 						" WHERE d.state IN ('r', 'b') ORDER BY d.position";
 	Portal portal = SPI_cursor_open_with_args(NULL, query, 0, NULL, NULL, NULL, true, 0);

@@ -34,6 +34,7 @@ init_place(OutboxPlace *place)
 	pg_atomic_init_u64(&place->read_up_to, 0);
 	pg_atomic_init_u64(&place->in_flight, 0);
 	pg_atomic_init_u64(&place->oldest_pending, 0);
+	pg_atomic_init_u64(&place->due_from, 0);
 	pg_atomic_init_u64(&place->late_since, 0);
 	outbox_meter_init_counts(&place->counts);
 	pg_atomic_init_u64(&place->open_from, 0);
@@ -90,6 +91,7 @@ outbox_relays_shmem_reset(OutboxDatabase *database)
 		pg_atomic_write_u64(&place->unread_from, 0);
 		pg_atomic_write_u64(&place->read_up_to, 0);
 		pg_atomic_write_u64(&place->oldest_pending, 0);
+		pg_atomic_write_u64(&place->due_from, 0);
 		pg_atomic_write_u64(&place->late_since, 0);
 		outbox_meter_clear_counts(&place->counts);
 	}

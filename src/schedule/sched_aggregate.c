@@ -63,10 +63,10 @@ count_deferred(Schedule *schedule, Aggregate *aggregate, int64_t position, int64
 	if (position < aggregate->deferred_from)
 	{
 		aggregate->deferred_from = position;
+		aggregate->deferred_since = since;
 		aggregate->priority = (int8_t) priority;
 		aggregate->failures = 0; /* they were another event's */
 	}
-	aggregate->deferred_since = outbox_sched_min(aggregate->deferred_since, since);
 	aggregate->is_single = false;
 }
 
@@ -151,6 +151,8 @@ start_head(Schedule *schedule, Aggregate *aggregate, int64_t now)
 {
 	SchedEvent *head = aggregate->head;
 
+	if (head->not_before != 0 && head->not_before <= now)
+		head->since = outbox_sched_max(head->since, head->not_before);
 	if (head->blocks || head->not_before > now)
 	{
 		SchedEvent waiting = *head;
@@ -160,8 +162,6 @@ start_head(Schedule *schedule, Aggregate *aggregate, int64_t now)
 										  waiting.not_before, waiting.failures, CAUSE_EVENT);
 		return;
 	}
-	if (head->not_before != 0)
-		head->since = outbox_sched_max(head->since, head->not_before);
 	outbox_sched_aggregate_get_ready(schedule, aggregate);
 	outbox_sched_refill_check(schedule, aggregate);
 }

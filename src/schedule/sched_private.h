@@ -57,7 +57,7 @@ typedef struct Aggregate
 	SchedEvent *tail;
 	int64_t		deferred;		/* how many are to be read again */
 	int64_t		deferred_from;	/* the lowest of them; INT64_MAX: none */
-	int64_t deferred_since; /* of the oldest of them; INT64_MAX: none */
+	int64_t deferred_since; /* of that one, since the others are not due before it; INT64_MAX: none */
 	int64_t heap_key;
 	int32_t		failures;		/* of the event at deferred_from, while it isn't held */
 	uint16_t held;
@@ -179,7 +179,9 @@ extern void outbox_sched_aggregate_go_on(Schedule *schedule, Aggregate *aggregat
 extern void outbox_sched_aggregate_start_wait(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t until,
 											  int32_t failures, int cause);
 
-/* sched_refill.c */
+/* sched_room.c */
+extern int outbox_sched_queue_length(const Schedule *schedule);
+extern Aggregate *outbox_sched_pop_low(Schedule *schedule);
 extern void outbox_sched_refill_check(Schedule *schedule, Aggregate *aggregate);
 
 /* sched_wait.c */

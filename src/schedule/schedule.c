@@ -21,7 +21,7 @@
  *
  * The parts: sched_aggregate.c moves a record between the states,
  * sched_refill.c reads again what was deferred, sched_wait.c ends waits,
- * sched_table.c finds records, sched_heap.c orders them.
+ * sched_room.c shares the room, sched_table.c finds records, sched_heap.c orders them.
  */
 #include "schedule/sched_private.h"
 

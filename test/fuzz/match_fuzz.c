@@ -22,7 +22,7 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
 	if (reference_publishable(subject))
 		property(matches == reference_matches(pattern, subject));
-	property(outbox_pause_holds(&list, "type", subject) == matches);
+	property((outbox_pause_holds(&list, "type", subject) != 0) == matches);
 	property(outbox_pause_holds(&list, "other", subject));
 	free(pattern);
 	free(subject);

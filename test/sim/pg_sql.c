@@ -126,7 +126,7 @@ select_waiting(const Datum *values)
 		out = sim_sql_add_result();
 		out->values[0] = Int64GetDatum(delivery->position);
 		out->values[1] = Int64GetDatum((int64) delivery->hash);
-		out->values[2] = TimestampTzGetDatum(sim_log_find(delivery->position)->created);
+		out->values[2] = TimestampTzGetDatum(Max(sim_log_find(delivery->position)->created, sim_log_find(delivery->position)->not_before));
 		out->values[3] = TimestampTzGetDatum(version->next_at);
 		out->nulls[3] = version->next_at == SIM_NEVER;
 		out->values[4] = Int32GetDatum(version->attempts);
@@ -321,7 +321,7 @@ const SqlStatement sim_sql_statements[] = {
 	{"SELECT bucket, lo, hi, bits FROM outbox.ledger", UINT64CONST(0x1B43A59AB382E6F8), select_ledger, false},
 	{"SELECT position FROM outbox.delivery WHERE position > $1", UINT64CONST(0xF67972FB958C00C4), select_terminal, false},
 	{"SELECT DISTINCT agg_hash FROM outbox.delivery", UINT64CONST(0xCA8F5E47A420197D), select_parked, false},
-	{"SELECT d.position, d.agg_hash, l.created_at", UINT64CONST(0x8361CB774CF89848), select_waiting, false},
+	{"SELECT d.position, d.agg_hash, greatest(", UINT64CONST(0x396137475FB83C61), select_waiting, false},
 	{"SELECT aggregate_type, subject FROM outbox.pauses", UINT64CONST(0x24DC172B52539931), select_pauses, false},
 	{"SELECT seqcache FROM", UINT64CONST(0xE42C101B5C796DD2), select_cache, false},
 	{"SELECT CASE WHEN is_called", UINT64CONST(0x35450E2C41575E20), select_last_position, false},

@@ -121,9 +121,10 @@ model_count_deferred(ModelAggregate *aggregate, int64_t position, int64_t since)
 {
 	aggregate->deferred++;
 	if (position < aggregate->deferred_from)
+	{
 		aggregate->deferred_from = position;
-	if (since < aggregate->deferred_since)
 		aggregate->deferred_since = since;
+	}
 }
 
 static int

@@ -68,6 +68,7 @@ test_retries_take_turns(void)
 	Schedule *schedule = outbox_schedule_create(&limits);
 	ScheduleRefill refill;
 	int read = 0;
+	int64_t turns[4];
 
 	for (int position = 1; position <= 10; position++)
 		outbox_schedule_wait(schedule, (uint64_t) position, position, 0, position, 1);
@@ -76,7 +77,9 @@ test_retries_take_turns(void)
 	for (; next_refill(schedule, 100, &refill); read++)
 		refill_range(schedule, &refill, refill.from_position, refill.from_position, true, 100);
 	ok(read == 2 && outbox_schedule_next_timer(schedule) == INT64_MAX, "retries are read up to one window");
-	ok(take_done(schedule, 100) == 1 && take_done(schedule, 100) == 11 && take_done(schedule, 100) == 2 && take_done(schedule, 100) == 12,
+	for (int i = 0; i < 4; i++)
+		turns[i] = take_done(schedule, 100);
+	ok(turns[0] == 1 && turns[1] == 11 && turns[2] == 2 && turns[3] == 12,
 	   "they get every other turn");
 	ok(outbox_schedule_next_timer(schedule) == 3, "then the next ones are due");
 	outbox_schedule_destroy(schedule);

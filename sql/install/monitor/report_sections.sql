@@ -136,7 +136,8 @@ BEGIN
     RETURN '<dl class="tiles">' || concat(
         outbox.html_tile('Waiting', outbox.html_number(s.backlog),
             concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
-                      CASE WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                      CASE WHEN s.oldest IS NULL AND s.backlog > scheduled THEN 'age not known'
+                           WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
                            WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
             CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
         outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),

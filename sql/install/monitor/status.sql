@@ -11,7 +11,7 @@ COMMENT ON FUNCTION outbox.status() IS
 
 - `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
   It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event has been due. It is null if none is due.
+- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
 - `published` counts events since the server started.
 - `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
 
@@ -75,7 +75,7 @@ COMMENT ON COLUMN outbox.stat_relays.connects IS 'connections opened to NATS';
 COMMENT ON COLUMN outbox.stat_relays.last_published IS 'when the last event was published';
 COMMENT ON COLUMN outbox.stat_relays.stats_reset IS 'when counting began';
 COMMENT ON COLUMN outbox.stat_relays.scheduled IS
-'the pending events that are not due yet, because of their not_before or that of an earlier event of their aggregate';
+'of the events that the relay has read, those whose aggregate waits for a not_before';
 
 CREATE VIEW outbox.stat_streams AS
 SELECT g.name AS stream, g.published, g.bytes, g.failed, g.dead_letters, g.last_published,

@@ -40,7 +40,8 @@ COMMENT ON FUNCTION outbox.stream_states() IS 'what outbox.stream_status shows, 
 CREATE VIEW outbox.stream_status AS
 SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight, coalesce(g.published, 0) AS published, coalesce(g.bytes, 0) AS bytes,
        coalesce(g.failed, 0) AS failed, coalesce(g.dead_letters, 0) AS dead_letters, g.last_published, s.last_error,
-       outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END) AS scheduled
+       CASE WHEN s.backlog IS NOT NULL THEN outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END)
+       END AS scheduled
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
 COMMENT ON VIEW outbox.stream_status IS
 'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
@@ -51,7 +52,7 @@ COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refus
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
 COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
-COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them that are not due yet';
+COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them whose aggregate waits for a not_before';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 

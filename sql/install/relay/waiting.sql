@@ -1,7 +1,8 @@
 -- -------------------------------------------------- scheduled and late events
 
 CREATE FUNCTION outbox.relay_waits(
-    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean)
+    OUT relay integer, OUT stream text, OUT scheduled bigint, OUT unread_from bigint, OUT is_crowded boolean,
+    OUT due_from timestamptz)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_relay_waits';
 COMMENT ON FUNCTION outbox.relay_waits() IS
 'a row for each relay of this database with what waits and where it reads, and one for each of its streams';
@@ -20,32 +21,35 @@ COMMENT ON FUNCTION outbox.scheduled_events IS
 
 -- It reads the log itself, so it does not depend on a relay that is stuck. It gives up on a range that is just being
 -- removed. If the rows that it reads are all old and none of them is late, is_sure is false.
-CREATE FUNCTION outbox.first_late_event(from_position bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+CREATE FUNCTION outbox.first_late_event(after bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
     most CONSTANT integer := 2000;
     cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
+    watermark bigint := (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m);
     last record;
 BEGIN
     SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last
     FROM (SELECT x.position, x.created_at FROM outbox.log x
-          WHERE x.position >= from_position ORDER BY x.position LIMIT most) l;
+          WHERE x.position > after ORDER BY x.position LIMIT most) l;
     IF last.old > 0 THEN
         SELECT e.position, e.since INTO first_late_event."position", first_late_event.since
         FROM (SELECT DISTINCT ON (l.aggregate_type, l.aggregate_id)
                      l.aggregate_type, l.aggregate_id, l.position, greatest(l.created_at, l.not_before) AS since
               FROM outbox.log l
-              WHERE l.position BETWEEN from_position AND last.position AND greatest(l.created_at, l.not_before) < cutoff
+              WHERE l.position > after AND l.position <= last.position AND greatest(l.created_at, l.not_before) < cutoff
                 AND outbox.settled_at(l.position) IS NULL
                 AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = l.position AND d.state <> 'r')
-              ORDER BY l.aggregate_type, l.aggregate_id, l.position LIMIT 20) e
-        -- An event is not due before its predecessors are.
+              ORDER BY l.aggregate_type, l.aggregate_id, l.position) e
+        -- An event is not due before each predecessor is due or gone.
         WHERE NOT current_setting('outbox.preserve_aggregate_order')::boolean OR NOT EXISTS (
-            SELECT FROM outbox.log p
+            SELECT FROM outbox.log p LEFT JOIN outbox.delivery d ON d.position = p.position
             WHERE p.agg_key = ANY ((SELECT outbox.aggregate_keys(e.aggregate_type, e.aggregate_id))::bigint[])
-              AND p.position < e.position AND p.not_before >= cutoff)
+              AND p.position > watermark AND p.position < e.position AND p.not_before >= cutoff
+              AND coalesce(d.discarded_at, outbox.settled_at(p.position), cutoff) >= cutoff
+            OFFSET 0)
         ORDER BY e.since LIMIT 1;
     END IF;
     is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
@@ -53,7 +57,7 @@ EXCEPTION WHEN lock_not_available THEN
     is_sure := true;
 END $$;
 COMMENT ON FUNCTION outbox.first_late_event IS
-'part of outbox.health(): an event that has been due for too long, among the first ones from a position on';
+'part of outbox.health(): an event that has been due for too long, among the first ones after a position';
 
 -- Relays know the age of what they have read. The log is searched where that ends, and where they began.
 CREATE FUNCTION outbox.waiting_findings(OUT reason text, OUT detail text, OUT remedy text)
@@ -67,14 +71,21 @@ BEGIN
                format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
         FROM outbox.relay_waits() w WHERE w.is_crowded;
     IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
+        -- An outside relay judges nothing between its calls. Its figure may be a second old.
+        RETURN QUERY
+            SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', w.relay, w.due_from), NULL
+            FROM outbox.relay_waits() w WHERE w.due_from < clock_timestamp() - outbox.lag_limit() - interval '1 s';
+        IF FOUND THEN
+            RETURN;
+        END IF;
         RETURN QUERY
             SELECT 'backlog_late',
                    coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
-                            format('relay %s has not yet read the old events from position %s on', s.relay, s.position)),
+                            format('relay %s has not yet read the old events after position %s', s.relay, s.position)),
                    NULL
-            FROM (SELECT w.relay, w.unread_from FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+            FROM (SELECT w.relay, w.unread_from - 1 FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
                   UNION ALL
-                  SELECT NULL, coalesce(max(m.position), 0) + 1 FROM outbox.watermark m) s (relay, position),
+                  SELECT NULL, coalesce(max(m.position), 0) FROM outbox.watermark m) s (relay, position),
                  outbox.first_late_event(s.position) e
             WHERE e.position IS NOT NULL OR s.relay IS NOT NULL AND NOT e.is_sure
             ORDER BY e.since LIMIT 1;

@@ -140,7 +140,7 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 					"%s%s" TOP_PLAIN "/s",
 			names[i], i == 2 && rate > 0 ? TOP_WARN : TOP_BOLD, number);
 	}
-	if (backlog > scheduled)
+	if (backlog > scheduled && top_double(now, TOP_SUMMARY, 0, 4) > 0)
 	{
 		top_age(top_double(now, TOP_SUMMARY, 0, 4), number, sizeof(number));
 		put(&parts, "oldest " TOP_BOLD "%s", number);

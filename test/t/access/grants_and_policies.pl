@@ -169,6 +169,7 @@ my @calls = (
 	q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle')}, q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle', subject => 'a.>', batch_size => 7)},
 	q{SELECT outbox.subscribe_partitions('PARTS', 'trap', 'trap.handle', 2, subject => 'parts.{partition}.>')}, q{SELECT outbox.unsubscribe('PARTS', 'trap')},
 	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', poison_policy => 'park', inbox => 'other')}, q{SELECT outbox.library_fits()},
+	q{SELECT outbox.scheduled_events(NULL, NULL)},
 	q{SELECT * FROM outbox.handled_by('00000000-0000-0000-0000-000000000001')},
 	q{SELECT outbox.pause_subscription('OUTBOX', 'trap')}, q{SELECT outbox.resume_subscription('OUTBOX', 'trap')},
 	q{SELECT outbox.retry_parked('OUTBOX', 'trap')}, q{SELECT outbox.discard_parked('OUTBOX', 'trap', 1)}, q{SELECT outbox.forget_missed('OUTBOX', 'trap')},

@@ -63,6 +63,7 @@ enqueue(1);
 reason('critical', 'not_connected', 'not connected since \d');
 ok(activity(q{query ~ 'connects to NATS: .'}), 'so does pg_stat_activity');
 reason('warning', 'backlog_late', 'has been waiting since \d');
+$node->wait_for_log(qr/WARNING:  outbox events wait for longer/, $log);
 # a scheduled event isn't late
 enqueue(2, not_before => 'infinity');
 $nats->restart;

@@ -141,8 +141,9 @@ SKIP:
 	is_deeply([ map { [ $_->{headers}{'ce-id'}, $_->{headers}{'Nats-Schedule'} ] } messages_under('replay.wide.order.late', 'REPLAY') ],
 		[ [ $late, undef ] ], 'at once, under its own subject');
 	my $far = enqueue_for('far', 300 * 366 * 86400);
-	ok(wait_for_query($node, $db, q{SELECT sum(scheduled) = 1 FROM outbox.stat_relays}) && publish_state($far) eq 'pending',
-		'a time beyond what the server can count waits here');
+	my $near = enqueue_for('near', 3600);
+	ok(wait_until(30, sub { publish_state($near) eq 'published' }), 'a later event has gone to the stream');
+	is(publish_state($far), 'pending', 'a time beyond what the server can count waits here');
 	$node->append_conf('postgresql.conf', 'outbox.workers = 0');
 	$node->restart;
 	my $outside = enqueue_for('outside', 3600);

@@ -1,0 +1,102 @@
+# health() reports a late event wherever it is, although an outside relay keeps its lease. An event's age counts from
+# when it is due, also for a relay that has just started.
+
+use strict;
+use warnings;
+
+use OutboxHealth;
+use OutboxLife;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $db = 'postgres';
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
+outbox.workers = 0
+outbox.lease_ttl = 10min
+outbox.lag_warning = 1s
+outbox.allow_reset = on
+outbox.stream_config = '{"max_msg_size": 2000}'
+log_statement = none
+jit = off
+CONF
+use_node($node, $db);
+create_health_waits($node, $db);
+my $session = $node->background_psql($db);
+
+sub enqueue_many
+{
+	my ($type, $count, $delay) = @_;
+	my $time = defined $delay ? "now() + interval '$delay'" : 'NULL';
+
+	return sql("SELECT count(outbox.enqueue('$type', i::text, 'e', '{}', not_before => $time)) FROM generate_series(1, $count) i");
+}
+
+sub claim { return $session->query_safe(q{SELECT count(*) FROM outbox.claim(100, '0')}) }
+
+# The session settles all that is due.
+sub catch_up
+{
+	my $settle = q{SELECT outbox.settle(array(SELECT position FROM outbox.claim(100, '0') UNION SELECT position FROM outbox.events WHERE aggregate_type = 'order'))};
+
+	return ok(wait_until(60, sub { $session->query_safe($settle); reasons() eq 'ok' }), 'all is well again');
+}
+
+sub is_late { return reason('warning', 'backlog_late', 'has been waiting') }
+
+claim();
+my $cancelled = sql(q{SELECT outbox.enqueue('order', '1', 'e', '{}', not_before => 'infinity')});
+claim();
+sql("SELECT outbox.discard('cancelled', '$cancelled')");
+claim() for 1 .. 2;
+enqueue_many('order', 1);
+note 'unread, after a discarded event of its aggregate';
+is_late();
+catch_up();
+
+enqueue_many('reminder', 30, '1 month');
+enqueue_many('reminder', 30);
+enqueue_many('order', 1);
+note 'unread, after many events that wait for their predecessors';
+is_late();
+catch_up();
+
+enqueue_many('reminder', 2500, '1 month');
+enqueue_many('order', 1);
+ok(wait_until(60, sub { claim() == 1 }), 'an order is claimed behind thousands of scheduled events');
+note 'claimed and never settled';
+is_late();
+catch_up();
+
+enqueue_many('order', 1, '1 s');
+claim();
+note 'read before it was due, and never claimed';
+is_late();
+catch_up();
+
+# --- a claim that cannot read all within its statement_timeout
+enqueue_many('later', 100_000, '1 month');
+enqueue_many('order', 1);
+$session->quit;
+my ($claimed, $ignored);
+$node->psql($db, "SET statement_timeout = '100ms';\n" . "SELECT aggregate_type FROM outbox.claim(10, '0');\n" x 1000,
+	stdout => \$claimed, stderr => \$ignored, on_error_stop => 0);
+like($claimed, qr/^order$/m, 'short claims get to an order behind many scheduled events');
+
+# --- ages after a restart
+sql('SELECT outbox.reset()');
+alter_system($node, 'outbox.workers = 1', q{outbox.poison_policy = 'block'});
+sql(q{SELECT outbox.pause('held')});
+my $due = sql(q{SELECT now() + interval '3 s'});
+sql(qq{SELECT outbox.enqueue('held', '1', 'e', '{}', not_before => '$due'), outbox.enqueue('held', '1', 'behind', '{}'),
+	outbox.enqueue('large', '1', 'e', to_jsonb(repeat('x', 3000)), not_before => '$due')});
+ok(wait_for_query($node, $db, 'SELECT count(*) = 1 FROM outbox.dead_letters'), 'a scheduled event has become a dead letter');
+$node->restart;
+ok(wait_for_query($node, $db, q{SELECT backlog = 3 AND oldest_pending_age > '1.5 s' AND state = 'active' FROM outbox.status()}),
+	'a new relay has read them');
+is(sql("SELECT oldest_pending_age < clock_timestamp() - '$due' + interval '1 s' FROM outbox.status()"),
+	't', 'their age counts from not_before');
+
+check_no_crash($node);
+done_testing();
