@@ -22,7 +22,8 @@ jit = off
 CONF
 use_node($node, $db);
 
-# The event type names the class. "behind" is urgent, but follows the last newsletter of its aggregate.
+# The event type names the class. "behind" is urgent, but follows the last newsletter of its aggregate,
+# with a discarded event between them.
 sub fill
 {
 	my ($type) = @_;
@@ -31,6 +32,8 @@ sub fill
 SELECT outbox.pause();
 SELECT count(outbox.enqueue('$type', i::text, 'newsletter', '{}', priority => -50)) FROM generate_series(1, $BACKLOG) i;
 SELECT count(outbox.enqueue('$type', 'o' || i, 'order', '{}')) FROM generate_series(1, $BACKLOG / 2) i;
+SELECT outbox.enqueue('$type', '$BACKLOG', 'cancelled', '{}', priority => -50) AS id \\gset
+SELECT outbox.discard('cancelled', :'id');
 SELECT outbox.enqueue('$type', '$BACKLOG', 'behind', '{}', priority => 100);
 SELECT outbox.enqueue('$type', 'r', 'reset', '{}', priority => 50);
 SQL
@@ -71,6 +74,18 @@ sub through_claims
 		SELECT string_agg(event_type, ' '), outbox.settle(array_agg(position)) FROM c HAVING count(*) > 0;";
 	return check_places($type, $ordered, grep { /\D/ } split(/[\s|]+/, sql($claim x (2 * $BACKLOG / $WINDOW))));
 }
+
+# Here only the urgent event itself shows that the log is not in the order of priority.
+sql(<<"SQL");
+SELECT outbox.pause();
+SELECT count(outbox.enqueue('plain', i::text, 'order', '{}')) FROM generate_series(1, $BACKLOG) i;
+SELECT outbox.enqueue('plain', 'r', 'reset', '{}', priority => 100);
+SQL
+$node->restart;
+sql('SELECT outbox.resume()');
+wait_drained($node, $db) or die 'not published';
+ok(scalar(grep { $_->{headers}{'ce-type'} eq 'reset' } ($nats->dump('OUTBOX', 'outbox.plain.>'))[ 0 .. 2 * $WINDOW ]),
+	'after a restart, an urgent event overtakes a backlog without priorities');
 
 foreach my $order (qw(on off))
 {
