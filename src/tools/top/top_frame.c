@@ -140,10 +140,12 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 					"%s%s" TOP_PLAIN "/s",
 			names[i], i == 2 && rate > 0 ? TOP_WARN : TOP_BOLD, number);
 	}
-	if (backlog > scheduled && top_double(now, TOP_SUMMARY, 0, 4) > 0)
+	if (backlog > scheduled)
 	{
-		top_age(top_double(now, TOP_SUMMARY, 0, 4), number, sizeof(number));
-		put(&parts, "oldest " TOP_BOLD "%s", number);
+		double age = top_double(now, TOP_SUMMARY, 0, 4);
+
+		top_age(age, number, sizeof(number));
+		put(&parts, "oldest " TOP_BOLD "%s", age > 0 ? number : "-");
 	}
 	top_number(top_double(now, TOP_SUMMARY, 0, 5), number, sizeof(number));
 	put(&parts, "in flight " TOP_BOLD "%s", number);
