@@ -603,7 +603,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.scheduled_events IS
 'the number of pending events that wait for a not_before; a null argument means all relays or all streams';
-CREATE FUNCTION outbox.first_late_event(after bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+CREATE FUNCTION outbox.first_late_event(after bigint, tries integer DEFAULT 20, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 #variable_conflict use_column
@@ -636,7 +636,10 @@ BEGIN
     END IF;
     is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
 EXCEPTION WHEN lock_not_available THEN
-    is_sure := true;
+    IF tries = 1 THEN
+        RAISE;
+    END IF;
+    SELECT * INTO first_late_event."position", first_late_event.since, is_sure FROM outbox.first_late_event(after, tries - 1);
 END $$;
 COMMENT ON FUNCTION outbox.first_late_event IS
 'part of outbox.health(): an event that has been due for too long, among the first ones after a position';

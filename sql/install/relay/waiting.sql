@@ -19,9 +19,9 @@ END $$;
 COMMENT ON FUNCTION outbox.scheduled_events IS
 'the number of pending events that wait for a not_before; a null argument means all relays or all streams';
 
--- It reads the log itself, so it does not depend on a relay that is stuck. It gives up on a range that is just being
--- removed. If the rows that it reads are all old and none of them is late, is_sure is false.
-CREATE FUNCTION outbox.first_late_event(after bigint, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
+-- It reads the log itself, so it does not depend on a relay that is stuck. If the rows that it reads are all old and none
+-- of them is late, is_sure is false. It waits for locks in short tries, so that it takes no part in a deadlock.
+CREATE FUNCTION outbox.first_late_event(after bigint, tries integer DEFAULT 20, OUT "position" bigint, OUT since timestamptz, OUT is_sure boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms'
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 #variable_conflict use_column
@@ -54,7 +54,10 @@ BEGIN
     END IF;
     is_sure := last.old < most OR first_late_event."position" IS NOT NULL;
 EXCEPTION WHEN lock_not_available THEN
-    is_sure := true;
+    IF tries = 1 THEN
+        RAISE;
+    END IF;
+    SELECT * INTO first_late_event."position", first_late_event.since, is_sure FROM outbox.first_late_event(after, tries - 1);
 END $$;
 COMMENT ON FUNCTION outbox.first_late_event IS
 'part of outbox.health(): an event that has been due for too long, among the first ones after a position';

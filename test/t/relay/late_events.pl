@@ -53,6 +53,11 @@ claim() for 1 .. 2;
 enqueue_many('order', 1);
 note 'unread, after a discarded event of its aggregate';
 is_late();
+my $locker = $node->background_psql($db);
+$locker->query_safe('BEGIN; LOCK TABLE outbox.log');
+is(reasons(), 'critical tables_locked', 'a log that cannot be searched is not ok');
+$locker->query_safe('COMMIT');
+$locker->quit;
 catch_up();
 
 enqueue_many('reminder', 30, '1 month');
