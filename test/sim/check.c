@@ -76,6 +76,13 @@ is_acked_here(const Row *row)
 	return (row->acked_by >> sim_self->incarnation % 64 & 1) != 0;
 }
 
+/* A revoked relay may record its ack after the new owner has loaded the ledger, or has made it a dead letter. */
+static bool
+is_known_as_published(const Row *row)
+{
+	return is_recorded(row) && !ever_was(row, "fpx") && (is_acked_here(row) || row->settled->csn <= sim_self->loaded_csn);
+}
+
 /* Successors may be sent: the relay itself has its ack, or it is recorded, or lets others by. */
 static bool
 lets_by(const Row *row)
@@ -194,14 +201,16 @@ is_asked_for(uint64_t hash)
 }
 
 void
-sim_check_parked(Row *row)
+sim_check_parked(Row *row, bool may_be_delivered)
 {
 	Row		  **rows;
 	int			count;
 
 	(void) sim_log_search_aggregate(row->hash, 0, &rows, &count);
-	if (is_recorded(row))
+	if (is_known_as_published(row))
 		sim_fail("position %lld is parked although it is published", (long long) row->position);
+	if (row->stored > 0 && !may_be_delivered)
+		sim_fail("position %lld is in the stream, but is parked without may_be_delivered", (long long) row->position);
 	for (int i = 0; i < count; i++)
 	{
 		/* Or its failure was redriven, and the relay hasn't heard of it yet. */
@@ -258,8 +267,7 @@ sim_check_sent(int64_t position, int64_t first, bool scheduled, int64_t in_fligh
 		sim_fail("position %lld is sent before its time", (long long) position);
 	if (in_flight > 0 && in_flight_bytes >= (int64_t) plan.relay_memory * 1024 / 4)
 		sim_fail("position %lld is sent with %lld bytes in flight", (long long) position, (long long) in_flight_bytes);
-	if (is_recorded(row) && !ever_was(row, "fpx") &&
-		(is_acked_here(row) || row->settled->csn <= sim_self->loaded_csn))
+	if (is_known_as_published(row))
 		sim_fail("position %lld is sent again, although it is recorded as published", (long long) position);
 	(void) sim_log_search_aggregate(row->hash, 0, &rows, &count);
 	for (int i = 0; plan.preserve_order && i < count && rows[i] != row; i++)

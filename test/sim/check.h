@@ -19,7 +19,7 @@ extern void sim_check_start(void);
 extern void sim_check_commit(Xact *xact);	/* it becomes visible now */
 extern void sim_check_ledger(const Thing *row);
 extern void sim_check_failure(Row *row, char state, bool counted, int max_attempts);	/* a relay records it */
-extern void sim_check_parked(Row *row);
+extern void sim_check_parked(Row *row, bool may_be_delivered);
 extern void sim_check_discarded(int64_t position);
 extern void sim_check_watermark(int64_t watermark, const Xact *own);
 extern void sim_check_owner(uint64_t hash, Xact *xact);	/* a record for this aggregate that only its owner may make */

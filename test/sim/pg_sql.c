@@ -225,6 +225,7 @@ insert_parked(const Datum *values)
 {
 	int			count;
 	const Datum *positions = sim_sql_elements(values[0], &count);
+	const Datum *doubted = sim_sql_elements(values[2], &count);
 
 	for (int i = 0; i < count; i++)
 	{
@@ -234,7 +235,7 @@ insert_parked(const Datum *values)
 		version = sim_sql_lock_delivery(delivery);
 		if (version != NULL && version->state != DELIVERY_RETRY)
 			continue;
-		sim_check_parked(sim_log_find(delivery->position));
+		sim_check_parked(sim_log_find(delivery->position), DatumGetBool(doubted[i]));
 		sim_sql_write_delivery(delivery, DELIVERY_PARKED, version == NULL ? 0 : version->attempts, SIM_NEVER);
 		sim_check_owner(delivery->hash, sim_pg_xact());
 		sim_trace("parks position %lld", delivery->position);
