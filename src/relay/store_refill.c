@@ -158,7 +158,7 @@ go_on(Refill *refill)
 static void
 skip(Refill *refill, int64 position, bool known)
 {
-	outbox_schedule_refill_skip(refill->destination->schedule, position, outbox_reader_since(refill->reader, refill->log.at), known);
+	outbox_schedule_refill_skip(refill->destination->schedule, position, known);
 	refill->passed++;
 }
 
@@ -290,6 +290,7 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 	OutboxRelay *relay = reader->relay;
 	Refill		refill = {.reader = reader, .destination = destination, .wish = wish};
 	bool		more;
+	int64 since;
 	int priority;
 
 	refill.parked = outbox_store_is_parked(relay, wish->aggregate);
@@ -301,7 +302,7 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 	if (outbox_ring_reaching(relay->database, relay->children_missing, wish->from_position) != 0 ||
 		(refill.parked && refill.parked_from == PG_INT64_MAX))
 	{
-		outbox_schedule_refill_end(destination->schedule, false, 0, reader->now);
+		outbox_schedule_refill_end(destination->schedule, false, 0, 0, reader->now);
 		reader->budget = 0;
 		return;
 	}
@@ -313,17 +314,18 @@ refill_one(OutboxReader *reader, OutboxDestination *destination, const ScheduleR
 		more = refill.log.at != NULL && outbox_tracker_is_seen(relay->tracker, outbox_log_merge_position(&refill.log));
 		if (!more || refill.added == wish->max_events)
 			break;
-		if (refill.passed > 0 && (reader->budget <= 0 || !outbox_schedule_has_room(destination->schedule)))
+		if ((refill.passed > 0 && reader->budget <= 0) || (refill.added > 0 && !outbox_schedule_has_spare_room(destination->schedule)))
 			break;
 		outbox_membership_tick(relay);
 		take_row(&refill);
 		reader->budget--;
 	}
+	since = more ? outbox_reader_since(reader, refill.log.at) : 0;
 	priority = more ? outbox_log_scan_priority(refill.log.at) : 0;
 	outbox_log_merge_close(&refill.log);
 	delivery_close(&refill.deliveries);
 	write_parked(&refill);
-	outbox_schedule_refill_end(destination->schedule, !more, priority, reader->now);
+	outbox_schedule_refill_end(destination->schedule, !more, since, priority, reader->now);
 }
 
 static void

@@ -128,7 +128,6 @@ struct Schedule
 	int64_t		refill_found;	/* deferred events that were added, or skipped */
 	bool		refill_moved;	/* at least one was added or skipped */
 	int64_t		refill_position; /* of the last one */
-	int64_t refill_since;
 	bool		refill_cut;		/* one was given that the queue had no place for */
 	bool refill_retries; /* the aggregate has waited for a retry */
 };

@@ -25,12 +25,18 @@ next_head(const Schedule *schedule, int64_t front, int64_t unread)
 	return best->heap_key < front || schedule->heaps[AGGREGATE_READY].count < (int64_t) OUTBOX_READ_AHEAD * schedule->limits.window ? best : NULL;
 }
 
+static bool
+may_top_up(const Schedule *schedule, int64_t front, int64_t unread)
+{
+	return schedule->low_count > 0 && unread >= front && outbox_schedule_has_spare_room(schedule);
+}
+
 bool
 outbox_schedule_refill_is_due(const Schedule *schedule, int64_t unread)
 {
 	int64_t front = outbox_schedule_front(schedule);
 
-	return outbox_schedule_has_room(schedule) && (next_head(schedule, front, unread) != NULL || (schedule->low_count > 0 && unread >= front));
+	return outbox_schedule_has_room(schedule) && (next_head(schedule, front, unread) != NULL || may_top_up(schedule, front, unread));
 }
 
 bool
@@ -40,12 +46,12 @@ outbox_schedule_next_refill(Schedule *schedule, int64_t front, int64_t unread, S
 
 	/* The caller failed in the middle of the last one. */
 	if (schedule->refilling != NULL)
-		outbox_schedule_refill_end(schedule, false, 0, schedule->now);
+		outbox_schedule_refill_end(schedule, false, 0, 0, schedule->now);
 
 	if (!outbox_schedule_has_room(schedule))
 		return false;
 	aggregate = next_head(schedule, front, unread);
-	if (aggregate == NULL && unread >= front)
+	if (aggregate == NULL && may_top_up(schedule, front, unread))
 		aggregate = outbox_sched_pop_low(schedule);
 	if (aggregate == NULL)
 		return false;
@@ -66,12 +72,11 @@ outbox_schedule_next_refill(Schedule *schedule, int64_t front, int64_t unread, S
 
 /* The refill has got to this event. */
 static void
-come_by(Schedule *schedule, int64_t position, int64_t since, bool counted)
+come_by(Schedule *schedule, int64_t position, bool counted)
 {
 	schedule->refill_found += counted;
 	schedule->refill_moved = true;
 	schedule->refill_position = position;
-	schedule->refill_since = since;
 }
 
 ScheduleAdd
@@ -89,23 +94,27 @@ outbox_schedule_refill_add(Schedule *schedule, SchedEvent *event)
 		free(event);
 		return SCHEDULE_DEFERRED;
 	}
-	/* What is behind a scheduled event has been due only as long as that one. */
-	event->since = outbox_sched_max(event->since, aggregate->deferred_since);
+	/*
+	 * What is behind a scheduled event has been due only as long as that one. A forgotten head keeps its rank
+	 * although the clock was set back, or it could be forgotten again without end.
+	 */
+	if (event->since < aggregate->deferred_since || event->position == aggregate->deferred_from)
+		event->since = aggregate->deferred_since;
 	outbox_sched_aggregate_append(schedule, aggregate, event);
-	come_by(schedule, event->position, event->since, true);
+	come_by(schedule, event->position, true);
 	return SCHEDULE_QUEUED;
 }
 
 void
-outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t since, bool known)
+outbox_schedule_refill_skip(Schedule *schedule, int64_t position, bool known)
 {
 	if (!schedule->refill_cut)
-		come_by(schedule, position, since, known);
+		come_by(schedule, position, known);
 }
 
 /* Corrects what is known of the deferred events after a refill came by some of them. */
 static void
-settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted, int priority)
+settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted, int64_t since, int priority)
 {
 	int64_t		found = schedule->refill_found;
 
@@ -121,7 +130,7 @@ settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted, int pr
 		if (found >= aggregate->deferred)
 			found = aggregate->deferred - 1;
 		aggregate->deferred_from = schedule->refill_position + 1;
-		aggregate->deferred_since = outbox_sched_max(aggregate->deferred_since, schedule->refill_since);
+		aggregate->deferred_since = outbox_sched_max(aggregate->deferred_since, since);
 		aggregate->priority = (int8_t) priority;
 	}
 	aggregate->deferred -= found;
@@ -131,7 +140,7 @@ settle_deferred(Schedule *schedule, Aggregate *aggregate, bool exhausted, int pr
 }
 
 void
-outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int priority, int64_t now)
+outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int64_t since, int priority, int64_t now)
 {
 	Aggregate  *aggregate = schedule->refilling;
 	SchedEvent *head = aggregate->head;
@@ -154,7 +163,7 @@ outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int priority, int
 		schedule->retried += head->retried;
 		schedule->retried_bytes += head->retried ? head->bytes : 0;
 	}
-	settle_deferred(schedule, aggregate, exhausted && !schedule->refill_cut, priority);
+	settle_deferred(schedule, aggregate, exhausted && !schedule->refill_cut, since, priority);
 	if (aggregate->state == AGGREGATE_LOOSE)
 		outbox_sched_aggregate_go_on(schedule, aggregate, now);
 	else

@@ -71,3 +71,9 @@ outbox_schedule_has_room(const Schedule *schedule)
 {
 	return schedule->held == 0 || outbox_sched_all_bytes(schedule) < schedule->limits.max_bytes;
 }
+
+bool
+outbox_schedule_has_spare_room(const Schedule *schedule)
+{
+	return outbox_sched_all_bytes(schedule) < schedule->limits.max_bytes / 2;
+}

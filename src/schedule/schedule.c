@@ -154,18 +154,17 @@ outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t positio
 
 /* ---------- events go out ---------- */
 
-/*
- * The best ready head, unless a better one is still to be read. If there is no room for that, half a window may
- * go anyway, to make some.
- */
+/* The best ready head, unless a better one is still to be read. Then worse ones are forgotten until there is room for it. */
 static Aggregate *
-best_ready(const Schedule *schedule, int64_t unread)
+best_ready(Schedule *schedule, int64_t unread)
 {
-	Aggregate *best = schedule->heaps[AGGREGATE_READY].root;
+	const Heap *ready = &schedule->heaps[AGGREGATE_READY];
 
-	if (best == NULL || best->heap_key <= outbox_sched_min(unread, outbox_schedule_unloaded(schedule)))
-		return best;
-	return !outbox_schedule_has_room(schedule) && schedule->in_flight <= schedule->limits.window / 2 ? best : NULL;
+	if (ready->root == NULL || ready->root->heap_key <= outbox_sched_min(unread, outbox_schedule_unloaded(schedule)))
+		return ready->root;
+	while (ready->root != NULL && !outbox_schedule_has_room(schedule))
+		outbox_schedule_reread(schedule, ready->root->key);
+	return NULL;
 }
 
 SchedEvent *

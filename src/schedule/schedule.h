@@ -109,6 +109,12 @@ extern void outbox_schedule_tick(Schedule *schedule, int64_t now, int64_t distan
 extern bool outbox_schedule_has_room(const Schedule *schedule);
 
 /*
+ * Whether a refill may read more than a head. Half of the room is kept for heads, or queues would be forgotten
+ * for their sake again and again.
+ */
+extern bool outbox_schedule_has_spare_room(const Schedule *schedule);
+
+/*
  * Whether an event of this aggregate, added now, would be deferred: then the
  * caller may spare itself building it and call outbox_schedule_defer().
  */
@@ -205,14 +211,14 @@ extern void outbox_schedule_retry_now(Schedule *schedule);
  * that are terminal by now it passes to outbox_schedule_refill_skip(); known:
  * the schedule counted it as deferred. It may stop early, for want of room say,
  * but adds or skips one event at least. exhausted: the read found no further
- * event beyond those; otherwise priority is that of the next one. A failed
+ * event beyond those; otherwise since and priority are those of the next one. A failed
  * read ends with nothing added and exhausted false: it is asked for again soon.
  */
 extern bool outbox_schedule_next_refill(Schedule *schedule, int64_t front, int64_t unread, ScheduleRefill *refill);
 extern bool outbox_schedule_refill_is_due(const Schedule *schedule, int64_t unread); /* a hint: it may give none */
 extern ScheduleAdd outbox_schedule_refill_add(Schedule *schedule, SchedEvent *event);
-extern void outbox_schedule_refill_skip(Schedule *schedule, int64_t position, int64_t since, bool known);
-extern void outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int priority, int64_t now);
+extern void outbox_schedule_refill_skip(Schedule *schedule, int64_t position, bool known);
+extern void outbox_schedule_refill_end(Schedule *schedule, bool exhausted, int64_t since, int priority, int64_t now);
 
 /* When the earliest wait ends; INT64_MAX: none. A retry for which there is no room doesn't count. */
 extern int64_t outbox_schedule_next_timer(const Schedule *schedule);

@@ -49,7 +49,7 @@ draw_event(OutboxNewEvent *event)
 	Row			row = {
 		.type = aggregate % 2,
 		.priority = sim_one_in(plan.priority) ? (sim_below(5) - 2) * plan.priority_step : 0,
-		.size = (int) sim_between(1, plan.event_size),
+		.size = (int) sim_between(1, plan.large == 0 || sim_one_in(plan.large) ? plan.event_size : 20),
 	};
 
 	row.flaw = sim_one_in(plan.bad_permanent) ? FLAW_PERMANENT :

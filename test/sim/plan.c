@@ -78,7 +78,10 @@ draw_crowd(void)
 		.dedup_window = usual.dedup_window,
 		.terminate = sim_one_in(2) ? usual.terminate : 0,
 		.crash = sim_one_in(2) ? usual.crash : 0,
+		.large = perhaps(2, 50),
 	};
+	if (plan.large != 0)
+		plan.event_size = plan.relay_memory * 1024 / 2;
 }
 
 void

@@ -147,6 +147,7 @@ typedef struct SimPlan
 	int			transactions;	/* of each writer */
 	int			max_events;		/* of a transaction */
 	int			event_size;		/* bytes, up to */
+	int large; /* only one in so many may be that large, and the others are tiny; 0: all may */
 	int64_t		think;			/* between transactions, up to */
 	int			abort;			/* one in so many transactions, as all below; 0: never */
 	int			prepare;

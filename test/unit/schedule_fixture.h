@@ -143,7 +143,7 @@ refill_range(Schedule *schedule, const ScheduleRefill *refill, int64_t first, in
 {
 	for (int64_t position = first; position <= last; position++)
 		outbox_schedule_refill_add(schedule, new_event(refill->aggregate, position));
-	outbox_schedule_refill_end(schedule, exhausted, 0, now);
+	outbox_schedule_refill_end(schedule, exhausted, 0, 0, now);
 }
 
 #endif							/* OUTBOX_SCHEDULE_FIXTURE_H */

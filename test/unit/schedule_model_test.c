@@ -342,28 +342,47 @@ index_of(const Run *run, int64_t position)
 	return -1;
 }
 
+static ModelAggregate *
+model_best(Run *run, bool retried)
+{
+	ModelAggregate *best = NULL;
+
+	for (ModelAggregate *aggregate = run->model; aggregate < run->model + run->n_aggregates; aggregate++)
+	{
+		if (aggregate->state == MODEL_READY && run->log[aggregate->held[0]].retried == retried &&
+			(best == NULL || aggregate->key < best->key || (aggregate->key == best->key && aggregate->held[0] < best->held[0])))
+			best = aggregate;
+	}
+	return best;
+}
+
+/* An event takes 100 bytes, and the record of its aggregate 120. */
+static void
+model_make_room(Run *run, size_t bytes)
+{
+	for (ModelAggregate *best; bytes >= run->limits.max_bytes && (best = model_best(run, false)) != NULL;)
+	{
+		bytes -= (size_t) best->n_held * 100 + 120;
+		model_reread(run, best);
+	}
+}
+
 static void
 step_next(Run *run)
 {
 	int64_t unloaded = outbox_schedule_unloaded(run->schedule);
+	size_t bytes = counts_of(run->schedule).bytes;
 	SchedEvent *event = outbox_schedule_next(run->schedule, INT64_MAX);
-	ModelAggregate *bests[2] = {NULL, NULL}; /* of the others, and of the retries */
+	ModelAggregate *bests[2] = {model_best(run, false), model_best(run, true)};
 	ModelAggregate *best;
 	LogEvent   *entry;
 	int			index;
 
-	for (int i = 0; i < run->n_aggregates; i++)
+	if (bests[0] != NULL && bests[0]->key > unloaded)
 	{
-		ModelAggregate *aggregate = &run->model[i];
-		ModelAggregate **so_far = &bests[run->log[aggregate->held[0]].retried];
-
-		if (aggregate->state == MODEL_READY &&
-			(*so_far == NULL || aggregate->key < (*so_far)->key ||
-			 (aggregate->key == (*so_far)->key && aggregate->held[0] < (*so_far)->held[0])))
-			*so_far = aggregate;
-	}
-	if (bests[0] != NULL && bests[0]->key > unloaded && outbox_schedule_has_room(run->schedule))
+		model_make_room(run, bytes);
 		bests[0] = NULL;
+	}
 	run->gave_retry = bests[1] != NULL && (bests[0] == NULL || !run->gave_retry);
 	best = bests[run->gave_retry];
 	expect(run, (event == NULL) == (best == NULL));
@@ -491,7 +510,7 @@ answer_refill(Run *run, const ScheduleRefill *refill, bool retries)
 	int			found = 0;
 	bool		exhausted = true;
 	int			last = -1;
-	int64_t last_since = 0;
+	int64_t next_since = 0;
 
 	for (int i = 0; i < run->n_events; i++)
 	{
@@ -504,15 +523,15 @@ answer_refill(Run *run, const ScheduleRefill *refill, bool retries)
 			/* A reader may look at it, or not come by it at all. */
 			if (!entry->known || one_in(2))
 				continue;
-			outbox_schedule_refill_skip(run->schedule, entry->position, 0, entry->settled_deferred);
+			outbox_schedule_refill_skip(run->schedule, entry->position, entry->settled_deferred);
 			found += entry->settled_deferred;
 			last = i;
-			last_since = 0;
 			continue;
 		}
 		if (added == limit)
 		{
 			exhausted = false;
+			next_since = entry->position * 10;
 			break;
 		}
 		entry->known = true;
@@ -520,16 +539,15 @@ answer_refill(Run *run, const ScheduleRefill *refill, bool retries)
 			aggregate->attempts : 0;
 		expect(run, outbox_schedule_refill_add(run->schedule, build_event(run, i)) == SCHEDULE_QUEUED);
 		entry->retried = retries && entry->position == aggregate->deferred_from;
-		if (entry->since < aggregate->deferred_since)
+		if (entry->since < aggregate->deferred_since || entry->position == aggregate->deferred_from)
 			entry->since = aggregate->deferred_since;
-		last_since = entry->since;
 		aggregate->held[aggregate->n_held++] = last = i;
 		added++;
 		found++;
 	}
 	if (added == limit && one_in(2))
 		exhausted = false;		/* a read with LIMIT can't tell */
-	outbox_schedule_refill_end(run->schedule, exhausted, 0, run->now);
+	outbox_schedule_refill_end(run->schedule, exhausted, next_since, 0, run->now);
 
 	if (exhausted)
 	{
@@ -538,8 +556,8 @@ answer_refill(Run *run, const ScheduleRefill *refill, bool retries)
 	}
 	else if (last >= 0)
 	{
-		if (aggregate->deferred_since < last_since)
-			aggregate->deferred_since = last_since;
+		if (aggregate->deferred_since < next_since)
+			aggregate->deferred_since = next_since;
 		aggregate->deferred = aggregate->deferred > found ? aggregate->deferred - found : 1;
 		aggregate->deferred_from = run->log[last].position + 1;
 	}

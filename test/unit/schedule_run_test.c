@@ -75,7 +75,7 @@ test_run_refill(void)
 	outbox_schedule_return(schedule, first);
 	ok(counts_of(schedule).held == 0 && next_refill(schedule, 0, &refill) && refill.from_position == 3,
 	   "a run that is returned then is read again with it");
-	outbox_schedule_refill_end(schedule, false, 0, 0);
+	outbox_schedule_refill_end(schedule, false, 0, 0, 0);
 	outbox_schedule_destroy(schedule);
 }
 

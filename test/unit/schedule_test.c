@@ -258,7 +258,7 @@ test_retry_now(void)
 	while (next_refill(schedule, 10, &refill))
 	{
 		refills += refill.aggregate % 4 != 0;
-		outbox_schedule_refill_end(schedule, true, 0, 10);
+		outbox_schedule_refill_end(schedule, true, 0, 0, 10);
 	}
 	ok(refills == 30 && counts_of(schedule).waiting == 11 && outbox_schedule_next_timer(schedule) == 1004,
 	   "retry_now ends the retry waits, not the others");
@@ -286,8 +286,8 @@ test_hold_and_skip(void)
 	   "a held event holds its aggregate");
 	outbox_schedule_reread(schedule, 1);
 	ok(next_refill(schedule, 0, &refill) && refill.from_position == 1, "until it is read again");
-	outbox_schedule_refill_skip(schedule, 1, 0, true);
-	outbox_schedule_refill_end(schedule, false, 0, 0);
+	outbox_schedule_refill_skip(schedule, 1, true);
+	outbox_schedule_refill_end(schedule, false, 0, 0, 0);
 	ok(counts_of(schedule).deferred == 3 && next_refill(schedule, 0, &refill) &&
 		   refill.from_position == 2,
 	   "a refill that only skipped goes on behind that");
@@ -296,7 +296,7 @@ test_hold_and_skip(void)
 	outbox_schedule_reread(schedule, 1);
 	ok(counts_of(schedule).held == 1 && counts_of(schedule).deferred == 2, "reread forgets all but the one in flight");
 	ok(next_refill(schedule, 0, &refill) && refill.from_position == 3, "and wants them again");
-	outbox_schedule_refill_skip(schedule, 3, 0, true);
+	outbox_schedule_refill_skip(schedule, 3, true);
 	refill_range(schedule, &refill, 4, 4, true, 0);
 	ok(counts_of(schedule).held == 2 && counts_of(schedule).deferred == 0, "without the one that is terminal now");
 	outbox_schedule_destroy(schedule);
@@ -364,7 +364,7 @@ test_many_waits(void)
 		outbox_schedule_reread(schedule, (uint64_t) below(N));
 	while (next_refill(schedule, 0, &refill))
 	{
-		outbox_schedule_refill_end(schedule, true, 0, 0);
+		outbox_schedule_refill_end(schedule, true, 0, 0, 0);
 		ended++;
 	}
 	while (counts_of(schedule).waiting > 0)
@@ -375,7 +375,7 @@ test_many_waits(void)
 		while (next_refill(schedule, timer, &refill))
 		{
 			wrong += until[refill.aggregate] != timer;
-			outbox_schedule_refill_end(schedule, true, 0, timer);
+			outbox_schedule_refill_end(schedule, true, 0, 0, timer);
 			ended++;
 		}
 	}
@@ -458,12 +458,12 @@ test_budget(void)
 	while (outbox_schedule_has_room(schedule) && events < 100)
 		add(schedule, 1, ++events, 0);
 	ok(events == 19, "room for %d events of 100 bytes and a record", events);
-	outbox_schedule_defer(schedule, 2, 200, 0, 0);
+	outbox_schedule_defer(schedule, 2, 200, 2000, 0);
 	ok(!next_refill(schedule, 0, &refill), "no refill without room");
 	take_done(schedule, 0);
 	take_done(schedule, 0);
 	ok(outbox_schedule_has_room(schedule) && next_refill(schedule, 0, &refill), "and one with it");
-	outbox_schedule_refill_end(schedule, true, 0, 0);
+	outbox_schedule_refill_end(schedule, true, 0, 0, 0);
 	while (take_done(schedule, 0) > 0)
 		;
 	ok(is_empty(schedule), "all bytes are given back");
@@ -507,7 +507,7 @@ test_oldest(void)
 	ok(outbox_schedule_oldest(schedule) == 50, "or waiting");
 	outbox_schedule_reread(schedule, 1);
 	next_refill(schedule, 0, &refill);
-	outbox_schedule_refill_end(schedule, true, 0, 0);
+	outbox_schedule_refill_end(schedule, true, 0, 0, 0);
 	ok(outbox_schedule_oldest(schedule) == 60, "or deferred");
 	outbox_schedule_destroy(schedule);
 }

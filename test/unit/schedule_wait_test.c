@@ -47,17 +47,22 @@ test_unread_goes_first(void)
 {
 	ScheduleLimits limits = {.max_bytes = 1 << 20, .max_queue = 8, .window = 4};
 	Schedule *schedule = outbox_schedule_create(&limits);
-	int sent = 0;
+	SchedEvent *event = new_event(1, 1);
+	ScheduleRefill refill;
 
 	for (int position = 1; position <= 8; position++)
 		add_since(schedule, (uint64_t) position, position, 10, 0);
 	ok(outbox_schedule_next(schedule, 9) == NULL, "no head goes before a better one that is unread");
-	limits.max_bytes = 1;
+	limits.max_bytes = counts_of(schedule).bytes;
 	outbox_schedule_set_limits(schedule, &limits);
-	while (outbox_schedule_next(schedule, 9) != NULL)
-		sent++;
-	ok(sent == 3, "without room for that, about half a window does (%d)", sent);
+	ok(outbox_schedule_next(schedule, 9) == NULL, "not even if there is no room to read that");
+	ok(outbox_schedule_has_room(schedule) && counts_of(schedule).deferred == 1, "one head is forgotten instead");
 	ok(outbox_schedule_next(schedule, 10) != NULL, "an equal one holds nothing up");
+	ok(next_refill(schedule, 0, &refill) && !outbox_schedule_has_spare_room(schedule), "the forgotten one is read alone");
+	event->since = 20;
+	outbox_schedule_refill_add(schedule, event);
+	outbox_schedule_refill_end(schedule, true, 0, 0, 0);
+	ok(take(schedule) == event, "and keeps its rank although it now seems younger");
 	outbox_schedule_destroy(schedule);
 }
 
@@ -100,7 +105,7 @@ test_pauses(void)
 	ok(!next_refill(schedule, SECOND, &refill) && outbox_schedule_oldest(schedule) == 10, "paused events stay, and grow old");
 	outbox_schedule_resume(schedule, UINT64_C(1) << 63);
 	ok(counts_of(schedule).waiting == 2 && next_refill(schedule, SECOND, &refill) && refill.aggregate == 3, "one pause ends alone");
-	outbox_schedule_refill_end(schedule, true, 0, SECOND);
+	outbox_schedule_refill_end(schedule, true, 0, 0, SECOND);
 	outbox_schedule_resume(schedule, UINT64_MAX);
 	ok(counts_of(schedule).waiting == 1, "the end of all pauses frees no blocked aggregate");
 	outbox_schedule_destroy(schedule);
