@@ -148,11 +148,11 @@ static void
 put_off(OutboxRelay *relay, OutboxEvent *event, OutboxErrorClass class, const BrokerOutcome *outcome, const char *text, int64 now)
 {
 	OutboxDestination *destination = outbox_destination_of(relay, event);
-	bool		to_note = class == OUTBOX_ERROR_STREAM || (outcome->kind == BROKER_BAD_REPLY && !event->has_delivery);
+	bool		to_note = class == OUTBOX_ERROR_STREAM || ((outcome->kind == BROKER_BAD_REPLY || outcome->is_stray) && !event->has_delivery);
 	int64		retry_at = outbox_outcome_retry_time(event->schedule.failures + 1, now);
 
 	/* The refusal is no longer news when the next attempt should have been answered: the event may have been discarded or paused. */
-	if (class == OUTBOX_ERROR_STREAM)
+	if (class == OUTBOX_ERROR_STREAM || outcome->is_stray)
 		destination->refused_until = Max(destination->refused_until, retry_at + outbox_ack_timeout * INT64CONST(1000));
 	if (now - relay->notes_from >= USECS_PER_SEC)
 	{
@@ -326,7 +326,9 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 		outbox_schedule_return(outbox_schedule_of(relay, event), &event->schedule);
 		return;
 	}
-	(void) outbox_flow_outcome(&destination->flow, class, now, &delays);
+	/* A wrong subject must not slow the others, not even if it was the probe of an open circuit. */
+	if (!outcome->is_stray || destination->flow.open)
+		(void) outbox_flow_outcome(&destination->flow, outcome->is_stray ? OUTBOX_ERROR_STREAM : class, now, &delays);
 	if (class == OUTBOX_ERROR_TRANSIENT || class == OUTBOX_ERROR_PERMANENT)
 		refused(relay, event, class, outcome->code, text, now);
 	else

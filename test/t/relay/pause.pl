@@ -141,7 +141,7 @@ stop_responding($responder);
 ok(wait_for_query($node, $db, q{SELECT publish_state = 'pending' FROM outbox.events WHERE aggregate_id = 'flight' AND event_type = 'e1'}, timeout => 10), 'unanswered, it waits like the others');
 good_ones($node, $db, 'flight');
 good_ones_pass($node, $db, 'flight');
-is(event_row($node, $db, 'flight', 'e1'), 'pending|0|', 'still');
+like(event_row($node, $db, 'flight', 'e1'), qr/^pending\|0\|.*no acknowledgement/, 'still');
 is(call(q{resume(aggregate_type => 'a')}), 't', 'resumed');
 ok(wait_published($node, $db, undef, timeout => 10), 'all published');
 
@@ -188,6 +188,7 @@ foreach my $round (1 .. 6)
 stop_load($_) foreach $load, $others;
 ok(wait_drained($node, $db, timeout => 30), 'load: all published');
 check_stream($nats, $node, $db, 'load', pending => 1);
-is($node->safe_psql($db, q{SELECT count(*) FROM outbox.delivery WHERE state <> 'x'}), 0, 'load: no attempt was counted');
+is($node->safe_psql($db, q{SELECT count(*) FROM outbox.delivery JOIN outbox.log USING (position)
+	WHERE state <> 'x' AND aggregate_id <> 'flight'}), 0, 'load: no attempt was counted');
 check_no_crash($node);
 done_testing();
