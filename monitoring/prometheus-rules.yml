@@ -30,11 +30,12 @@ groups:
           summary: "outbox.health() of database {{ $labels.datname }} warns"
           description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxEventsLate
-        expr: max by (datname) (outbox_relay_oldest_pending_age_seconds) > 300 and on (datname) outbox_health_reason_active{reason="backlog_late"}
+        expr: max by (datname) (outbox_health_reason_active{reason="backlog_late"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the oldest pending event of database {{ $labels.datname }} is {{ $value | humanizeDuration }} old"
+          summary: "an event of database {{ $labels.datname }} has waited longer than outbox.lag_warning"
+          description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxSubscriptionLate
         expr: outbox_subscription_lag_seconds > 300 and on (datname) outbox_health_reason_active{reason="subscription_late"}
         for: 1m

@@ -654,7 +654,7 @@ BEGIN
                format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
         FROM outbox.relay_waits() w WHERE w.is_crowded;
     IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
-        -- An outside relay judges nothing between its calls. Its figure may be a second old.
+        -- A relay judges nothing while it hangs, or between the calls of its client. Its figure may be a second old.
         RETURN QUERY
             SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', w.relay, w.due_from), NULL
             FROM outbox.relay_waits() w WHERE w.due_from < clock_timestamp() - outbox.lag_limit() - interval '1 s';
@@ -664,13 +664,16 @@ BEGIN
         RETURN QUERY
             SELECT 'backlog_late',
                    coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
-                            format('relay %s has not yet read the old events after position %s', s.relay, s.position)),
+                            format('the old events after position %s are not all read yet', s.position)),
                    NULL
-            FROM (SELECT w.relay, w.unread_from - 1 FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+            FROM (SELECT w.unread_from - 1, true FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
                   UNION ALL
-                  SELECT NULL, coalesce(max(m.position), 0) FROM outbox.watermark m) s (relay, position),
+                  -- Nobody knows the events of a relay that has left, until the others have taken its slots.
+                  SELECT (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m), sum(r.slots) < 64
+                  FROM outbox.status() r WHERE r.database = current_database() AND r.pid IS NOT NULL
+                 ) s (position, is_unread),
                  outbox.first_late_event(s.position) e
-            WHERE e.position IS NOT NULL OR s.relay IS NOT NULL AND NOT e.is_sure
+            WHERE e.position IS NOT NULL OR s.is_unread AND NOT e.is_sure
             ORDER BY e.since LIMIT 1;
     END IF;
 END $$;

@@ -15,6 +15,7 @@
 #include "log/catalog.h"
 #include "log/text.h"
 #include "runtime/clock.h"
+#include "runtime/feed.h"
 #include "runtime/lock_waits.h"
 #include "runtime/ownership.h"
 #include "runtime/relays.h"
@@ -286,11 +287,12 @@ static void
 put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStreamList *list)
 {
 	OutboxPlace *place = &database->relays->places[number];
+	int64 pushed_from = outbox_feed_lowest_pushed(database, number);
 	int64 unread_from = pg_atomic_read_u64(&place->unread_from);
 	TimestampTz due_from = pg_atomic_read_u64(&place->due_from);
 	bool is_gone = pg_atomic_read_u32(&place->pid) == 0;
 	Datum values[WAIT_COLUMNS] = {Int32GetDatum(number), 0, Int64GetDatum(pg_atomic_read_u64(&place->scheduled)),
-								  Int64GetDatum(unread_from), BoolGetDatum(pg_atomic_read_u32(&place->crowded) != 0),
+								  Int64GetDatum(Min(unread_from, pushed_from)), BoolGetDatum(pg_atomic_read_u32(&place->crowded) != 0),
 								  TimestampTzGetDatum(due_from)};
 	bool nulls[WAIT_COLUMNS] = {false, true, false, unread_from == 0 || is_gone, false, due_from == 0 || is_gone};
 
@@ -298,7 +300,7 @@ put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStr
 	if (number >= OUTBOX_SERVER_RELAYS)
 		return;
 	outbox_stream_status_copy(database, number, list);
-	nulls[3] = nulls[4] = true;
+	nulls[3] = nulls[4] = nulls[5] = true;
 	for (int i = 0; i < list->count; i++)
 	{
 		put_text(values, nulls, 1, list->streams[i].stream);

@@ -86,7 +86,7 @@ watch_lag(OutboxRelay *relay, int64 now, TimestampTz oldest, int64 pending)
 				 errdetail("The oldest of those that were had waited since %lld s ago.", (long long) ((time - since) / USECS_PER_SEC))));
 }
 
-/* A session may never call again. So it leaves the time from which something is due, even if that is still to come. */
+/* A relay may hang, or never call again. So it leaves the time from which something is due, even if that is to come. */
 static void
 say_due_from(OutboxRelay *relay, bool has_due, int64 now)
 {
@@ -136,8 +136,7 @@ outbox_backlog_say(OutboxRelay *relay, int64 now)
 		watch_lag(relay, now, oldest, pending);
 		relay->oldest_at = now + OLDEST_US;
 	}
-	if (relay->session)
-		say_due_from(relay, counts.held + counts.deferred > counts.scheduled, now);
+	say_due_from(relay, counts.held + counts.deferred > counts.scheduled, now);
 
 	unread_from = Min(unread_from, relay->late.count > 0 ? relay->late.ranges[0].lo : Min(relay->read_up_to, PG_INT64_MAX - 1) + 1);
 	pg_atomic_write_u64(&self->unread_from, relay->slots == 0 ? 0 : unread_from);

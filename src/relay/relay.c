@@ -96,6 +96,7 @@ leave(int code, Datum arg)
 	report(terminated || relay.asked || must_leave() ? OUTBOX_REPORT_ASKED : OUTBOX_REPORT_NONE);
 	outbox_ownership_leave(&relay.member);
 	pg_atomic_write_u64(&self->late_since, 0);
+	pg_atomic_write_u64(&self->due_from, 0);
 	pg_atomic_write_u32(&self->crowded, 0);
 	/* What it knew is known to those who take over. */
 	if (outbox_shmem_has_relays(relay.database))

@@ -72,7 +72,7 @@ typedef struct OutboxPlace
 	pg_atomic_uint64 read_up_to;	/* end of the relay's sequential pass */
 	pg_atomic_uint64 in_flight; /* handed to the broker, no answer yet */
 	pg_atomic_uint64 oldest_pending;	/* TimestampTz since when the oldest known event has been due, 0: none is */
-	pg_atomic_uint64 due_from; /* TimestampTz: of an outside relay, the same, or when the next event will be due */
+	pg_atomic_uint64 due_from; /* TimestampTz: the same, or when the next event will be due */
 	pg_atomic_uint64 late_since;	/* TimestampTz: an event waits since then, longer than outbox.lag_warning; 0: none does */
 	OutboxCounts counts;		/* since the last reset */
 	pg_atomic_uint64 open_from;	/* its lowest known position that isn't terminal, PG_INT64_MAX: none */

@@ -168,6 +168,17 @@ append_to_file("$dir/source.yml", qq{rule_files: ["$monitoring/prometheus-rules.
         exp_samples: [{labels: '{alertname="OutboxSource\u$_"}', value: 1}]
 EOC
 command_ok([ 'promtool', 'test', 'rules', "$dir/source.yml" ], "each of a source's four reasons has its alert");
+append_to_file("$dir/late.yml", <<"EOC");
+rule_files: ["$monitoring/prometheus-rules.yml"]
+tests:
+  - interval: 1m
+    input_series: [{series: 'outbox_health_reason_active{datname="d", reason="backlog_late"}', values: 1 1 1}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="OutboxEventsLate", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{value: 1}]
+EOC
+command_ok([ 'promtool', 'test', 'rules', "$dir/late.yml" ], 'a late event has its alert even if no relay knows its age');
 $rules =~ s/for: \d+m/for: 0s/g;
 $rules =~ s/lag_seconds > 300/lag_seconds > 1/;
 append_to_file("$dir/rules.yml", $rules);

@@ -80,6 +80,24 @@ note 'read before it was due, and never claimed';
 is_late();
 catch_up();
 
+my $other = $node->background_psql($db);
+$other->query_safe(q{BEGIN; SELECT outbox.enqueue('order', 'slow', 'e', '{}')});
+claim();
+$other->query_safe('COMMIT');
+note 'committed after the relay had read past it';
+is_late();
+catch_up();
+
+my $shares = sub { $other->query_safe(q{SELECT count(*) FROM outbox.claim(1, '0')}); claim(); reasons() eq 'ok' };
+ok(wait_until(60, sub { $shares->() && sql('SELECT count(*) FROM outbox.status() WHERE slots = 32') == 2 }), 'two relays');
+enqueue_many('order', 20);
+$session->query_safe(q{SELECT outbox.settle(array(SELECT position FROM outbox.claim(100, '0')))}) for 1 .. 2;
+$other->query_safe('SELECT outbox.release()');
+$other->quit;
+note 'left behind by another relay';
+reason('warning', 'backlog_late', 'old events');
+catch_up();
+
 # --- a claim that cannot read all within its statement_timeout
 enqueue_many('later', 100_000, '1 month');
 enqueue_many('order', 1);
@@ -89,9 +107,19 @@ $node->psql($db, "SET statement_timeout = '100ms';\n" . "SELECT aggregate_type F
 	stdout => \$claimed, stderr => \$ignored, on_error_stop => 0);
 like($claimed, qr/^order$/m, 'short claims get to an order behind many scheduled events');
 
+# --- a worker that has read an event, and hangs before it is due
+alter_system($node, 'outbox.workers = 1', q{outbox.poison_policy = 'block'});
+healthy('with a worker');
+my $pid = relay_pid($node, $db);
+my $scheduled = sql('SELECT sum(scheduled) FROM outbox.stat_relays');
+enqueue_many('order', 1, slack(2) . ' s');
+ok(wait_for_query($node, $db, "SELECT sum(scheduled) > $scheduled FROM outbox.stat_relays"), 'the worker has read it');
+kill 'STOP', $pid;
+is_late();
+kill 'CONT', $pid;
+
 # --- ages after a restart
 sql('SELECT outbox.reset()');
-alter_system($node, 'outbox.workers = 1', q{outbox.poison_policy = 'block'});
 sql(q{SELECT outbox.pause('held')});
 my $due = sql(q{SELECT now() + interval '3 s'});
 sql(qq{SELECT outbox.enqueue('held', '1', 'e', '{}', not_before => '$due'), outbox.enqueue('held', '1', 'behind', '{}'),
