@@ -152,7 +152,8 @@ load_waiting_row(OutboxRelay *relay, uint64 i, int64 watermark)
 			return false;
 	}
 	if (!outbox_schedule_wait(outbox_store_destination_at(relay, position)->schedule, outbox_store_key(relay, agg_hash, position),
-							  position, outbox_clock_since(DatumGetTimestampTz(outbox_spi_value(i, 3))), retry_at, attempts))
+							  position, outbox_clock_since(DatumGetTimestampTz(outbox_spi_value(i, 3))),
+							  DatumGetInt16(outbox_spi_value(i, 7)), retry_at, attempts))
 		outbox_out_of_memory();
 	return true;
 }
@@ -166,7 +167,7 @@ load_waiting_row(OutboxRelay *relay, uint64 i, int64 watermark)
 static void
 load_waiting(OutboxRelay *relay, int64 watermark)
 {
-	const char *query = "SELECT d.position, d.agg_hash, greatest(l.created_at, l.not_before), d.next_attempt_at, d.attempts, d.state"
+	const char *query = "SELECT d.position, d.agg_hash, greatest(l.created_at, l.not_before), d.next_attempt_at, d.attempts, d.state, l.priority"
 						" FROM outbox.delivery d JOIN outbox.log l ON l.position = d.position"
 						" WHERE d.state IN ('r', 'b') ORDER BY d.position";
 	Portal portal = SPI_cursor_open_with_args(NULL, query, 0, NULL, NULL, NULL, true, 0);

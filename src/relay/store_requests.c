@@ -47,6 +47,7 @@ typedef struct OutboxRequest
 	uint64		agg_hash;
 	int64		position;		/* the aggregate's first redriven event, or the one to discard */
 	TimestampTz	created_at;
+	int priority;
 	int			destination;
 	bool		done;
 } OutboxRequest;
@@ -132,7 +133,7 @@ outbox_store_load_pauses(OutboxRelay *relay)
 static Request *
 read_requests(OutboxRelay *relay, int *count)
 {
-	const char *query = "SELECT q.id, q.kind, q.agg_hash, q.position, l.created_at"
+	const char *query = "SELECT q.id, q.kind, q.agg_hash, q.position, l.created_at, l.priority"
 						" FROM outbox.request q LEFT JOIN outbox.log l ON l.position = q.position"
 						" WHERE (1::bigint << (q.agg_hash & 63)::integer) & $1 <> 0 ORDER BY q.id";
 	Oid			types[] = {INT8OID};
@@ -149,6 +150,7 @@ read_requests(OutboxRelay *relay, int *count)
 		requests[i].agg_hash = (uint64) DatumGetInt64(outbox_spi_value(i, 3));
 		requests[i].position = DatumGetInt64(outbox_spi_value(i, 4));
 		requests[i].created_at = DatumGetTimestampTz(outbox_spi_value(i, 5));
+		requests[i].priority = DatumGetInt16(outbox_spi_value(i, 6));
 		requests[i].destination = (int) (outbox_store_destination_at(relay, requests[i].position) - relay->destinations);
 	}
 	return requests;
@@ -272,7 +274,7 @@ enact(OutboxRelay *relay, const Request *request)
 	else if (outbox_tracker_is_settled(relay->tracker, request->position))
 	{
 		/* It was terminal: new to the schedule, unless it has been redriven before. */
-		if (!outbox_schedule_defer(schedule, key, request->position, outbox_clock_since(request->created_at), 0))
+		if (!outbox_schedule_defer(schedule, key, request->position, outbox_clock_since(request->created_at), request->priority))
 			outbox_out_of_memory();
 		relay->redrive_until = outbox_clock_now() + REDRIVE_US;
 	}

@@ -104,9 +104,16 @@ outbox_sched_aggregate_forget(Schedule *schedule, Aggregate *aggregate)
 void
 outbox_sched_aggregate_move(Schedule *schedule, Aggregate *aggregate, AggregateState state, int64_t key)
 {
+	bool is_later = state == AGGREGATE_SCHEDULED;
+
 	if (aggregate->state < AGGREGATE_HEAPS)
 		outbox_sched_heap_remove(&schedule->heaps[aggregate->state], aggregate);
-	schedule->scheduled += ((state == AGGREGATE_SCHEDULED) - (aggregate->state == AGGREGATE_SCHEDULED)) * aggregate->deferred;
+	if (is_later != (aggregate->state == AGGREGATE_SCHEDULED))
+	{
+		schedule->scheduled += is_later ? aggregate->deferred : -aggregate->deferred;
+		outbox_sched_table_remove(is_later ? &schedule->table : &schedule->later, aggregate);
+		outbox_sched_table_insert(is_later ? &schedule->later : &schedule->table, aggregate);
+	}
 	aggregate->state = state;
 	aggregate->heap_key = key;
 	if (state < AGGREGATE_HEAPS)

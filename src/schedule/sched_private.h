@@ -102,7 +102,8 @@ extern Aggregate *outbox_sched_heap_take_all(Heap *heap);
 struct Schedule
 {
 	ScheduleLimits limits;
-	AggregateTable table;
+	AggregateTable table; /* all but the SCHEDULED ones, so that those do not slow the search for the oldest event */
+	AggregateTable later;
 	Heap heaps[AGGREGATE_HEAPS];
 	int64_t now; /* these two as of the last tick */
 	int64_t distance;
@@ -150,12 +151,26 @@ outbox_sched_waiting(const Schedule *schedule)
 	return schedule->heaps[AGGREGATE_WAITING].count + schedule->heaps[AGGREGATE_STOPPED].count + schedule->heaps[AGGREGATE_SCHEDULED].count;
 }
 
+static inline int64_t
+outbox_sched_count(const Schedule *schedule)
+{
+	return (int64_t) (schedule->table.count + schedule->later.count);
+}
+
 static inline size_t
 outbox_sched_all_bytes(const Schedule *schedule)
 {
-	size_t unloaded = (size_t) (outbox_sched_waiting(schedule) + schedule->heaps[AGGREGATE_EMPTY].count);
+	int64_t unloaded = outbox_sched_waiting(schedule) + schedule->heaps[AGGREGATE_EMPTY].count;
 
-	return schedule->event_bytes + (schedule->table.count - unloaded) * AGGREGATE_BYTES;
+	return schedule->event_bytes + (size_t) (outbox_sched_count(schedule) - unloaded) * AGGREGATE_BYTES;
+}
+
+static inline Aggregate *
+outbox_sched_find(const Schedule *schedule, uint64_t key)
+{
+	Aggregate *aggregate = outbox_sched_table_find(&schedule->table, key);
+
+	return aggregate != NULL || schedule->later.count == 0 ? aggregate : outbox_sched_table_find(&schedule->later, key);
 }
 
 /* Once one event is deferred all later ones must be, or they would overtake it. */

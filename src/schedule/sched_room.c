@@ -11,7 +11,7 @@
 int
 outbox_sched_queue_length(const Schedule *schedule)
 {
-	int64_t active = (int64_t) schedule->table.count - outbox_sched_waiting(schedule);
+	int64_t active = outbox_sched_count(schedule) - outbox_sched_waiting(schedule);
 	int64_t share = INT64_C(2) * OUTBOX_READ_AHEAD * schedule->limits.window / outbox_sched_max(active, 1);
 
 	return (int) outbox_sched_min(outbox_sched_max(share, MIN_REFILL), schedule->limits.max_queue);
@@ -54,7 +54,7 @@ outbox_sched_pop_low(Schedule *schedule)
 {
 	while (schedule->low_count > 0)
 	{
-		Aggregate *aggregate = outbox_sched_table_find(&schedule->table, schedule->low[schedule->low_first++ % LOW_QUEUES]);
+		Aggregate *aggregate = outbox_sched_find(schedule, schedule->low[schedule->low_first++ % LOW_QUEUES]);
 
 		schedule->low_count--;
 		if (aggregate == NULL)

@@ -98,7 +98,7 @@ note_age(Schedule *schedule, const Aggregate *aggregate, int64_t *oldest)
 {
 	int64_t since;
 
-	if (aggregate == NULL || aggregate->state == AGGREGATE_SCHEDULED)
+	if (aggregate == NULL)
 		return;
 	since = aggregate->head != NULL ? aggregate->head->since : aggregate->deferred_since;
 	if (since < *oldest)
@@ -115,7 +115,7 @@ outbox_schedule_oldest(Schedule *schedule)
 	int64_t oldest = INT64_MAX;
 
 	note_age(schedule, outbox_sched_table_find(&schedule->table, schedule->oldest_key), &oldest);
-	for (int state = 0; state < AGGREGATE_HEAPS; state++)
+	for (int state = 0; state < AGGREGATE_SCHEDULED; state++)
 		note_age(schedule, schedule->heaps[state].root, &oldest);
 	for (size_t i = 0; i < buckets && i < STEP; i++)
 	{

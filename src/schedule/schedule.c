@@ -34,8 +34,9 @@ outbox_schedule_create(const ScheduleLimits *limits)
 
 	if (schedule == NULL)
 		return NULL;
-	if (!outbox_sched_table_init(&schedule->table))
+	if (!outbox_sched_table_init(&schedule->table) || !outbox_sched_table_init(&schedule->later))
 	{
+		outbox_sched_table_free(&schedule->table);
 		free(schedule);
 		return NULL;
 	}
@@ -53,14 +54,12 @@ outbox_schedule_set_limits(Schedule *schedule, const ScheduleLimits *limits)
 		schedule->limits.max_queue = 1;
 }
 
-void
-outbox_schedule_destroy(Schedule *schedule)
+static void
+free_all(AggregateTable *table)
 {
-	if (schedule == NULL)
-		return;
-	for (size_t i = 0; i < (size_t) 1 << schedule->table.bits; i++)
+	for (size_t i = 0; i < (size_t) 1 << table->bits; i++)
 	{
-		Aggregate  *aggregate = schedule->table.buckets[i];
+		Aggregate  *aggregate = table->buckets[i];
 
 		while (aggregate != NULL)
 		{
@@ -77,7 +76,16 @@ outbox_schedule_destroy(Schedule *schedule)
 			aggregate = next;
 		}
 	}
-	outbox_sched_table_free(&schedule->table);
+	outbox_sched_table_free(table);
+}
+
+void
+outbox_schedule_destroy(Schedule *schedule)
+{
+	if (schedule == NULL)
+		return;
+	free_all(&schedule->table);
+	free_all(&schedule->later);
 	free(schedule);
 }
 
@@ -86,7 +94,7 @@ outbox_schedule_destroy(Schedule *schedule)
 bool
 outbox_schedule_would_defer(const Schedule *schedule, uint64_t aggregate_key)
 {
-	const Aggregate *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
+	const Aggregate *aggregate = outbox_sched_find(schedule, aggregate_key);
 
 	return aggregate != NULL && outbox_sched_must_defer(schedule, aggregate);
 }
@@ -94,7 +102,7 @@ outbox_schedule_would_defer(const Schedule *schedule, uint64_t aggregate_key)
 bool
 outbox_schedule_defer(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t since, int priority)
 {
-	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
+	Aggregate  *aggregate = outbox_sched_find(schedule, aggregate_key);
 
 	if (aggregate == NULL)
 		aggregate = outbox_sched_aggregate_create(schedule, aggregate_key);
@@ -107,7 +115,7 @@ outbox_schedule_defer(Schedule *schedule, uint64_t aggregate_key, int64_t positi
 ScheduleAdd
 outbox_schedule_add(Schedule *schedule, SchedEvent *event, int64_t now)
 {
-	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, event->aggregate);
+	Aggregate  *aggregate = outbox_sched_find(schedule, event->aggregate);
 
 	if (aggregate == NULL)
 	{
@@ -130,9 +138,9 @@ outbox_schedule_add(Schedule *schedule, SchedEvent *event, int64_t now)
 
 bool
 outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t position, int64_t since,
-					 int64_t retry_at, int32_t failures)
+					 int priority, int64_t retry_at, int32_t failures)
 {
-	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
+	Aggregate  *aggregate = outbox_sched_find(schedule, aggregate_key);
 	int64_t		first;			/* lowest position known so far */
 
 	if (aggregate == NULL)
@@ -143,7 +151,7 @@ outbox_schedule_wait(Schedule *schedule, uint64_t aggregate_key, int64_t positio
 	first = aggregate->deferred_from;
 	if (aggregate->head != NULL && aggregate->head->position < first)
 		first = aggregate->head->position;
-	outbox_sched_aggregate_defer(schedule, aggregate, position, since, 0);
+	outbox_sched_aggregate_defer(schedule, aggregate, position, since, priority);
 
 	/* Only a head waits. Behind another event, or one in flight, this one's turn comes when it is read again. */
 	if (position < first && aggregate->state == AGGREGATE_EMPTY)
@@ -198,7 +206,7 @@ outbox_schedule_front(const Schedule *schedule)
 int
 outbox_schedule_held(const Schedule *schedule, const SchedEvent *event)
 {
-	return outbox_sched_table_find(&schedule->table, event->aggregate)->held;
+	return outbox_sched_find(schedule, event->aggregate)->held;
 }
 
 SchedEvent *
@@ -211,7 +219,7 @@ outbox_schedule_behind(const SchedEvent *event)
 static Aggregate *
 aggregate_in_flight(const Schedule *schedule, const SchedEvent *event)
 {
-	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, event->aggregate);
+	Aggregate  *aggregate = outbox_sched_find(schedule, event->aggregate);
 
 	SchedAssert(aggregate != NULL);
 	SchedAssert(aggregate->state == AGGREGATE_IN_FLIGHT && aggregate->head == event);
@@ -320,7 +328,7 @@ outbox_schedule_pause(Schedule *schedule, SchedEvent *event, int pause)
 void
 outbox_schedule_reread(Schedule *schedule, uint64_t aggregate_key)
 {
-	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, aggregate_key);
+	Aggregate  *aggregate = outbox_sched_find(schedule, aggregate_key);
 
 	if (aggregate == NULL)
 		return;
@@ -341,7 +349,7 @@ outbox_schedule_get_counts(const Schedule *schedule, ScheduleCounts *counts)
 	counts->held = schedule->held;
 	counts->in_flight = schedule->in_flight;
 	counts->deferred = schedule->deferred;
-	counts->aggregates = (int64_t) schedule->table.count;
+	counts->aggregates = outbox_sched_count(schedule);
 	counts->waiting = outbox_sched_waiting(schedule);
 	counts->unloaded = counts->waiting + schedule->heaps[AGGREGATE_EMPTY].count;
 	counts->scheduled = schedule->scheduled;

@@ -187,7 +187,7 @@ extern void outbox_schedule_resume(Schedule *schedule, uint64_t pauses);
  * known by position only. False: no memory.
  */
 extern bool outbox_schedule_wait(Schedule *schedule, uint64_t aggregate, int64_t position, int64_t since,
-								 int64_t retry_at, int32_t failures);
+								 int priority, int64_t retry_at, int32_t failures);
 
 /*
  * All events of one aggregate, except one in flight, are read again, and its
@@ -226,7 +226,7 @@ extern int64_t outbox_schedule_next_timer(const Schedule *schedule);
 extern void outbox_schedule_get_counts(const Schedule *schedule, ScheduleCounts *counts);
 
 /*
- * Since when the oldest event has been due; INT64_MAX if none is. Among very many aggregates it can take
+ * Since when the oldest event has been due; INT64_MAX if none is. Among very many due aggregates it can take
  * several calls to find that one, and until then the answer is that of a younger one.
  */
 extern int64_t outbox_schedule_oldest(Schedule *schedule);

@@ -131,6 +131,7 @@ select_waiting(const Datum *values)
 		out->nulls[3] = version->next_at == SIM_NEVER;
 		out->values[4] = Int32GetDatum(version->attempts);
 		out->values[5] = CharGetDatum(version->state);
+		out->values[6] = Int16GetDatum(sim_log_find(delivery->position)->priority);
 	}
 }
 
@@ -322,14 +323,14 @@ const SqlStatement sim_sql_statements[] = {
 	{"SELECT bucket, lo, hi, bits FROM outbox.ledger", UINT64CONST(0x1B43A59AB382E6F8), select_ledger, false},
 	{"SELECT position FROM outbox.delivery WHERE position > $1", UINT64CONST(0xF67972FB958C00C4), select_terminal, false},
 	{"SELECT DISTINCT agg_hash FROM outbox.delivery", UINT64CONST(0xCA8F5E47A420197D), select_parked, false},
-	{"SELECT d.position, d.agg_hash, greatest(", UINT64CONST(0x396137475FB83C61), select_waiting, false},
+	{"SELECT d.position, d.agg_hash, greatest(", UINT64CONST(0x5A0CD5B88244AC1F), select_waiting, false},
 	{"SELECT aggregate_type, subject FROM outbox.pauses", UINT64CONST(0x24DC172B52539931), select_pauses, false},
 	{"SELECT seqcache FROM", UINT64CONST(0xE42C101B5C796DD2), select_cache, false},
 	{"SELECT CASE WHEN is_called", UINT64CONST(0x35450E2C41575E20), select_last_position, false},
 	{"SELECT child::integer, coalesce(last_position", UINT64CONST(0x8BAAE69213DE0A4D), select_ring, false},
 	{"SELECT transaction FROM pg_catalog.pg_prepared_xacts", UINT64CONST(0x96A8755ED6DA26C7), select_prepared, false},
 	{"SELECT max(position) FROM outbox.watermark", UINT64CONST(0xD1A4A5071A086560), select_watermark, false},
-	{"SELECT q.id, q.kind, q.agg_hash, q.position", UINT64CONST(0x9AEF6A8F7C367EFE), sim_sql_select_requests, false},
+	{"SELECT q.id, q.kind, q.agg_hash, q.position", UINT64CONST(0x77C4628936111A64), sim_sql_select_requests, false},
 	{"DELETE FROM outbox.request", UINT64CONST(0xEDB2B29E5BAC63ED), sim_sql_delete_requests, true},
 	{"UPDATE outbox.delivery SET state = 'r'", UINT64CONST(0x926A7C9A747EBBE9), sim_sql_unpark, true},
 	{"SELECT FROM outbox.delivery WHERE agg_hash = $1 AND state = 'p' FOR NO KEY UPDATE SKIP LOCKED", UINT64CONST(0xE863B91059171FBB), sim_sql_lock_parked, true},

@@ -25,6 +25,7 @@ sim_sql_select_requests(const Datum *values)
 		out->values[2] = Int64GetDatum((int64) row->hash);
 		out->values[3] = Int64GetDatum(row->position);
 		out->values[4] = TimestampTzGetDatum(sim_log_find(row->position)->created);
+		out->values[5] = Int16GetDatum(sim_log_find(row->position)->priority);
 	}
 }
 

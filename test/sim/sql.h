@@ -21,8 +21,8 @@ extern const int sim_sql_statement_count;
 /* A row of a result. */
 typedef struct ResultRow
 {
-	Datum		values[6];
-	bool		nulls[6];
+	Datum		values[7];
+	bool		nulls[7];
 } ResultRow;
 
 extern ResultRow *sim_sql_add_result(void);

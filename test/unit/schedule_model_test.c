@@ -291,7 +291,7 @@ tell(Run *run, int index)
 		result = outbox_schedule_add(run->schedule, event, run->now);
 	else if (how == 1 && !outbox_schedule_defer(run->schedule, key, entry->position, entry->position * 10, 0))
 		result = SCHEDULE_NO_MEMORY;
-	else if (how == 2 && !outbox_schedule_wait(run->schedule, key, entry->position, entry->position * 10, until, attempts))
+	else if (how == 2 && !outbox_schedule_wait(run->schedule, key, entry->position, entry->position * 10, 0, until, attempts))
 		result = SCHEDULE_NO_MEMORY;
 	allocations_left = -1;
 

@@ -49,7 +49,7 @@ test_million_aggregates(void)
 
 	/* The same with all waiting at once, as after an outage. */
 	for (int i = 0; i < N; i++)
-		outbox_schedule_wait(schedule, mix((uint64_t) i), i + 1, 0, 1 + (int64_t) (mix((uint64_t) i) % N), 1);
+		outbox_schedule_wait(schedule, mix((uint64_t) i), i + 1, 0, 0, 1 + (int64_t) (mix((uint64_t) i) % N), 1);
 	start = seconds();
 	outbox_schedule_retry_now(schedule);
 	diag("retry_now beside a million waits: %.0f ms", (seconds() - start) * 1e3);

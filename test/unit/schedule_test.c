@@ -252,7 +252,7 @@ test_retry_now(void)
 		if (outbox_schedule_add(schedule, event, 0) == SCHEDULE_QUEUED)
 			outbox_schedule_retry(schedule, take(schedule), 2000 - (int64_t) aggregate, 1);
 	}
-	outbox_schedule_wait(schedule, 41, 41, 0, INT64_MAX, 9);
+	outbox_schedule_wait(schedule, 41, 41, 0, 0, INT64_MAX, 9);
 	ok(counts_of(schedule).waiting == 41, "all wait");
 	outbox_schedule_retry_now(schedule);
 	while (next_refill(schedule, 10, &refill))
@@ -356,7 +356,7 @@ test_many_waits(void)
 	for (uint64_t aggregate = 0; aggregate < N; aggregate++)
 	{
 		until[aggregate] = 1 + below(1000000);
-		outbox_schedule_wait(schedule, aggregate, 1, 0, until[aggregate], 1);
+		outbox_schedule_wait(schedule, aggregate, 1, 0, 0, until[aggregate], 1);
 	}
 
 	/* Half of them are taken out of the middle of the heap. */
@@ -390,11 +390,11 @@ test_wait_at_start(void)
 	ScheduleRefill refill;
 	SchedEvent *event;
 
-	ok(outbox_schedule_wait(schedule, 1, 10, 3, 100, 5) && counts_of(schedule).waiting == 1 &&
+	ok(outbox_schedule_wait(schedule, 1, 10, 3, 0, 100, 5) && counts_of(schedule).waiting == 1 &&
 	   counts_of(schedule).deferred == 1, "an event known by position only waits");
-	ok(add(schedule, 1, 11, 0) == SCHEDULE_DEFERRED && outbox_schedule_wait(schedule, 1, 12, 4, 500, 6) &&
+	ok(add(schedule, 1, 11, 0) == SCHEDULE_DEFERRED && outbox_schedule_wait(schedule, 1, 12, 4, 0, 500, 6) &&
 	   outbox_schedule_next_timer(schedule) == 100, "one behind it doesn't change its wait");
-	ok(outbox_schedule_wait(schedule, 1, 9, 3, 300, 2) && outbox_schedule_next_timer(schedule) == 300,
+	ok(outbox_schedule_wait(schedule, 1, 9, 3, 0, 300, 2) && outbox_schedule_next_timer(schedule) == 300,
 	   "one before it does");
 	ok(!next_refill(schedule, 299, &refill) && next_refill(schedule, 300, &refill) &&
 	   refill.from_position == 9, "it is read when that is over");
@@ -402,7 +402,7 @@ test_wait_at_start(void)
 	event = take(schedule);
 	ok(event->position == 9 && event->failures == 2, "with its attempts");
 	outbox_schedule_done(schedule, event, 300);
-	ok(outbox_schedule_wait(schedule, 1, 8, 0, 400, 1) && take(schedule) == NULL &&
+	ok(outbox_schedule_wait(schedule, 1, 8, 0, 0, 400, 1) && take(schedule) == NULL &&
 	   counts_of(schedule).held == 0, "an earlier one takes a ready head back");
 	outbox_schedule_destroy(schedule);
 }
@@ -544,7 +544,7 @@ test_no_memory(void)
 		allocations_left = 0;
 		clean &= outbox_schedule_add(schedule, event, 0) == SCHEDULE_NO_MEMORY &&
 			!outbox_schedule_defer(schedule, (uint64_t) i, i, 0, 0) &&
-			!outbox_schedule_wait(schedule, (uint64_t) i, i, 0, 9, 1) &&
+			!outbox_schedule_wait(schedule, (uint64_t) i, i, 0, 0, 9, 1) &&
 			!outbox_schedule_would_defer(schedule, (uint64_t) i) &&
 			same_counts(before, counts_of(schedule));
 		allocations_left = 1; /* for the record; the table can't grow */

@@ -43,6 +43,23 @@ test_scheduled(void)
 }
 
 static void
+test_age_among_scheduled(void)
+{
+	Schedule *schedule = new_schedule(8);
+	int found = 0;
+
+	for (int position = 100; position < 200000; position++)
+		add_scheduled(schedule, position, 100 * SECOND, 0);
+	for (int since = 20; since > 0; since--)
+	{
+		add_since(schedule, (uint64_t) since, since, since, 0);
+		found += take(schedule) != NULL && outbox_schedule_oldest(schedule) == since;
+	}
+	ok(found == 20, "many scheduled aggregates do not hide the age of an event in flight (%d)", found);
+	outbox_schedule_destroy(schedule);
+}
+
+static void
 test_unread_goes_first(void)
 {
 	ScheduleLimits limits = {.max_bytes = 1 << 20, .max_queue = 8, .window = 4};
@@ -76,7 +93,7 @@ test_retries_take_turns(void)
 	int64_t turns[4];
 
 	for (int position = 1; position <= 10; position++)
-		outbox_schedule_wait(schedule, (uint64_t) position, position, 0, position, 1);
+		outbox_schedule_wait(schedule, (uint64_t) position, position, 0, 0, position, 1);
 	add(schedule, 11, 11, 0);
 	add(schedule, 12, 12, 0);
 	for (; next_refill(schedule, 100, &refill); read++)
@@ -135,6 +152,7 @@ int
 main(void)
 {
 	test_scheduled();
+	test_age_among_scheduled();
 	test_unread_goes_first();
 	test_retries_take_turns();
 	test_pauses();

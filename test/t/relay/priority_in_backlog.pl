@@ -87,6 +87,25 @@ wait_drained($node, $db) or die 'not published';
 ok(scalar(grep { $_->{headers}{'ce-type'} eq 'reset' } ($nats->dump('OUTBOX', 'outbox.plain.>'))[ 0 .. 2 * $WINDOW ]),
 	'after a restart, an urgent event overtakes a backlog without priorities');
 
+# Dead letters keep their priority, although the relay knows them only by position.
+foreach my $policy (qw(skip block))
+{
+	alter_system($node, "outbox.poison_policy = $policy");
+	$nats->tool('update', 'OUTBOX', '--max-msg-size', 2000);
+	sql("SELECT outbox.pause(subject => 'outbox.$policy.order');
+		SELECT count(outbox.enqueue('$policy', i::text, 'order', '{}', subject => 'outbox.$policy.order'))
+		FROM generate_series(1, 1000) i;
+		SELECT outbox.enqueue('$policy', 'r', 'reset', to_jsonb(repeat('x', 3000)), priority => 100)");
+	wait_for_query($node, $db, 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
+	$nats->tool('update', 'OUTBOX', '--max-msg-size', -1);
+	$node->restart;
+	wait_relay($node, $db) or die 'no relay';
+	sql("SELECT outbox.redrive(aggregate_id => 'r'), outbox.resume(subject => 'outbox.$policy.order')");
+	wait_drained($node, $db) or die 'not published';
+	my @first = ($nats->dump('OUTBOX', "outbox.$policy.>"))[ 0 .. 2 * $WINDOW ];
+	ok(scalar(grep { $_->{headers}{'ce-type'} eq 'reset' } @first), "$policy: a redriven event keeps its priority");
+}
+
 foreach my $order (qw(on off))
 {
 	alter_system($node, "outbox.preserve_aggregate_order = $order", 'outbox.workers = 1');
