@@ -53,7 +53,7 @@ broker_stray_note(Broker *broker, uint64_t bit, BrokerOutcome *outcome)
 
 	if (bit == 0 || link == NULL)
 		return;
-	if (outcome->kind == BROKER_ACKED)
+	if (outcome->kind == BROKER_ACKED || outcome->kind == BROKER_REFUSED)
 		link->silent &= ~bit;
 	else if (outcome->kind == BROKER_TIMED_OUT || (outcome->kind == BROKER_NO_RESPONDERS && link->silent != 0))
 		link->silent |= bit;

@@ -13,7 +13,8 @@ use Test::More;
 use List::Util qw(max);
 use Time::HiRes qw(time);
 
-my $nats = OutboxNats->start;
+# Only silence on the stream's own subjects counts, so the server diverts some of them.
+my $nats = OutboxNats->start(config => 'mappings { "outbox.away.*": "core.$1" }');
 $nats->tool('create', 'OUTBOX', 'outbox.>');
 my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
 outbox.stream_create = off
@@ -143,7 +144,7 @@ is(scalar(log_lines($node, $mark, qr/LOG:  outbox relay publishes to stream/)), 
 alter_system($node, 'outbox.ack_timeout = 300');
 my $counts = error_counts($node, $db);
 my $responder = respond($nats, 'core.mute', undef);
-many('silence', 'core.mute');
+many('silence', 'outbox.away.mute');
 ok(wait_state($node, $db, 'broker unavailable'), 'silence: the state');
 one_at_a_time_unanswered('silence', $responder, $counts);
 $nats->tool('update', 'OUTBOX', 'outbox.>,core.mute');
@@ -153,7 +154,7 @@ ok(wait_state($node, $db, 'active'), 'silence: active again');
 
 # a refusal, and then silence: probes go on
 $responder = respond($nats, 'core.both', refusal(503, 10008, 'not now'));
-many('both', 'core.both');
+many('both', 'outbox.away.both');
 ok(wait_state($node, $db, 'broker unavailable'), 'both: the state');
 my $mute = respond($nats, 'core.both', undef);
 stop_responding($responder);
@@ -173,7 +174,7 @@ sub made_active
 
 # one mute subject beside others that are answered
 $responder = respond($nats, 'core.one', undef);
-enqueue($node, $db, 'mute one', 'e', subject => "'core.one'");
+enqueue($node, $db, 'mute one', 'e', subject => "'outbox.away.one'");
 foreach my $round (1 .. 8)
 {
 	ok(wait_until(10, sub { arrivals($responder) >= 3 * $round }), "one mute subject: sent again ($round)");
