@@ -69,6 +69,13 @@ log_bound(const OutboxRelay *relay)
 	return outbox_schedule_rank(relay->read_since + SAME_AGE_US, may_be_urgent ? OUTBOX_MAX_PRIORITY : 0);
 }
 
+/* Rows that were committed after the pass went by can be older than all that is in memory. */
+static bool
+has_late_rows(const OutboxRelay *relay)
+{
+	return relay->late.count > 0 || outbox_feed_lowest_pushed(relay->database, relay->member.place) <= relay->read_up_to;
+}
+
 /* Whether the pass must go on even if it has to pass over rows. Lanes can be read only after the late ranges. */
 bool
 outbox_pace_log_goes_first(const OutboxRelay *relay)
@@ -79,7 +86,8 @@ outbox_pace_log_goes_first(const OutboxRelay *relay)
 	{
 		const OutboxDestination *destination = &relay->destinations[i];
 
-		if (bound < outbox_schedule_front(destination->schedule) || (relay->late.count > 0 && destination->lanes.count > 0))
+		if (bound < outbox_schedule_front(destination->schedule) || (relay->late.count > 0 && destination->lanes.count > 0) ||
+			(!outbox_schedule_has_room(destination->schedule) && has_late_rows(relay)))
 			return true;
 	}
 	return false;
