@@ -25,6 +25,7 @@ typedef struct OutboxEvent
 	int			attempts;		/* that counted, so far */
 	bool		has_delivery;	/* outbox.delivery has a row of it */
 	bool		alone;			/* not in a batch: it was in one that failed */
+	bool is_silent; /* it was sent although its type gets no answers: relay/stray.c */
 	int			run;			/* in flight as the first of so many that have one outcome; 0: by itself */
 	int64		committed_at;	/* by the relay's clock; 0: not known */
 	const char *event_id;		/* these in text, within the block */

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "publish/broker_publish_internal.h"
+#include "wire/subject.h"
 
 /* A look at the stream is fresh for this long. */
 #define FRESH_US INT64_C(100000)
@@ -224,27 +225,19 @@ broker_publish(Broker *broker, const BrokerMessage *message, void *cookie,
 {
 	int64_t		now_us = broker_now_us();
 	BrokerPublishResult result = find_room(broker, 1);
-	const char *subject;
 	int			slot;
 
 	if (result != BROKER_PUBLISH_OK)
 		return result;
 
-	subject = broker_message_subject(broker->link, message);
 	slot = broker_flight_take(&broker->flight);
-	if (!broker_stray_may_send(broker, subject, slot))
-	{
-		broker_flight_begin(&broker->flight, slot, 1, cookie, now_us, subject);
-		broker_flight_end(&broker->flight, slot, BROKER_NO_RESPONDERS);
-		return BROKER_PUBLISH_OK;
-	}
 	result = broker_message_publish(broker->link, &broker->trash, message, (uint32_t) slot,
 									broker->flight.slots[slot].generation, error_text);
 	broker->flight.slots[slot].size = broker->link->last_size;
 	if (result == BROKER_PUBLISH_REFUSED && broker_watch_doubts_line(broker))
 		result = BROKER_PUBLISH_FULL;
 	if (result == BROKER_PUBLISH_OK)
-		broker_flight_begin(&broker->flight, slot, 1, cookie, now_us, subject);
+		broker_flight_begin(&broker->flight, slot, 1, cookie, now_us, broker_message_subject(broker->link, message));
 	else
 		broker_flight_give_back(&broker->flight, slot);
 	if (result == BROKER_PUBLISH_REFUSED)
@@ -261,11 +254,6 @@ broker_publish_batch(Broker *broker, const BrokerMessage *const *messages, int c
 
 	if (result != BROKER_PUBLISH_OK)
 		return result;
-	if (broker_stray_is_silent(broker, messages[count - 1]->subject))
-	{
-		broker_text(error_text, "the subject gets no answers");
-		return BROKER_PUBLISH_REFUSED;
-	}
 	slot = broker_flight_take(&broker->flight);
 	result = broker_message_publish_batch(broker->link, &broker->trash, messages, count, (uint32_t) slot,
 										  broker->flight.slots[slot].generation, error_text);
@@ -291,6 +279,14 @@ broker_flush(Broker *broker)
 {
 	if (broker->link != NULL)
 		broker_link_flush(broker->link);
+}
+
+bool
+broker_is_stray(const Broker *broker, const char *subject)
+{
+	if (broker->stream.subjects.length == 0)
+		return !outbox_pause_matches(broker->settings->config.stream_subjects, subject);
+	return !outbox_subject_list_covers(&broker->stream.subjects, subject);
 }
 
 void

@@ -116,6 +116,9 @@ extern void broker_flush(Broker *broker);
 extern void broker_mark_replaced(Broker *broker);
 extern void broker_mark_raise(Broker *broker, uint64_t sequence);
 
+/* Whether the subject is not among the stream's. While those are unknown, stream_subjects stands for them. */
+extern bool broker_is_stray(const Broker *broker, const char *subject);
+
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 
 /*

@@ -164,8 +164,8 @@ broker_flight_oldest_us(const BrokerFlight *flight)
 }
 
 /* The message will get no answer, for that reason, and is to be reported. */
-void
-broker_flight_end(BrokerFlight *flight, int slot, BrokerOutcomeKind why)
+static void
+end_waiting(BrokerFlight *flight, int slot, BrokerOutcomeKind why)
 {
 	list_remove(flight, &flight->waiting, slot);
 	flight->slots[slot].waiting = false;
@@ -218,7 +218,7 @@ broker_flight_deny(BrokerFlight *flight, const char *subject, int len, bool cut)
 		if (candidate->subject_hash != hash || candidate->subject == NULL ||
 			(cut ? strncmp(candidate->subject, subject, (size_t) len) : strcmp(candidate->subject, subject)) != 0)
 			continue;
-		broker_flight_end(flight, slot, BROKER_DENIED);
+		end_waiting(flight, slot, BROKER_DENIED);
 		count++;
 	}
 	return count;
@@ -272,7 +272,7 @@ broker_flight_find_unheard(BrokerFlight *flight)
 	flight->unheard_count -= used;
 	memmove(flight->unheard, flight->unheard + used, (size_t) flight->unheard_count * sizeof(uint64_t));
 	while (found-- > 0)
-		broker_flight_end(flight, flight->waiting.head, BROKER_NO_RESPONDERS);
+		end_waiting(flight, flight->waiting.head, BROKER_NO_RESPONDERS);
 }
 
 /* The messages that wait will get no answer any more. */
@@ -280,7 +280,7 @@ void
 broker_flight_lose(BrokerFlight *flight)
 {
 	while (flight->waiting.head != NO_SLOT)
-		broker_flight_end(flight, flight->waiting.head, BROKER_LOST);
+		end_waiting(flight, flight->waiting.head, BROKER_LOST);
 	flight->unheard_count = 0;
 }
 
@@ -290,7 +290,7 @@ report(BrokerFlight *flight, BrokerSlotList *list, int slot, BrokerOutcome *outc
 {
 	outcome->cookie = flight->slots[slot].cookie;
 	outcome->kind = kind;
-	outcome->duplicate = outcome->may_pass = outcome->is_stray = false;
+	outcome->duplicate = outcome->may_pass = false;
 	outcome->sequence = 0;
 	outcome->count = flight->slots[slot].count;
 	outcome->code = 0;

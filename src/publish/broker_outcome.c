@@ -57,16 +57,13 @@ report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 	uint32_t	generation;
 	int64_t		sent_us;
 	int64_t		size;
-	uint64_t stray;
 
 	if (!broker_reply_token(broker->link, reply, &slot, &generation) ||
 		!broker_flight_waits(&broker->flight, slot, generation))
 		return false;
 	size = broker->flight.slots[slot].size;
-	stray = broker_stray_bit(broker, broker->flight.slots[slot].subject);
 	sent_us = broker_flight_report(&broker->flight, slot, outcome, BROKER_BAD_REPLY);
 	broker_reply_read(broker->link, reply, outcome);
-	broker_stray_note(broker, stray, outcome);
 	if (outcome->kind == BROKER_ACKED)
 	{
 		outcome->round_trip_us = (int) (reply->at_us - sent_us);
@@ -160,11 +157,9 @@ report_ended(Broker *broker, BrokerOutcome *outcomes, int max)
 	{
 		const BrokerSlot *slot = &broker->flight.slots[broker->flight.ended.head];
 		bool		may_pass = slot->ended == BROKER_NO_RESPONDERS && may_be_heard_later(broker, slot->subject);
-		uint64_t stray = broker_stray_bit(broker, slot->subject);
 
 		broker_flight_report_ended(&broker->flight, &outcomes[count]);
 		outcomes[count].may_pass = may_pass;
-		broker_stray_note(broker, stray, &outcomes[count]);
 		if (outcomes[count].kind == BROKER_LOST)
 			memcpy(outcomes[count].text, broker->lost_text, BROKER_TEXT_SIZE);
 		else if (outcomes[count].kind == BROKER_NO_RESPONDERS)
@@ -211,11 +206,9 @@ report_timeouts(Broker *broker, int64_t now_us, BrokerOutcome *outcomes, int max
 
 	while (count < max && now_us >= broker_outcome_timeout_us(broker))
 	{
-		uint64_t stray = broker_stray_bit(broker, broker->flight.slots[broker->flight.waiting.head].subject);
 		int64_t		sent_us = broker_flight_report_oldest(&broker->flight, &outcomes[count]);
 
 		describe_timeout(broker, sent_us, &outcomes[count]);
-		broker_stray_note(broker, stray, &outcomes[count]);
 		add_cause(broker, &outcomes[count]);
 		broker_watch_glance_soon(broker);
 		/* Something may have been on its way when it fell silent. */

@@ -204,9 +204,6 @@ typedef struct BrokerLink
 	bool		line_refused;	/* the last message was refused for the length of its line */
 	int64_t		last_size;		/* what storing the last message takes */
 	bool		queued;			/* pumped links: wake the pump in broker_flush() */
-	uint64_t silent; /* subjects that got no answer, as bits: see broker_stray.c */
-	uint32_t stray_slot; /* of the last message that was sent to one of them */
-	uint32_t stray_generation;
 
 	/* constant once the link is open */
 	bool		pumped;			/* TLS: the pump is the driver */
@@ -296,12 +293,6 @@ extern void broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *ou
 extern void broker_watch_foreign_answer(Broker *broker);
 extern bool broker_watch_doubts_line(Broker *broker);
 
-/* broker_stray.c */
-extern uint64_t broker_stray_bit(const Broker *broker, const char *subject);
-extern bool broker_stray_is_silent(const Broker *broker, const char *subject);
-extern bool broker_stray_may_send(Broker *broker, const char *subject, int slot);
-extern void broker_stray_note(Broker *broker, uint64_t bit, BrokerOutcome *outcome);
-
 /* broker_mark.c */
 extern void broker_mark_acked(Broker *broker, uint64_t number, const BrokerOutcome *outcome);
 extern BrokerNamed broker_mark_claim(Broker *broker, bool connect);
@@ -375,7 +366,6 @@ extern void broker_flight_begin(BrokerFlight *flight, int slot, int count, void 
 								const char *subject);
 extern bool broker_flight_waits(const BrokerFlight *flight, uint32_t slot, uint32_t generation);
 extern int64_t broker_flight_oldest_us(const BrokerFlight *flight);
-extern void broker_flight_end(BrokerFlight *flight, int slot, BrokerOutcomeKind why);
 extern void broker_flight_lose(BrokerFlight *flight);
 extern int	broker_flight_deny(BrokerFlight *flight, const char *subject, int len, bool cut);
 extern int64_t broker_flight_report(BrokerFlight *flight, uint32_t slot, BrokerOutcome *outcome,

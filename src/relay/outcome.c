@@ -16,6 +16,7 @@
 #include "relay/count.h"
 #include "relay/doubt.h"
 #include "relay/outcome.h"
+#include "relay/stray.h"
 #include "runtime/clock.h"
 #include "runtime/meter.h"
 #include "runtime/settings.h"
@@ -145,14 +146,15 @@ refused(OutboxRelay *relay, OutboxEvent *event, OutboxErrorClass class, int code
  * proves nothing is recorded only where it hides no earlier cause.
  */
 static void
-put_off(OutboxRelay *relay, OutboxEvent *event, OutboxErrorClass class, const BrokerOutcome *outcome, const char *text, int64 now)
+put_off(OutboxRelay *relay, OutboxEvent *event, OutboxErrorClass class, const BrokerOutcome *outcome, bool is_stray, const char *text,
+		int64 now)
 {
 	OutboxDestination *destination = outbox_destination_of(relay, event);
-	bool		to_note = class == OUTBOX_ERROR_STREAM || ((outcome->kind == BROKER_BAD_REPLY || outcome->is_stray) && !event->has_delivery);
+	bool		to_note = class == OUTBOX_ERROR_STREAM || ((outcome->kind == BROKER_BAD_REPLY || is_stray) && !event->has_delivery);
 	int64		retry_at = outbox_outcome_retry_time(event->schedule.failures + 1, now);
 
 	/* The refusal is no longer news when the next attempt should have been answered: the event may have been discarded or paused. */
-	if (class == OUTBOX_ERROR_STREAM || outcome->is_stray)
+	if (class == OUTBOX_ERROR_STREAM || is_stray)
 		destination->refused_until = Max(destination->refused_until, retry_at + outbox_ack_timeout * INT64CONST(1000));
 	if (now - relay->notes_from >= USECS_PER_SEC)
 	{
@@ -291,6 +293,7 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	OutboxDestination *destination = outbox_destination_of(relay, event);
 	OutboxErrorClass class = outbox_error_class(outcome->kind, outcome->code, outcome->status);
 	const char *source = outbox_error_source(outcome->kind, outcome->code);
+	bool is_stray = outbox_stray_note(destination, event, outcome->kind);
 	OutboxBackoff delays = backoff();
 	char		text[OUTBOX_FAILURE_TEXT_SIZE];
 
@@ -318,7 +321,8 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	if (outcome->code != 0)
 		snprintf(text, sizeof(text), "%s error %d: %s", source, outcome->code, outcome->text);
 	else
-		snprintf(text, sizeof(text), "%s: %s", source, outcome->text);
+		snprintf(text, sizeof(text), "%s: %s%s", source, outcome->text,
+				 is_stray && outcome->kind == BROKER_TIMED_OUT ? "; check that the stream takes the subject" : "");
 	outbox_count_failure(relay, event, class, source, outcome->code, text);
 	if (outcome->kind == BROKER_LOST)
 	{
@@ -327,10 +331,10 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 		return;
 	}
 	/* A wrong subject must not slow the others, not even if it was the probe of an open circuit. */
-	if (!outcome->is_stray || destination->flow.open)
-		(void) outbox_flow_outcome(&destination->flow, outcome->is_stray ? OUTBOX_ERROR_STREAM : class, now, &delays);
+	if (!is_stray || destination->flow.open)
+		(void) outbox_flow_outcome(&destination->flow, is_stray ? OUTBOX_ERROR_STREAM : class, now, &delays);
 	if (class == OUTBOX_ERROR_TRANSIENT || class == OUTBOX_ERROR_PERMANENT)
 		refused(relay, event, class, outcome->code, text, now);
 	else
-		put_off(relay, event, class, outcome, text, now);
+		put_off(relay, event, class, outcome, is_stray, text, now);
 }

@@ -22,6 +22,7 @@
 #include "relay/outcome.h"
 #include "relay/pace.h"
 #include "relay/publisher.h"
+#include "relay/stray.h"
 #include "runtime/clock.h"
 #include "runtime/extension.h"
 #include "runtime/nats_client.h"
@@ -204,6 +205,7 @@ send_one(OutboxRelay *relay, OutboxDestination *destination, OutboxEvent *event,
 	if (*result == BROKER_PUBLISH_OK)
 	{
 		destination->in_flight_bytes += event->schedule.bytes;
+		destination->silent_in_flight += event->is_silent;
 		outbox_flow_sent(&destination->flow);
 		return true;
 	}
@@ -236,13 +238,17 @@ next_event(OutboxRelay *relay, OutboxDestination *destination, const BrokerStatu
 	while ((event = (OutboxEvent *) outbox_schedule_next(destination->schedule, unread)) != NULL)
 	{
 		int pause = pause_of(relay, event);
+		int failures = event->schedule.failures + 1;
 
+		event->is_silent = outbox_stray_is_silent(destination, event);
 		if (event->message.schedule != NULL && event->due <= now)
 			event->message.schedule = NULL;
 		if (event->message.schedule != NULL && !status->takes_schedules)
 			outbox_schedule_delay(destination->schedule, &event->schedule, event->due);
 		else if (pause != 0)
 			outbox_schedule_pause(destination->schedule, &event->schedule, pause);
+		else if (event->is_silent && !outbox_stray_has_room(destination, byte_budget(relay)))
+			outbox_schedule_retry(destination->schedule, &event->schedule, outbox_outcome_retry_time(failures, now), failures);
 		else
 			return event;
 	}
@@ -255,7 +261,8 @@ fits_run(const OutboxRelay *relay, const OutboxEvent *event, const OutboxEvent *
 {
 	return !event->alone && !event->has_delivery && event->attempts == 0 && event->schedule.failures == 0 &&
 		event->broken == NULL && event->schedule.not_before <= now && event->message.schedule == NULL &&
-		event->schedule.priority == first->schedule.priority && !event->schedule.blocks && pause_of(relay, event) == 0;
+		event->schedule.priority == first->schedule.priority && !event->schedule.blocks && pause_of(relay, event) == 0 &&
+		!outbox_stray_is_silent(&relay->destinations[event->destination], event);
 }
 
 /* How many events, from this head on, are to go as one batch; 1: it goes by itself. */

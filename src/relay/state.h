@@ -134,6 +134,8 @@ typedef struct OutboxSavedMark
 	bool absent;
 } OutboxSavedMark;
 
+#define OUTBOX_SILENT_TYPES 4096
+
 /* A stream, with the events that are to go there and the connection to it: see destination.c. */
 typedef struct OutboxDestination
 {
@@ -154,6 +156,9 @@ typedef struct OutboxDestination
 	Broker	   *broker;
 	OutboxFlow	flow;			/* how many messages may be in flight */
 	size_t		in_flight_bytes;
+	bool is_silent[OUTBOX_SILENT_TYPES]; /* by a hash of aggregate type and event type: see stray.c */
+	int silent_types;
+	int silent_in_flight;
 	char		last_error[OUTBOX_TEXT_SIZE];
 	int64 refused_until; /* the stream counts as refusing until then, unless it acknowledges something */
 	OutboxStreamStatus *status; /* in shared memory; NULL in a session, or if there is no room */

@@ -65,7 +65,6 @@ typedef struct BrokerOutcome
 	BrokerOutcomeKind kind;
 	bool		duplicate;		/* ACKED: the stream had this message id already */
 	bool		may_pass;		/* NO_RESPONDERS, REFUSED: an election or a restart can be the cause */
-	bool is_stray; /* the subject is not among the stream's, so the failure says nothing of the stream */
 	uint64_t	sequence;		/* ACKED: the stream's sequence; of a batch, the last one's */
 	int			count;			/* how many messages it is about: more than 1 for a batch */
 	int			code;			/* REFUSED: JetStream err_code (10077 ...), else 0 */

@@ -529,6 +529,12 @@ broker_announce(Broker *broker, const char *subject, const void *data, int len)
 	(void) len;
 }
 
+bool
+broker_is_stray(const Broker *broker, const char *subject)
+{
+	return plan.mute && strncmp(subject, "outbox.t1.", strlen("outbox.t1.")) == 0;
+}
+
 void
 broker_get_status(const Broker *broker, BrokerStatus *status)
 {

@@ -43,7 +43,7 @@ due_since(const Row *row)
 	Row **rows;
 	int count;
 
-	if (row->sent || row->xact->state != XACT_COMMITTED || row->xact->locked || (plan.pause && row->type == 1))
+	if (row->sent || row->xact->state != XACT_COMMITTED || row->xact->locked || ((plan.pause || plan.mute) && row->type == 1))
 		return SIM_NEVER;
 	(void) sim_log_search_aggregate(row->hash, 0, &rows, &count);
 	for (int i = 0; plan.preserve_order && rows[i] != row; i++)
@@ -63,7 +63,7 @@ sim_check_turn(Row *sent, bool is_first)
 	bool is_new = !sent->sent;
 
 	sent->sent = true;
-	if (is_new)
+	if (is_new && !(plan.mute && sent->type == 1))
 		moved_at[stream_of(sent)] = sim_now;
 	for (int i = 0; plan.crowd && sim_faults && is_new && is_first && i < sim_log_count(); i++)
 	{

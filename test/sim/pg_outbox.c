@@ -131,6 +131,7 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 	pg_snprintf(message->subject, sizeof(message->subject), "outbox.t%d.%llx.e", row->type, (unsigned long long) row->hash);
 	event->event_id = "id";
 	event->aggregate_type = message->type;
+	event->event_type = "e";
 	event->message.subject = message->subject;
 	event->message.data = message;
 	event->message.data_len = sizeof(SimMessage);

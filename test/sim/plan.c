@@ -80,6 +80,11 @@ draw_crowd(void)
 		.crash = sim_one_in(2) ? usual.crash : 0,
 		.large = perhaps(2, 50),
 	};
+	if (plan.large == 0 && sim_one_in(3))
+	{
+		plan.mute = true;
+		plan.ack_timeout = 1000;
+	}
 	if (plan.large != 0)
 		plan.event_size = plan.relay_memory * 1024 / 2;
 }

@@ -160,6 +160,7 @@ typedef struct SimPlan
 	int priority_step; /* they are -2 to 2 times this */
 	bool crowd; /* many aggregates and few faults: see check_turns.c */
 	bool pause; /* type 1 is paused until the faults end */
+	bool mute; /* for as long, the stream lacks its subjects, and nobody answers them */
 	int			bad_permanent;	/* one in so many events */
 	int			bad_transient;
 	int			bad_client;

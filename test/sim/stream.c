@@ -185,6 +185,8 @@ sim_stream_take(const SimMessage *message, BrokerOutcome *answer)
 
 	if (row == NULL)
 		sim_fail("position %lld arrives at the stream, but its transaction never was", (long long) message->position);
+	if (plan.mute && sim_faults && row->type == 1)
+		return false;
 	if (message->batch != 0 ? !stage(row, message, answer) : !decide(row, message, answer))
 		return false;
 	if (!sim_faults || !sim_one_in(plan.lose_ack))

@@ -28,16 +28,16 @@ my %answers = (
 foreach my $name (sort keys %answers)
 {
 	my ($answer, $error) = @{ $answers{$name} };
-	my $responder = respond($nats, "$name.x", $answer);
+	my $responder = respond($nats, "core.$name", $answer);
 
-	enqueue($node, $db, $name, 'e1', subject => "'$name.x'");
+	enqueue($node, $db, $name, 'e1', subject => "'core.$name'");
 	enqueue($node, $db, $name, 'e2');
 	wait_until(30, sub { arrivals($responder) > 3 || states($node, $db, $name) =~ /e2=published/ });
 	like(states($node, $db, $name), qr/^e1=(?:pending|processing) e2=pending$/, "$name: the aggregate waits");
 	like(event_row($node, $db, $name, 'e1'), qr/^\w+\|0\|.*$error/, "$name: no attempt is used, and the event shows the answer");
 	stop_responding($responder);
 }
-$nats->tool('update', 'OUTBOX', join(',', map { "$_.>" } 'outbox', keys %answers));
+$nats->tool('update', 'OUTBOX', 'outbox.>,core.>');
 ok(wait_published($node, $db, undef), 'the stream takes the subjects');
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'and all events are stored');
 

@@ -10,7 +10,7 @@ use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
-my $nats = OutboxNats->start(config => 'mappings { "mapped.*": "outbox.mapped.$1" }');
+my $nats = OutboxNats->start(config => 'mappings { "mute.mapped.*": "outbox.mapped.$1" }');
 my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
 outbox.ack_timeout = 1s
 outbox.retry_max_delay = 2s
@@ -43,7 +43,7 @@ my @responders = (respond($nats, 'mute.*', undef), respond($nats, 'service.*', '
 sql(q{SELECT outbox.enqueue('lone', '1', 'e', '{}', subject => 'mute.1')});
 ok(wait_until(60, sub { error_counts($node, $db)->{unknown} >= 4 }), 'one event times out again and again');
 is(sql('SELECT state FROM outbox.status()'), 'active', 'the broker is not blamed');
-like(sql('SELECT last_error FROM outbox.events'), qr/stream does not list the subject/, 'the event shows the cause');
+like(sql('SELECT last_error FROM outbox.events'), qr/stream takes the subject/, 'the event shows the cause');
 reason('warning', 'events_retried', 'subject');
 
 foreach my $listener (qw(mute service nobody))
@@ -51,7 +51,7 @@ foreach my $listener (qw(mute service nobody))
 	fill($listener, $listener);
 	ok(passes("after_$listener", 'outbox.order'), "orders pass thousands of events for $listener");
 }
-ok(passes('mapped', 'mapped'), 'so do events whose subject NATS maps to the stream');
+ok(passes('mapped', 'mute.mapped'), 'so do events whose subject NATS maps to the stream');
 isnt(reasons(), 'ok', 'health() does not forget those that wait');
 
 stop_responding($_) foreach @responders;
