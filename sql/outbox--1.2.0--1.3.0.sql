@@ -610,7 +610,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     most CONSTANT integer := 2000;
     cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
-    watermark bigint := (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m);
+    -- A predecessor may have been settled just now, so this is the oldest watermark that relays keep.
+    watermark bigint := coalesce((SELECT m.position FROM outbox.watermark m ORDER BY 1 DESC OFFSET 99 LIMIT 1), 0);
     last record;
 BEGIN
     SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last
@@ -889,7 +890,8 @@ COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refus
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
 COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
-COMMENT ON COLUMN outbox.stream_status.scheduled IS 'those of them whose aggregate waits for a not_before';
+COMMENT ON COLUMN outbox.stream_status.scheduled IS
+'those of them that a relay has read, and whose aggregate waits for a not_before';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');

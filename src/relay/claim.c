@@ -40,6 +40,9 @@ PG_FUNCTION_INFO_V1(outbox_release);
 /* While it waits for events, claim() looks at lease and requests so often. */
 #define LOOK_MS 500
 
+/* For so long it reads past waiting events, before it returns none. */
+#define READ_MS 10000
+
 #define WATERMARK_US INT64CONST(2000000)
 
 /* ------------------------------------------------------------------- claim */
@@ -223,7 +226,7 @@ wait_for_events(OutboxRelay *relay, int64 until)
 static int64
 reading_deadline(void)
 {
-	int ms = StatementTimeout > 0 ? Min(StatementTimeout / 4, LOOK_MS) : LOOK_MS;
+	int ms = StatementTimeout > 0 ? Min(StatementTimeout / 4, READ_MS) : READ_MS;
 
 	return outbox_clock_now() + ms * INT64CONST(1000);
 }

@@ -30,6 +30,9 @@
  */
 #define NOTES_PER_SECOND 256
 
+/* A stream may recover for some subjects only. So the more events wait, the less often all of them are tried. */
+#define RECOVERY_US_PER_EVENT 100
+
 static void
 settle_soon(OutboxRelay *relay, int64 now)
 {
@@ -67,6 +70,14 @@ outbox_outcome_has_room(const OutboxRelay *relay)
 		relay->acked_count < OUTBOX_SETTLE_BATCH;
 }
 
+/* An event has arrived after a failure that was not its own, so the others that wait may arrive too. */
+static void
+note_recovery(OutboxDestination *destination, int64 now)
+{
+	if (now >= destination->next_recovery)
+		destination->next_recovery = now + USECS_PER_SEC + outbox_schedule_retry_now(destination->schedule) * RECOVERY_US_PER_EVENT;
+}
+
 static void
 acked(OutboxRelay *relay, OutboxEvent *event, int64 now)
 {
@@ -80,6 +91,8 @@ acked(OutboxRelay *relay, OutboxEvent *event, int64 now)
 	entry->destination = event->destination;
 	outbox_destination_of(relay, event)->acks++;
 	outbox_destination_of(relay, event)->refused_until = 0;
+	if (event->schedule.failures > event->attempts)
+		note_recovery(outbox_destination_of(relay, event), now);
 	outbox_doubt_forget(relay, entry->position);
 	outbox_count_published(relay, event, now);
 	settle_soon(relay, now);

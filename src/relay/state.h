@@ -161,6 +161,7 @@ typedef struct OutboxDestination
 	int silent_in_flight;
 	char		last_error[OUTBOX_TEXT_SIZE];
 	int64 refused_until; /* the stream counts as refusing until then, unless it acknowledges something */
+	int64 next_recovery; /* before then, an acknowledged retry does not end the waits of the others */
 	OutboxStreamStatus *status; /* in shared memory; NULL in a session, or if there is no room */
 	OutboxReported reported;
 	OutboxWarned warned;

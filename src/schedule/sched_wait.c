@@ -72,19 +72,23 @@ end_waits(Schedule *schedule, AggregateState state, uint64_t causes)
 	{
 		bool ends = (causes >> aggregate->cause & 1) != 0;
 
+		/* This time is past, and it puts the retries into the order of their ranks. */
+		int64_t past = outbox_schedule_rank(aggregate->deferred_since, aggregate->priority - OUTBOX_MIN_PRIORITY);
+
 		next = aggregate->sibling;
 		aggregate->state = AGGREGATE_LOOSE;
 		if (ends && state == AGGREGATE_STOPPED)
 			outbox_sched_aggregate_want_head(schedule, aggregate);
 		else
-			outbox_sched_aggregate_move(schedule, aggregate, state, ends ? 0 : aggregate->heap_key);
+			outbox_sched_aggregate_move(schedule, aggregate, state, ends ? past : aggregate->heap_key);
 	}
 }
 
-void
+int64_t
 outbox_schedule_retry_now(Schedule *schedule)
 {
 	end_waits(schedule, AGGREGATE_WAITING, UINT64_C(1) << CAUSE_BROKER);
+	return schedule->heaps[AGGREGATE_WAITING].count;
 }
 
 void

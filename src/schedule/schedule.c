@@ -332,6 +332,9 @@ outbox_schedule_reread(Schedule *schedule, uint64_t aggregate_key)
 
 	if (aggregate == NULL)
 		return;
+	/* If a scheduled head was discarded, its successor is due only from now on. */
+	if (aggregate->state == AGGREGATE_SCHEDULED)
+		aggregate->deferred_since = schedule->now;
 	if (aggregate->state != AGGREGATE_IN_FLIGHT)
 		outbox_sched_aggregate_move(schedule, aggregate, AGGREGATE_LOOSE, 0);
 	outbox_sched_aggregate_forget(schedule, aggregate);

@@ -195,8 +195,8 @@ extern bool outbox_schedule_wait(Schedule *schedule, uint64_t aggregate, int64_t
  */
 extern void outbox_schedule_reread(Schedule *schedule, uint64_t aggregate);
 
-/* Ends the waits of outbox_schedule_retry(): the cause is gone. */
-extern void outbox_schedule_retry_now(Schedule *schedule);
+/* Ends the waits of outbox_schedule_retry(): the cause is gone. They are read again by rank. Returns the number of all retries. */
+extern int64_t outbox_schedule_retry_now(Schedule *schedule);
 
 /*
  * The next aggregate whose events should be read again: one whose wait is

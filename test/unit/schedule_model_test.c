@@ -59,6 +59,7 @@ typedef struct Run
 	ModelAggregate model[MAX_AGGREGATES];
 	int			n_aggregates;
 	int64_t		now;
+	int64_t ticked_at;
 	uint64_t	seed;
 	int			step;
 	bool gave_retry;
@@ -195,6 +196,8 @@ model_reread(Run *run, ModelAggregate *aggregate)
 {
 	if (aggregate->state == MODEL_NONE)
 		return;
+	if (aggregate->state == MODEL_WAITING && aggregate->scheduled)
+		aggregate->deferred_since = run->ticked_at;
 	model_forget(run, aggregate, model_sent(aggregate));
 	if (aggregate->state != MODEL_IN_FLIGHT)
 		aggregate->state = MODEL_EMPTY;
@@ -582,6 +585,7 @@ step_refill(Run *run)
 	int64_t timer = INT64_MAX;
 	bool retries;
 
+	run->ticked_at = run->now;
 	for (aggregate = run->model; aggregate < run->model + run->n_aggregates; aggregate++)
 	{
 		if (aggregate->state == MODEL_WAITING && aggregate->scheduled && aggregate->key <= run->now)

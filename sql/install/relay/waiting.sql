@@ -28,7 +28,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     most CONSTANT integer := 2000;
     cutoff timestamptz := clock_timestamp() - outbox.lag_limit();
-    watermark bigint := (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m);
+    -- A predecessor may have been settled just now, so this is the oldest watermark that relays keep.
+    watermark bigint := coalesce((SELECT m.position FROM outbox.watermark m ORDER BY 1 DESC OFFSET 99 LIMIT 1), 0);
     last record;
 BEGIN
     SELECT count(*) FILTER (WHERE l.created_at < cutoff) AS old, max(l.position) AS position INTO last

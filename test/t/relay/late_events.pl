@@ -45,6 +45,24 @@ sub catch_up
 
 sub is_late { return reason('warning', 'backlog_late', 'has been waiting') }
 
+# --- an event behind a scheduled one is due only since that one is, or has been discarded
+alter_system($node, q{outbox.lag_warning = '1h'});
+foreach my $delay ('-1 s', '1 month')
+{
+	enqueue_many('order', 1, $delay);
+	enqueue_many('order', 1);
+	sql(q{UPDATE outbox.log SET created_at = now() - interval '1 day'});
+	my $head = sql('SELECT max(position) - 1 FROM outbox.log');
+	claim();
+	sql("SELECT outbox.discard('cancelled', event_id) FROM outbox.events WHERE position = $head AND not_before > now()");
+	$session->query_safe("SELECT outbox.settle('{$head}')");
+	wait_until(60, sub { claim(); sql("SELECT max(position) = $head FROM outbox.watermark") eq 't' }) or die 'no watermark';
+	wait_until(60, sub { claim(); sql('SELECT oldest_pending_age FROM outbox.status()') ne '' }) or die 'no age';
+	is(reasons(), 'ok', "the successor of an event for $delay from now is not late");
+	catch_up();
+}
+alter_system($node, 'outbox.lag_warning = DEFAULT');
+
 claim();
 my $cancelled = sql(q{SELECT outbox.enqueue('order', '1', 'e', '{}', not_before => 'infinity')});
 claim();

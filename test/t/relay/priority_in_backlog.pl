@@ -106,6 +106,18 @@ foreach my $policy (qw(skip block))
 	ok(scalar(grep { $_->{headers}{'ce-type'} eq 'reset' } @first), "$policy: a redriven event keeps its priority");
 }
 
+# A full stream refuses each event, so that all of them wait for a retry.
+alter_system($node, q{outbox.retry_base_delay = '2s'}, q{outbox.retry_max_delay = '2s'});
+$nats->tool('update', 'OUTBOX', '--max-msgs', $nats->info('OUTBOX')->{messages}, '--discard-new');
+sql(q{SELECT count(outbox.enqueue('full', i::text, CASE i % 200 WHEN 0 THEN 'reset' ELSE 'order' END, '{}',
+	priority => CASE i % 200 WHEN 0 THEN 100 ELSE 0 END)) FROM generate_series(1, 2000) i});
+wait_for_query($node, $db, q{SELECT failed >= 4000 FROM outbox.stat_aggregate_types WHERE aggregate_type = 'full'})
+  or die 'not refused';
+$nats->tool('update', 'OUTBOX', '--max-msgs', -1);
+wait_drained($node, $db) or die 'not published';
+is(scalar(grep { $_->{headers}{'ce-type'} eq 'reset' } ($nats->dump('OUTBOX', 'outbox.full.>'))[ 0 .. 2 * $WINDOW + 10 ]),
+	10, 'urgent events go first when a full stream has room again');
+
 foreach my $order (qw(on off))
 {
 	alter_system($node, "outbox.preserve_aggregate_order = $order", 'outbox.workers = 1');
