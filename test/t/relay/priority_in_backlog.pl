@@ -22,6 +22,9 @@ jit = off
 CONF
 use_node($node, $db);
 
+# A paused relay creates no stream, and the first events would then wait for a retry.
+wait_relay($node, $db) or die 'no relay';
+
 # The event type names the class. "behind" is urgent, but follows the last newsletter of its aggregate,
 # with a discarded event between them.
 sub fill
