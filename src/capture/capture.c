@@ -40,14 +40,14 @@ outbox_capture_row(PG_FUNCTION_ARGS)
 	outbox_guard_start();
 	if (outbox_capture_is_move(rule, trigger))
 		return PointerGetDatum(NULL);
-	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &first);
+	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, !TRIGGER_FIRED_BY_INSERT(trigger->tg_event), &first);
 	if (TRIGGER_FIRED_BY_INSERT(trigger->tg_event))
 		capture_if_wanted(rule, OUTBOX_OP_INSERT, NULL, &first);
 	else if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
 		capture_if_wanted(rule, OUTBOX_OP_DELETE, &first, NULL);
 	else
 	{
-		outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_newtuple, &second);
+		outbox_capture_read(rule, trigger->tg_relation, trigger->tg_newtuple, false, &second);
 		capture_if_wanted(rule, OUTBOX_OP_UPDATE, &first, &second);
 	}
 	return PointerGetDatum(NULL);

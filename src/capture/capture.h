@@ -30,11 +30,33 @@ typedef struct OutboxCaptureColumn
 	const char *name;			/* as JSON, with the colon */
 } OutboxCaptureColumn;
 
+/* What tells the rows of a table or a partition apart. */
+typedef struct OutboxIdentity
+{
+	Bitmapset  *columns;		/* of the aggregate id and of a unique index; NULL if rows can't be looked up */
+	bool		unique;			/* there is such an index */
+	bool		deferrable;
+
+	/*
+	 * Columns that only the application may keep unique, or NULL: the aggregate id if there is no such index, or the
+	 * columns without those that PostgreSQL wants in the index because they choose the partition.
+	 */
+	Bitmapset  *unenforced;
+} OutboxIdentity;
+
+typedef enum OutboxFound
+{
+	OUTBOX_FOUND_NONE,
+	OUTBOX_FOUND_SAME,
+	OUTBOX_FOUND_OTHER /* agrees only in the unenforced columns, so a consumer may take it for another row */
+} OutboxFound;
+
 typedef struct OutboxCapture
 {
 	const char *aggregate_type;
 	const char *event_types[OUTBOX_OP_COUNT]; /* NULL: no event of that operation */
 	const char *table_json;		/* of a truncate event */
+	OutboxIdentity identity;
 
 	OutboxCaptureColumn *columns; /* that the payload has */
 	int			column_count;
@@ -68,6 +90,7 @@ typedef struct OutboxCaptured
 {
 	int			count;
 	int			space;
+	int			removals;		/* so many of the first events say that the old row is gone */
 	OutboxNewEvent *events;
 } OutboxCaptured;
 
@@ -80,8 +103,20 @@ extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operati
 								 const OutboxRowData *old, const OutboxRowData *new, OutboxCaptured *out);
 extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
 extern bytea *outbox_capture_json(const char *json);
+extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
+extern OutboxCaptured outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation,
+											 const OutboxRowData *old, const OutboxRowData *new);
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);
+
+/* capture_order.c */
+extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
+extern void outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, bool removed, OutboxRowData *row);
+extern void outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, bool removed);
+
+/* capture_find.c */
+extern void outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity);
+extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 
 /* capture_owner.c */
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);

@@ -228,9 +228,11 @@ tells_something(const OutboxRule *rule, const OutboxCapture *capture, const Outb
 		!outbox_key_same(&rule->key, rule->desc, old, new);
 }
 
-static bool
-is_wanted_update(const OutboxRule *rule, const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new)
+bool
+outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
 {
+	const OutboxCapture *capture = rule->detail;
+
 	if (!capture->has_changed)
 		return capture->unchanged_updates || tells_something(rule, capture, old, new);
 	for (int i = 0; i < capture->changed_count; i++)
@@ -242,31 +244,56 @@ is_wanted_update(const OutboxRule *rule, const OutboxCapture *capture, const Out
 }
 
 /*
- * Enqueues the events of a change. An update of the key is the end of one
+ * Makes the events of a change. An update of the key is the end of one
  * aggregate and the beginning of another, where both are captured.
  */
-void
-outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
-					  const OutboxRowData *old, const OutboxRowData *new)
+static OutboxCaptured
+make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out = {0};
 
-	if (operation == OUTBOX_OP_UPDATE && !is_wanted_update(rule, capture, old, new))
-		return;
-	outbox_capture_tell_drift(rule, capture);
 	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes &&
 		capture->event_types[OUTBOX_OP_INSERT] != NULL && capture->event_types[OUTBOX_OP_DELETE] != NULL &&
 		!outbox_key_same(&rule->key, rule->desc, old, new))
 	{
 		outbox_capture_event(rule, OUTBOX_OP_DELETE, old, NULL, &out);
+		out.removals = out.count;
 		outbox_capture_event(rule, OUTBOX_OP_INSERT, NULL, new, &out);
 	}
 	else
 		outbox_capture_event(rule, operation, old, new, &out);
+	if (new == NULL)
+		out.removals = out.count;
 
 	for (int i = 0; i < out.count; i++)
 		outbox_event_check(&out.events[i]);
+	return out;
+}
+
+OutboxCaptured
+outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+{
+	OutboxCaptured out = make_events(rule, operation, old, new);
+
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
+	return out;
+}
+
+/* Enqueues the events of a change, whose rows come from outbox_capture_read(). */
+void
+outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
+					  const OutboxRowData *old, const OutboxRowData *new)
+{
+	OutboxCaptured out;
+
+	if (operation == OUTBOX_OP_UPDATE && !outbox_capture_wants_update(rule, old, new))
+		return;
+	outbox_capture_tell_drift(rule, rule->detail);
+	out = outbox_capture_enqueue(rule, operation, old, new);
+	if (out.removals > 0)
+		outbox_capture_settle(rule, &out.events[0], old, true);
+	if (out.count > out.removals)
+		outbox_capture_settle(rule, &out.events[out.removals], new, false);
 }

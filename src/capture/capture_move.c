@@ -32,7 +32,7 @@ typedef struct Move
 	const OutboxRule *rule;
 	int			depth;			/* of triggers, where it was seen */
 	SubTransactionId subid;
-	HeapTuple	old;			/* in the layout of the root */
+	OutboxRowData old;
 } Move;
 
 /* Of the current transaction, in its memory; the newest last. */
@@ -51,7 +51,9 @@ static struct
 static void
 free_move(Move *move)
 {
-	heap_freetuple(move->old);
+	heap_freetuple(move->old.tuple);
+	pfree(move->old.values);
+	pfree(move->old.nulls);
 	pfree(move);
 }
 
@@ -59,11 +61,8 @@ free_move(Move *move)
 static void
 end_as_delete(Move *move)
 {
-	OutboxRowData old;
-
-	outbox_rule_read_row(move->rule, NULL, move->old, &old);
-	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &old, NULL))
-		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &old, NULL);
+	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &move->old, NULL))
+		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &move->old, NULL);
 	free_move(move);
 }
 
@@ -124,10 +123,11 @@ keep(const OutboxRule *rule, const TriggerData *trigger, int depth)
 	OutboxRowData row;
 	Move	   *move;
 
-	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &row);
+	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, true, &row);
 	caller = MemoryContextSwitchTo(TopTransactionContext);
 	move = palloc(sizeof(Move));
-	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), heap_form_tuple(rule->desc, row.values, row.nulls)};
+	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), row};
+	outbox_rule_read_row(rule, NULL, heap_form_tuple(rule->desc, row.values, row.nulls), &move->old);
 	moves = lappend(moves, move);
 	MemoryContextSwitchTo(caller);
 }
@@ -141,13 +141,11 @@ is_marked(const TriggerData *trigger)
 static void
 arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 {
-	OutboxRowData old;
 	OutboxRowData new;
 
-	outbox_rule_read_row(rule, NULL, move->old, &old);
-	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_trigtuple, &new);
-	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &old, &new))
-		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &old, &new);
+	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, false, &new);
+	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &move->old, &new))
+		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &move->old, &new);
 	free_move(move);
 	/* This comes last, because the owner's code resets it if it catches an error or writes a captured table. */
 	arrived.id = rule->id;

@@ -7,6 +7,7 @@
  */
 #include "capture/capture.h"
 
+#include "access/table.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_type.h"
 #include "parser/parse_func.h"
@@ -181,7 +182,10 @@ static void
 load(OutboxRule *rule, Jsonb *definition)
 {
 	OutboxCapture *capture = palloc0(sizeof(OutboxCapture));
+	Relation	table = table_open(rule->relid, NoLock);
 
+	outbox_capture_identify(rule, table, &capture->identity);
+	table_close(table, NoLock);
 	rule->detail = capture;
 	capture->money_locale = outbox_settings_money_locale();
 	capture->confined = outbox_condition_is_confined(rule->when);

@@ -38,6 +38,11 @@ typedef struct OutboxRowData
 	HeapTuple	tuple;
 	Datum	   *values;
 	bool	   *nulls;
+
+	/* Only outbox_capture_read() sets these. */
+	Oid			relid;
+	ItemPointerData address;
+	CommandId	command;
 } OutboxRowData;
 
 extern int outbox_value_attnum(TupleDesc desc, const char *name);

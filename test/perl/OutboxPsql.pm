@@ -155,9 +155,16 @@ sub _report
 sub _execute
 {
 	my ($self, $statement, $line) = @_;
+
+	$self->start($statement);
+	return $self->_read_answer($line);
+}
+
+sub _read_answer
+{
+	my ($self, $line) = @_;
 	my ($place, $code, @names, @rows) = ("psql:<stdin>:$line: ", 0);
 
-	$self->_send('Q', "$statement\0");
 	while (my ($kind, $body) = $self->_receive)
 	{
 		return $code if $kind eq 'Z';
@@ -193,6 +200,41 @@ sub run
 	$self->_log_out if !$self->{timed_out};
 	close($self->{socket});
 	return { %$self{qw(code out err timed_out)} };
+}
+
+# ------------------------------------------------------------ lasting sessions
+
+# A session that stays open until nothing refers to it. The arguments are those of the startup message.
+sub session
+{
+	my ($node, %login) = @_;
+	my $self = bless { input => '', on_error_stop => 1 }, __PACKAGE__;
+
+	$self->_log_in($node->host . '/.s.PGSQL.' . $node->port, %login) or die "could not log in as $login{user}";
+	return $self;
+}
+
+# Sends a query, and does not wait for it.
+sub start { my ($self, $query) = @_; return $self->_send('Q', "$query\0") }
+
+# Whether the server has begun to answer.
+sub has_answer
+{
+	my ($self) = @_;
+
+	local $self->{deadline} = 0;
+	return $self->{input} ne '' || $self->_read_more;
+}
+
+# Waits for the query. Returns its output, and its error or ''.
+sub finish
+{
+	my ($self) = @_;
+
+	@$self{qw(out err deadline)} = ('', '', time() + ($ENV{PG_TEST_TIMEOUT_DEFAULT} // 180));
+	my $code = $self->_read_answer(1);
+	die "the server does not answer: $self->{err}" if $code == 2;
+	return ($self->{out} =~ s/\n\z//r, $code ? $self->{err} =~ s/^psql:\S+ //mgr : '');
 }
 
 1;

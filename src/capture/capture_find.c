@@ -1,0 +1,301 @@
+/*
+ * capture_find.c
+ *	  Finds the present state of a row that this transaction has changed.
+ *
+ * It reads as the check of a unique index does, without an MVCC snapshot. So it needs
+ * no privileges, and takes no predicate locks that could fail a serializable transaction.
+ * Sets of columns have the numbers of the captured table, and not those of a partition.
+ */
+#include "capture/capture.h"
+
+#include "access/genam.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "catalog/pg_am.h"
+#include "catalog/pg_inherits.h"
+#include "miscadmin.h"
+#include "optimizer/optimizer.h"
+#include "utils/lsyscache.h"
+#include "utils/partcache.h"
+#include "utils/snapmgr.h"
+
+#include "runtime/compat.h"
+
+/* A search for the rows that agree with a row in some columns. */
+typedef struct Search
+{
+	const OutboxRule *rule;
+	const OutboxRowData *row;
+	const Bitmapset *columns;
+	OutboxRowData *found;
+	int			count;
+	int			changed;		/* the versions that the row's command has stored or removed */
+} Search;
+
+/* 0 for an expression. */
+static int
+root_column(const OutboxRule *rule, Relation table, int attnum)
+{
+	return attnum <= 0 ? 0 : outbox_value_attnum(rule->desc, NameStr(TupleDescAttr(RelationGetDescr(table), attnum - 1)->attname));
+}
+
+/* The table's valid btree indexes that have all its rows. The caller closes them. */
+static List *
+open_indexes(Relation table)
+{
+	List	   *indexes = NIL;
+	ListCell   *cell;
+
+	foreach(cell, RelationGetIndexList(table))
+	{
+		Relation	index = index_open(lfirst_oid(cell), AccessShareLock);
+
+		if (index->rd_rel->relam == BTREE_AM_OID && index->rd_index->indisvalid && RelationGetIndexPredicate(index) == NIL)
+			indexes = lappend(indexes, index);
+		else
+			index_close(index, AccessShareLock);
+	}
+	return indexes;
+}
+
+/* A unique index within the aggregate id is best. Next is the primary key, and then another without nulls. */
+static int
+rank_index(const OutboxRule *rule, Relation table, Form_pg_index index, const Bitmapset *key, Bitmapset **columns)
+{
+	*columns = bms_copy(key);
+	for (int i = 0; i < index->indnkeyatts; i++)
+	{
+		int			column = root_column(rule, table, index->indkey.values[i]);
+
+		if (!index->indisunique || column == 0 ||
+			!(bms_is_member(column, key) || TupleDescAttr(RelationGetDescr(table), index->indkey.values[i] - 1)->attnotnull))
+			return 0;
+		*columns = bms_add_member(*columns, column);
+	}
+	return bms_equal(*columns, key) ? 3 : 1 + index->indisprimary;
+}
+
+static Bitmapset *
+partition_columns(const OutboxRule *rule, Relation table)
+{
+	Bitmapset  *columns = NULL;
+	ListCell   *cell;
+
+	foreach(cell, pull_var_clause((Node *) RelationGetPartitionQual(table), 0))
+		columns = bms_add_member(columns, root_column(rule, table, lfirst_node(Var, cell)->varattno));
+	return columns;
+}
+
+/* Works out what tells the rows of the trigger's table apart. Memory is the current context's. */
+void
+outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity)
+{
+	Bitmapset  *key = NULL;
+	Bitmapset  *moving;
+	int			best = 0;
+	ListCell   *cell;
+
+	if (table->rd_tableam != GetHeapamTableAmRoutine() || rule->key.missing != NULL)
+		return;
+	for (int i = 0; i < rule->key.count; i++)
+		key = bms_add_member(key, rule->key.values[i].attnum);
+	identity->columns = key;
+	foreach(cell, open_indexes(table))
+	{
+		Relation	index = lfirst(cell);
+		Bitmapset  *columns;
+		int			rank = rank_index(rule, table, index->rd_index, key, &columns);
+
+		if (rank > best)
+			*identity = (OutboxIdentity) {.columns = columns, .unique = true, .deferrable = !index->rd_index->indimmediate};
+		best = Max(best, rank);
+		index_close(index, AccessShareLock);
+	}
+	moving = rule->relid == rule->root ? NULL : bms_difference(partition_columns(rule, table), key);
+	if (!identity->unique || !bms_is_empty(moving))
+		identity->unenforced = bms_difference(identity->columns, moving);
+}
+
+/* --------------------------------------------------------------- searching */
+
+/* Makes the scan keys for an index, and returns their number. */
+static int
+make_keys(const Search *search, Relation table, Relation index, ScanKey keys)
+{
+	int			count = 0;
+
+	for (int i = 0; i < index->rd_index->indnkeyatts; i++)
+	{
+		int			column = root_column(search->rule, table, index->rd_index->indkey.values[i]);
+		Oid			type = index->rd_opcintype[i];
+
+		if (bms_is_member(column, search->columns))
+			ScanKeyEntryInitialize(&keys[count++], search->row->nulls[column - 1] ? SK_ISNULL | SK_SEARCHNULL : 0,
+								   (AttrNumber) (i + 1), BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
+								   get_opcode(get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber)),
+								   search->row->values[column - 1]);
+	}
+	return count;
+}
+
+/* Opens the index that narrows the search most, or returns NULL. */
+static Relation
+choose_index(const Search *search, Relation table)
+{
+	ScanKeyData keys[INDEX_MAX_KEYS];
+	Oid			chosen = InvalidOid;
+	int			best = 0;
+	ListCell   *cell;
+
+	foreach(cell, open_indexes(table))
+	{
+		Relation	index = lfirst(cell);
+		int			count = make_keys(search, table, index, keys);
+		int			rank = count > 0 && keys[0].sk_attno == 1 ? INDEX_MAX_KEYS + count : count;
+
+		if (index->rd_index->indisunique && count == index->rd_index->indnkeyatts)
+			rank = INT_MAX;
+		if (rank > best)
+			chosen = RelationGetRelid(index);
+		best = Max(best, rank);
+		index_close(index, NoLock);
+	}
+	return OidIsValid(chosen) ? index_open(chosen, NoLock) : NULL;
+}
+
+/* Whether a version agrees with the row. It is compared as aggregate ids are, so 1.0 is not 1.00. */
+static bool
+agrees(const Search *search, TupleConversionMap *map, HeapTuple tuple, OutboxRowData *version)
+{
+	tuple = map == NULL ? heap_copytuple(tuple) : execute_attr_map_tuple(tuple, map);
+	outbox_rule_read_row(search->rule, NULL, tuple, version);
+	for (int column = -1; (column = bms_next_member(search->columns, column)) >= 0;)
+	{
+		if (!outbox_value_same(search->rule->desc, column, search->row, version))
+		{
+			heap_freetuple(tuple);
+			pfree(version->values);
+			pfree(version->nulls);
+			return false;
+		}
+	}
+	return true;
+}
+
+/*
+ * Under a unique key, one command removes one version and stores one. More than that shows that an unenforced key is
+ * not unique. Stopping then keeps a statement that removes many rows of one aggregate from taking quadratic time.
+ */
+static bool
+is_ambiguous(const Search *search)
+{
+	return search->count > 1 || search->changed > 2;
+}
+
+static void
+search_table(Search *search, Relation table, bool enforced)
+{
+	TupleConversionMap *map = convert_tuples_by_name(RelationGetDescr(table), search->rule->desc);
+	TupleTableSlot *slot = table_slot_create(table, NULL);
+	Relation	index = choose_index(search, table);
+	ScanKeyData keys[INDEX_MAX_KEYS];
+	int			count = index == NULL ? 0 : make_keys(search, table, index, keys);
+	IndexScanDesc by_index = index == NULL ? NULL : outbox_index_begin_scan(table, index, SnapshotAny, count);
+	TableScanDesc all = index == NULL ? table_beginscan(table, SnapshotAny, 0, NULL) : NULL;
+
+	if (index != NULL)
+		index_rescan(by_index, keys, count, NULL, 0);
+	while (!is_ambiguous(search) && (index != NULL ? index_getnext_slot(by_index, ForwardScanDirection, slot) : table_scan_getnextslot(all, ForwardScanDirection, slot)))
+	{
+		HeapTuple	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
+		bool		is_live = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf);
+		CommandId	stored = outbox_capture_command(tuple->t_data, false);
+		bool		is_changed = !enforced && (stored == search->row->command || (!is_live && outbox_capture_command(tuple->t_data, true) == search->row->command));
+		OutboxRowData version;
+
+		CHECK_FOR_INTERRUPTS();
+		if (!(is_live || is_changed) || !agrees(search, map, tuple, &version))
+			continue;
+		search->changed += is_changed;
+		search->count += is_live;
+		version.command = stored;
+		if (is_live)
+			*search->found = version;
+	}
+	ExecDropSingleTupleTableSlot(slot);
+	if (index == NULL)
+		table_endscan(all);
+	else
+	{
+		index_endscan(by_index);
+		index_close(index, NoLock);
+	}
+}
+
+/* Whether all partitions together have exactly one such row, which this transaction has stored. */
+static bool
+search_partitions(Search *search)
+{
+	Oid			top = get_rel_relkind(search->rule->root) == RELKIND_PARTITIONED_TABLE ? search->rule->root : InvalidOid;
+	ListCell   *cell;
+
+	foreach(cell, OidIsValid(top) ? find_all_inheritors(top, NoLock, NULL) : list_make1_oid(search->rule->relid))
+	{
+		LOCKTAG		tag;
+		Relation	table;
+
+		/* This transaction has written only partitions that it has locked, and must not wait for the others. */
+		SET_LOCKTAG_RELATION(tag, MyDatabaseId, lfirst_oid(cell));
+		if (!outbox_holds_lock(&tag, RowExclusiveLock))
+			continue;
+		table = table_open(lfirst_oid(cell), NoLock);
+		if (table->rd_tableam == GetHeapamTableAmRoutine())
+			search_table(search, table, false);
+		table_close(table, NoLock);
+	}
+	return search->count == 1 && !is_ambiguous(search) && search->found->command != InvalidCommandId;
+}
+
+/* Follows the updates of a stored row, which needs no index. Sets *moved if the row has left for another partition. */
+static bool
+follow_updates(const Search *search, Relation table, bool *moved)
+{
+	TupleTableSlot *slot = table_slot_create(table, NULL);
+	TableScanDesc scan = table_beginscan_tid(table, SnapshotSelf);
+	ItemPointerData address = search->row->address;
+	bool		is_found = false;
+
+	table_tuple_get_latest_tid(scan, &address);
+	if (table_tuple_fetch_row_version(table, &address, SnapshotAny, slot))
+	{
+		HeapTuple	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
+
+		*moved = HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
+		is_found = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf) && agrees(search, search->rule->map, tuple, search->found);
+	}
+	table_endscan(scan);
+	ExecDropSingleTupleTableSlot(slot);
+	return is_found;
+}
+
+/* Looks for a row that was stored or removed in the rule's table. With by_key, a row that has taken its key counts, too. */
+OutboxFound
+outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present)
+{
+	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
+	Relation	table = table_open(row->relid, AccessShareLock);
+	Search		search = {rule, row, identity->columns, present};
+	bool		moved = false;
+
+	if (!removed && follow_updates(&search, table, &moved))
+		search.count = 1;
+	else if (by_key && identity->unique && table->rd_tableam == GetHeapamTableAmRoutine())
+		search_table(&search, table, true);
+	table_close(table, NoLock);
+	if (search.count > 0)
+		return OUTBOX_FOUND_SAME;
+	search.columns = identity->unenforced;
+	if (!by_key || search.columns == NULL || !search_partitions(&search))
+		return OUTBOX_FOUND_NONE;
+	return moved ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
+}

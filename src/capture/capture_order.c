@@ -1,0 +1,112 @@
+/*
+ * capture_order.c
+ *	  Makes sure that a row's last event tells the row as it is.
+ *
+ * AFTER triggers don't always fire in the order of the changes. Those of a nested
+ * statement fire before those of the outer one, and without an immediate unique
+ * index, a row can take a key before another gives it up. So if a change may have
+ * been overtaken, its event is followed by one with the row's present state.
+ *
+ * A row that has changed again is not reason enough: a foreign key's action queues
+ * its events behind ours, and they will set it right. What counts is whether a
+ * later command has had its event already.
+ */
+#include "capture/capture.h"
+
+#include "access/htup_details.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+
+#include "runtime/shmem.h"
+
+/* The latest commands whose changes have had events in a transaction; -1 if there is none. */
+typedef struct Reported
+{
+	FullTransactionId transaction;
+	int64		any;
+	int64		stored;			/* of the inserts and updates */
+} Reported;
+
+/* Aggregates share these entries, and a rollback to a savepoint leaves them. Both cause only needless lookups. */
+static Reported reported[1024];
+
+/* The command of this transaction that has stored or removed a version of a row, or InvalidCommandId. */
+CommandId
+outbox_capture_command(HeapTupleHeader version, bool removed)
+{
+	if (removed && ((version->t_infomask & HEAP_XMAX_INVALID) != 0 || HEAP_XMAX_IS_LOCKED_ONLY(version->t_infomask)))
+		return InvalidCommandId;
+	if (!TransactionIdIsCurrentTransactionId(removed ? HeapTupleHeaderGetUpdateXid(version) : HeapTupleHeaderGetXmin(version)))
+		return InvalidCommandId;
+	return removed ? HeapTupleHeaderGetCmax(version) : HeapTupleHeaderGetCmin(version);
+}
+
+/* Reads a row that a trigger is given, with its place and the command that has stored or removed it. */
+void
+outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, bool removed, OutboxRowData *row)
+{
+	CommandId	command = table->rd_tableam == GetHeapamTableAmRoutine() ? outbox_capture_command(tuple->t_data, removed) : InvalidCommandId;
+
+	outbox_rule_read_row(rule, table, tuple, row);
+	row->address = tuple->t_self;
+	/* A row of COPY FREEZE does not tell its command. */
+	row->command = command == InvalidCommandId ? FirstCommandId : command;
+	row->relid = rule->relid;
+}
+
+/* Notes a change, and returns what was noted before it. */
+static Reported
+note(const OutboxRule *rule, uint64 aggregate, CommandId command, bool removed)
+{
+	Reported   *entry = &reported[(aggregate + rule->id) % lengthof(reported)];
+	Reported	before = {GetTopFullTransactionId(), -1, -1};
+
+	if (FullTransactionIdEquals(entry->transaction, before.transaction))
+		before = *entry;
+	*entry = (Reported) {before.transaction, Max(before.any, command), removed ? before.stored : Max(before.stored, command)};
+	return before;
+}
+
+/*
+ * The capture's filters judge the step from the reported row to the present one. But that change has had its event, so
+ * an update names the present row as the old one, too: nobody who compares the two counts the change again.
+ */
+static void
+correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+{
+	bool		is_update = operation == OUTBOX_OP_UPDATE;
+
+	if ((!is_update || outbox_capture_wants_update(rule, old, new)) && outbox_condition_holds(rule, operation, true, old, new))
+		(void) outbox_capture_enqueue(rule, operation, is_update ? new : old, new);
+}
+
+/* Call it after the event which says that the row was stored or removed. */
+void
+outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, bool removed)
+{
+	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
+	Reported	before = note(rule, event->agg_hash, row->command, removed);
+	bool		may_be_replaced;
+	OutboxRowData present;
+	OutboxFound found;
+
+	/* Nothing has overtaken the transaction's first event of an aggregate. Only a preloaded library knows of that. */
+	if (identity->columns == NULL || (event->follows == 0 && outbox_shared != NULL))
+		return;
+	may_be_replaced = identity->deferrable || before.stored > row->command ||
+		(identity->unenforced != NULL && before.stored == row->command);
+	if (removed ? !may_be_replaced : before.any <= row->command)
+		return;
+
+	found = outbox_capture_find(rule, row, removed, may_be_replaced, &present);
+	if (!removed && found == OUTBOX_FOUND_SAME)
+	{
+		if (!outbox_rule_same_row(rule, row, &present))
+			correct(rule, OUTBOX_OP_UPDATE, row, &present);
+		return;
+	}
+	if (!removed)
+		correct(rule, OUTBOX_OP_DELETE, row, NULL);
+	if (found != OUTBOX_FOUND_NONE)
+		correct(rule, OUTBOX_OP_INSERT, NULL, &present);
+}
