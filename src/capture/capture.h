@@ -74,6 +74,7 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
+	char		volatility;		/* of that function; 0 if there is none */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;

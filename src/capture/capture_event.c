@@ -5,11 +5,13 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
+#include "catalog/pg_proc.h"
 #include "mb/pg_wchar.h"
 #include "utils/builtins.h"
 #include "utils/jsonb.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 
 #include "log/log.h"
 
@@ -271,11 +273,42 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 	return out;
 }
 
+/* Locks the aggregates of both rows. One of them may be NULL. */
+static void
+lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
+{
+	const OutboxCapture *capture = rule->detail;
+	OutboxNewEvent names[2] = {{.aggregate_type = capture->aggregate_type}, {.aggregate_type = capture->aggregate_type}};
+	int			count = 0;
+
+	if (old != NULL)
+		names[count++].aggregate_id = outbox_key_text(&rule->key, old);
+	if (new != NULL)
+		names[count++].aggregate_id = outbox_key_text(&rule->key, new);
+	outbox_append_lock(names, count);
+}
+
+/*
+ * A projection must see what the aggregate's previous writer has committed. A volatile one may write, so it runs
+ * once, under the lock of the row's aggregate. A stable one tells first which aggregates to lock, if any, and runs again
+ * if a transaction has ended meanwhile.
+ */
 OutboxCaptured
 outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
-	OutboxCaptured out = make_events(rule, operation, old, new);
+	const OutboxCapture *capture = rule->detail;
+	uint64		ended = capture->volatility == PROVOLATILE_STABLE ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
+	OutboxCaptured out;
 
+	if (capture->volatility == PROVOLATILE_VOLATILE)
+		lock_rows(rule, old, new);
+	out = make_events(rule, operation, old, new);
+	if (capture->volatility == PROVOLATILE_STABLE && out.count > 0)
+	{
+		outbox_append_lock(out.events, out.count);
+		if (GetTransactionSnapshot()->snapXactCompletionCount != ended)
+			out = make_events(rule, operation, old, new);
+	}
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	return out;

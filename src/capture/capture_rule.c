@@ -161,6 +161,8 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
+	else
+		capture->volatility = func_volatile(capture->function);
 }
 
 static const char *

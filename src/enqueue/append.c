@@ -288,6 +288,31 @@ refuse_read_only(void)
 				 0));
 }
 
+static void
+lock_for_append(OutboxAppend *append, int count, OutboxNameEvent name_event, void *arg)
+{
+	refuse_read_only();
+	PreventCommandIfParallelMode("outbox.enqueue()");
+	outbox_citus_before_write();
+	append->catalog = outbox_feed_has_enqueued() ? outbox_database_catalog(false) : outbox_database_lock_to_write();
+	append->database = outbox_database_attach(append->catalog);
+	if (append->database == NULL)
+		warn_not_preloaded();
+	outbox_backlog_check(append->database);
+
+	(void) GetTopTransactionId();
+	lock_keys(count, name_event, arg);
+}
+
+/* Takes the locks of these events ahead, for a caller whose events depend on what the last holder has committed. */
+void
+outbox_append_lock(OutboxNewEvent *events, int count)
+{
+	OutboxAppend append;
+
+	lock_for_append(&append, count, outbox_append_name_of, events);
+}
+
 /*
  * Begins to add events: of all of them, whatever is to be locked is locked here,
  * in one order. Called with an active snapshot; memory is the caller's context's.
@@ -297,18 +322,8 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 {
 	OutboxAppend *append = palloc(sizeof(OutboxAppend));
 
-	refuse_read_only();
-	PreventCommandIfParallelMode("outbox.enqueue()");
-	outbox_citus_before_write();
+	lock_for_append(append, count, name_event, arg);
 	append->on_conflict = on_conflict;
-	append->catalog = outbox_feed_has_enqueued() ? outbox_database_catalog(false) : outbox_database_lock_to_write();
-	append->database = outbox_database_attach(append->catalog);
-	if (append->database == NULL)
-		warn_not_preloaded();
-	outbox_backlog_check(append->database);
-
-	(void) GetTopTransactionId();
-	lock_keys(count, name_event, arg);
 	if (append->database != NULL)
 		outbox_feed_announce(append->database);
 	append->child = outbox_ring_choose(append->database, append->catalog);
