@@ -10,7 +10,10 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
+#include "catalog/partition.h"
 #include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/snapmgr.h"
 
 #include "log/log.h"
 
@@ -75,30 +78,42 @@ refuse_truncate(const OutboxRule *rule)
 }
 
 /*
- * BEFORE TRUNCATE refuses it, AFTER TRUNCATE makes one event. A partitioned
- * table has the trigger on each partition, too: the first to fire in a command
- * speaks for all.
+ * Notes that the statement has truncated the trigger's table. Returns whether that is a partition of a table that it
+ * has truncated, too: the triggers of that one have fired before.
  */
+static bool
+is_truncated_with_parent(const OutboxRule *rule)
+{
+	static List *tables = NIL;
+	static FullTransactionId transaction;
+	static CommandId statement;
+	CommandId	current = ActiveSnapshotSet() ? GetActiveSnapshot()->curcid : GetCurrentCommandId(true);
+	MemoryContext caller = MemoryContextSwitchTo(TopTransactionContext);
+
+	if (!FullTransactionIdEquals(transaction, GetTopFullTransactionId()) || statement != current)
+		tables = NIL;
+	transaction = GetTopFullTransactionId();
+	statement = current;
+	tables = lappend_oid(tables, rule->relid);
+	MemoryContextSwitchTo(caller);
+	return rule->relid != rule->root && list_member_oid(tables, get_partition_parent(rule->relid, true));
+}
+
+/* BEFORE TRUNCATE refuses it, and AFTER TRUNCATE makes an event. Each partition has this trigger, too. */
 Datum
 outbox_capture_truncate(PG_FUNCTION_ARGS)
 {
-	static int64 last_id = 0;
-	static Oid	last_root = InvalidOid;
-	static CommandId last_command = InvalidCommandId;
-	static TransactionId last_xid = InvalidTransactionId;
 	const TriggerData *trigger = outbox_rule_fired(fcinfo, "capture", false);
 	const OutboxRule *rule = outbox_capture_rule(trigger);
 	const OutboxCapture *capture;
 	OutboxNewEvent event;
-	CommandId	command = GetCurrentCommandId(true);
-	TransactionId xid = GetCurrentTransactionId();
 
 	if (rule == NULL)
 		return PointerGetDatum(NULL);
 	capture = rule->detail;
 	if (TRIGGER_FIRED_BEFORE(trigger->tg_event))
 		refuse_truncate(rule);
-	if (last_id == rule->id && last_root == rule->root && last_command == command && last_xid == xid)
+	if (is_truncated_with_parent(rule))
 		return PointerGetDatum(NULL);
 
 	event = (OutboxNewEvent) {.aggregate_type = capture->aggregate_type,
@@ -109,9 +124,5 @@ outbox_capture_truncate(PG_FUNCTION_ARGS)
 							  .payload = outbox_capture_json(capture->table_json)};
 	outbox_event_check(&event);
 	outbox_append_events(&event, 1, OUTBOX_CONFLICT_ERROR);
-	last_id = rule->id;
-	last_root = rule->root;
-	last_command = command;
-	last_xid = xid;
 	return PointerGetDatum(NULL);
 }

@@ -166,15 +166,15 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 }
 
 static const char *
-table_json(Oid root)
+table_json(Oid table)
 {
 	StringInfoData out;
 
 	initStringInfo(&out);
 	appendStringInfoString(&out, "{\"schema\": ");
-	escape_json(&out, get_namespace_name(get_rel_namespace(root)));
+	escape_json(&out, get_namespace_name(get_rel_namespace(table)));
 	appendStringInfoString(&out, ", \"table\": ");
-	escape_json(&out, get_rel_name(root));
+	escape_json(&out, get_rel_name(table));
 	appendStringInfoChar(&out, '}');
 	return out.data;
 }
@@ -194,7 +194,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->aggregate_type = outbox_rule_text(definition, "aggregate_type");
 	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
-	capture->table_json = table_json(rule->root);
+	capture->table_json = table_json(rule->relid);
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->unchanged_updates = outbox_rule_bool(definition, "unchanged_updates");
 	capture->split_key_changes = outbox_rule_bool(definition, "split_key_changes");

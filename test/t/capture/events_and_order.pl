@@ -156,7 +156,7 @@ SQL
 1:3|line.projected|"projected 3"
 1:4|line.projected|"projected 4"
 1|parts.updated|{"n": 3, "id": 1, "region": "b"}
-*|parts.truncated|{"table": "parts", "schema": "public"}
+*|parts.truncated|{"table": "parts_a", "schema": "public"}
 2|parts.updated|{"n": 4, "ident": 2, "region": "b"}
 2:1|line.projected|"projected 1"
 2:1|line.third|{"number": 1}
