@@ -65,8 +65,7 @@ CREATE FUNCTION wrong_column(operation text, old sale, new sale) RETURNS TABLE (
 CREATE FUNCTION fails(operation text, old sale, new sale) RETURNS jsonb LANGUAGE sql AS $$SELECT to_jsonb(1 / 0)$$;
 SELECT pg_temp.attempt($$SELECT outbox.capture('sale', projection => 'wrong_result')$$);
 SELECT pg_temp.attempt($$SELECT outbox.capture('sale', projection => 'plain', columns => '{id}')$$);
-SELECT outbox.capture('sale', projection => 'wrong_column');
-SELECT pg_temp.attempt('DELETE FROM sale');
+SELECT pg_temp.attempt($$SELECT outbox.capture('sale', projection => 'wrong_column')$$);
 SELECT outbox.capture('sale', projection => 'fails');
 SELECT pg_temp.attempt('DELETE FROM sale');
 

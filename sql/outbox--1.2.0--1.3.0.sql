@@ -1376,6 +1376,154 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/capture/capture.sql
 
+CREATE OR REPLACE FUNCTION outbox.capture_projection(target regclass, function oid)
+RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    f     pg_proc;
+    owner regrole := (SELECT c.relowner FROM pg_class c WHERE c.oid = target);
+    wrong record;
+BEGIN
+    SELECT * INTO f FROM pg_proc p WHERE p.oid = function;
+    IF f.prorettype <> 'jsonb'::regtype AND f.prorettype <> 'record'::regtype
+       AND NOT EXISTS (SELECT FROM pg_type t WHERE t.oid = f.prorettype AND t.typtype = 'c') THEN
+        RAISE EXCEPTION 'projection % returns %', function::regprocedure, format_type(f.prorettype, NULL) USING ERRCODE = 'datatype_mismatch',
+            HINT = 'It returns jsonb, SETOF jsonb, or TABLE (event_type text, payload jsonb, ...).';
+    END IF;
+    FOR wrong IN
+        SELECT r.name, r.type::regtype, w.type AS wanted
+        FROM (SELECT a.name, a.type FROM unnest(f.proargnames, f.proallargtypes, f.proargmodes) a (name, type, mode)
+              WHERE a.mode IN ('o', 't') AND f.prorettype <> 'jsonb'::regtype
+              UNION ALL
+              SELECT a.attname, a.atttypid FROM pg_type t JOIN pg_attribute a ON a.attrelid = t.typrelid
+              WHERE t.oid = f.prorettype) r
+        JOIN (VALUES ('jsonb'::regtype, '{payload, headers}'::text[]), ('bigint', '{aggregate_version}'),
+                     ('text', '{event_type, aggregate_type, aggregate_id, subject, dataschema}')) w (type, names)
+             ON r.name = ANY (w.names) AND r.type <> w.type
+    LOOP
+        RAISE datatype_mismatch USING MESSAGE = format('column "%s" of the projection has the wrong type', wrong.name),
+            DETAIL = format('Its type is %s.', wrong.type), HINT = format('Declare it as %s.', wrong.wanted);
+    END LOOP;
+    IF NOT (has_schema_privilege(owner, f.pronamespace, 'USAGE') AND has_function_privilege(owner, f.oid, 'EXECUTE'))
+    THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role %s may not call %s', owner, function::regprocedure),
+            DETAIL = 'A projection runs as the table''s owner.',
+            HINT = 'Grant that role EXECUTE on the function, and USAGE on its schema.';
+    END IF;
+    RETURN format('%I.%I', (SELECT n.nspname FROM pg_namespace n WHERE n.oid = f.pronamespace), f.proname);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.capture_check(settings jsonb, on_key_change text, on_truncate text, on_drift text, header_columns jsonb)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wrong text;
+BEGIN
+    IF on_key_change NOT IN ('split', 'update') OR on_truncate NOT IN ('error', 'event') OR on_drift NOT IN ('warning', 'error') THEN
+        RAISE EXCEPTION 'an argument has none of its values' USING ERRCODE = 'invalid_parameter_value',
+            HINT = 'on_key_change is split or update, on_truncate is error or event, on_drift is warning or error.';
+    END IF;
+    SELECT k INTO wrong FROM jsonb_each_text(settings) e (k, v) WHERE k LIKE E'%\\_event' AND (v = '' OR octet_length(v) > 255) LIMIT 1;
+    IF wrong IS NOT NULL THEN
+        RAISE EXCEPTION '% must have 1 to 255 bytes', wrong USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF jsonb_typeof(header_columns) <> 'object' THEN
+        RAISE EXCEPTION 'header_columns must be a JSON object' USING ERRCODE = 'invalid_parameter_value',
+            HINT = 'Example: {"tenant": "tenant_id"} for a header "tenant" with the value of column tenant_id.';
+    END IF;
+    SELECT k INTO wrong FROM jsonb_object_keys(coalesce(header_columns, '{}')) k
+    WHERE k !~ '^[A-Za-z0-9!#$%&''*+.^_`|~-]{1,255}$' OR k ~* '^(nats-|ce-|content-type$)' LIMIT 1;
+    IF wrong IS NOT NULL THEN
+        RAISE EXCEPTION 'header key "%" is not allowed', wrong USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF (SELECT count(*) > least(count(DISTINCT lower(k)), 99) FROM jsonb_object_keys(header_columns) k) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'header_columns has too many keys, or one key twice',
+            HINT = 'Give at most 99 keys, which differ in more than their case.';
+    END IF;
+    IF octet_length(convert_to(settings ->> 'dataschema', 'UTF8')) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'dataschema must have at most 1024 bytes';
+    END IF;
+    IF settings ->> 'projection' IS NOT NULL AND (settings ->> 'columns' IS NOT NULL OR settings ->> 'except_columns' IS NOT NULL
+                                                 OR (settings ->> 'old_values')::boolean) THEN
+        RAISE EXCEPTION 'a projection makes the payload by itself' USING ERRCODE = 'invalid_parameter_value',
+            HINT = 'Leave out columns, except_columns and old_values.';
+    END IF;
+    IF settings ->> 'version_column' IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_attribute a WHERE a.attrelid = (settings ->> 'target')::oid AND a.attname = settings ->> 'version_column'
+                                     AND a.atttypid IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype)) THEN
+        RAISE EXCEPTION 'version_column must be an integer column' USING ERRCODE = 'datatype_mismatch';
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.capture(
+    target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
+    insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
+    condition text DEFAULT NULL, changed text[] DEFAULT NULL,
+    columns text[] DEFAULT NULL, except_columns text[] DEFAULT NULL, projection text DEFAULT NULL,
+    old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
+    subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
+    on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
+DECLARE
+    type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
+    all_events  boolean := insert_event IS NULL AND update_event IS NULL AND delete_event IS NULL;
+    partitioned boolean;
+    key         pg_catalog.text[];
+    function    pg_catalog.oid;
+    settings    pg_catalog.jsonb;
+    rule_id     bigint;
+    op          pg_catalog.record;
+BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
+    key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
+        pg_catalog.array_cat(changed, columns), except_columns),
+        pg_catalog.array_cat(ARRAY[subject_column, version_column],
+                             ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
+                                                                                THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF projection IS NOT NULL THEN
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, target))::pg_catalog.oid;
+        IF function IS NULL THEN
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, target, target USING ERRCODE = 'undefined_function',
+                HINT = 'A projection takes the operation, the old row and the new row.';
+        END IF;
+    END IF;
+    IF on_truncate IS NULL THEN
+        on_truncate := CASE WHEN truncate_event IS NOT NULL OR outbox.capture_has_truncate_event(target, name) THEN 'event' ELSE 'error' END;
+    END IF;
+    settings := pg_catalog.jsonb_build_object(
+        'target', target::pg_catalog.oid, 'aggregate_type', type, 'key_columns', key,
+        'insert_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.created') ELSE insert_event END,
+        'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
+        'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
+        'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
+        'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
+        'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
+        'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
+        'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+    PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
+    IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
+        settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
+            (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
+            (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
+    END IF;
+    rule_id := outbox.rule_save('capture', target, name, settings);
+
+    partitioned := (SELECT c.relkind OPERATOR(pg_catalog.=) 'p' FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target);
+    FOR op IN SELECT o.name, o.events, o.condition
+              FROM (VALUES ('insert', 'INSERT', condition), ('update', 'UPDATE', condition), ('delete', 'DELETE', condition),
+                           ('cross', 'INSERT OR DELETE', NULL)) o (name, events, condition)
+              WHERE CASE WHEN o.name OPERATOR(pg_catalog.=) 'cross' THEN partitioned
+                    ELSE settings OPERATOR(pg_catalog.->>) pg_catalog.concat(o.name, '_event') IS NOT NULL END
+    LOOP
+        EXECUTE pg_catalog.format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION outbox.%I(%L)',
+            pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name), op.events, target,
+            CASE WHEN op.condition IS NOT NULL THEN pg_catalog.concat('WHEN (', op.condition, ')') END,
+            CASE WHEN op.name OPERATOR(pg_catalog.=) 'cross' THEN 'capture_cross' ELSE 'capture_row' END, rule_id);
+        IF replicated THEN
+            EXECUTE pg_catalog.format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target,
+                                      pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
+        END IF;
+    END LOOP;
+END $$;
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';

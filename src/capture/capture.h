@@ -75,6 +75,7 @@ typedef struct OutboxCapture
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
 	char		volatility;		/* of that function; 0 if there is none */
+	List	   *exposed;		/* schemas that its own search_path puts behind the temporary one */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;

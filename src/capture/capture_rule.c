@@ -15,6 +15,7 @@
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/regproc.h"
+#include "utils/varlena.h"
 
 #include "runtime/compat.h"
 
@@ -147,18 +148,35 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 		load_column(capture, &capture->headers[i], desc, columns[i]);
 }
 
+/* A function's own search_path has the temporary schema first, unless it names it. */
+static List *
+exposed_schemas(Oid function)
+{
+	char	   *path = outbox_rule_query(psprintf("SELECT o.option_value FROM pg_proc p, pg_options_to_table(p.proconfig) o WHERE p.oid = '%u'"
+												  " AND o.option_name = 'search_path' AND o.option_value !~ 'pg_temp$'", function), 0, NULL);
+	List	   *names = NIL;
+
+	if (path != NULL)
+		(void) SplitIdentifierString(path, ',', &names);
+	return names;
+}
+
 /* The function takes (text, row, row). */
 static void
 load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 {
 	Oid			row_type = get_rel_type_id(rule->root);
 	Oid			arguments[3] = {TEXTOID, row_type, row_type};
+	OutboxSavedRole writer;
 
 	capture->projection = outbox_rule_text(definition, "projection");
 	if (capture->projection == NULL)
 		return;
 	rule->calls_function = true;
+	outbox_role_switch(rule->owner, &writer);
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
+	outbox_role_restore(&writer);
+	capture->exposed = exposed_schemas(capture->function);
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
 	else

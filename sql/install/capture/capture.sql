@@ -4,13 +4,35 @@
 CREATE FUNCTION outbox.capture_projection(target regclass, function oid)
 RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    f pg_proc;
+    f     pg_proc;
+    owner regrole := (SELECT c.relowner FROM pg_class c WHERE c.oid = target);
+    wrong record;
 BEGIN
     SELECT * INTO f FROM pg_proc p WHERE p.oid = function;
     IF f.prorettype <> 'jsonb'::regtype AND f.prorettype <> 'record'::regtype
        AND NOT EXISTS (SELECT FROM pg_type t WHERE t.oid = f.prorettype AND t.typtype = 'c') THEN
         RAISE EXCEPTION 'projection % returns %', function::regprocedure, format_type(f.prorettype, NULL) USING ERRCODE = 'datatype_mismatch',
             HINT = 'It returns jsonb, SETOF jsonb, or TABLE (event_type text, payload jsonb, ...).';
+    END IF;
+    FOR wrong IN
+        SELECT r.name, r.type::regtype, w.type AS wanted
+        FROM (SELECT a.name, a.type FROM unnest(f.proargnames, f.proallargtypes, f.proargmodes) a (name, type, mode)
+              WHERE a.mode IN ('o', 't') AND f.prorettype <> 'jsonb'::regtype
+              UNION ALL
+              SELECT a.attname, a.atttypid FROM pg_type t JOIN pg_attribute a ON a.attrelid = t.typrelid
+              WHERE t.oid = f.prorettype) r
+        JOIN (VALUES ('jsonb'::regtype, '{payload, headers}'::text[]), ('bigint', '{aggregate_version}'),
+                     ('text', '{event_type, aggregate_type, aggregate_id, subject, dataschema}')) w (type, names)
+             ON r.name = ANY (w.names) AND r.type <> w.type
+    LOOP
+        RAISE datatype_mismatch USING MESSAGE = format('column "%s" of the projection has the wrong type', wrong.name),
+            DETAIL = format('Its type is %s.', wrong.type), HINT = format('Declare it as %s.', wrong.wanted);
+    END LOOP;
+    IF NOT (has_schema_privilege(owner, f.pronamespace, 'USAGE') AND has_function_privilege(owner, f.oid, 'EXECUTE'))
+    THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role %s may not call %s', owner, function::regprocedure),
+            DETAIL = 'A projection runs as the table''s owner.',
+            HINT = 'Grant that role EXECUTE on the function, and USAGE on its schema.';
     END IF;
     RETURN format('%I.%I', (SELECT n.nspname FROM pg_namespace n WHERE n.oid = f.pronamespace), f.proname);
 END $$;
@@ -37,6 +59,13 @@ BEGIN
     WHERE k !~ '^[A-Za-z0-9!#$%&''*+.^_`|~-]{1,255}$' OR k ~* '^(nats-|ce-|content-type$)' LIMIT 1;
     IF wrong IS NOT NULL THEN
         RAISE EXCEPTION 'header key "%" is not allowed', wrong USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF (SELECT count(*) > least(count(DISTINCT lower(k)), 99) FROM jsonb_object_keys(header_columns) k) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'header_columns has too many keys, or one key twice',
+            HINT = 'Give at most 99 keys, which differ in more than their case.';
+    END IF;
+    IF octet_length(convert_to(settings ->> 'dataschema', 'UTF8')) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'dataschema must have at most 1024 bytes';
     END IF;
     IF settings ->> 'projection' IS NOT NULL AND (settings ->> 'columns' IS NOT NULL OR settings ->> 'except_columns' IS NOT NULL
                                                  OR (settings ->> 'old_values')::boolean) THEN
@@ -111,7 +140,7 @@ BEGIN
         'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
         'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
     PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
-    IF header_columns IS NOT NULL THEN
+    IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
         settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
             (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
             (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
