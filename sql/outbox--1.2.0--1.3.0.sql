@@ -1524,6 +1524,29 @@ BEGIN
         END IF;
     END LOOP;
 END $$;
+COMMENT ON FUNCTION outbox.capture IS
+'turns changes of a table''s rows into events, by triggers. The table''s owner calls it. See docs/capture.md.
+
+- `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+- `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
+- `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
+- `changed` ignores updates that leave these columns unchanged.
+- `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
+- `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
+  Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
+  A NULL payload creates no event, and any other NULL keeps the capture''s value.
+- `old_values` makes the payload `{"old": {...}, "new": {...}}`.
+- `unchanged_updates` creates an event even if an update leaves the payload unchanged.
+- `subject_column` and `version_column` name the columns that hold the event''s subject and aggregate_version.
+- `header_columns` is an object that maps header names to columns.
+- `dataschema` is the URI of the payload''s schema.
+- `on_key_change` decides what an update of the aggregate id creates: a delete event and an insert event (`split`), or one update event (`update`).
+- `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
+  The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
+- `replicated` also captures rows that arrive by logical replication.
+- `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped,
+  and if the value of a column is not a valid subject or header.
+- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
@@ -1685,6 +1708,130 @@ SELECT 'producer', 'EXECUTE',
 
 -- ---- sql/install/capture/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state FROM guards g),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
+                ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           'Call outbox.capture() again.', 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, call outbox.' || r.kind || '() again.', 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           'Call outbox.' || r.kind || '() for the child, too.', 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT c.captured::text, format('column "%s" of capture "%s" is published by a cast to json', a.attname, c.name),
+           'The cast may lose data, as that of PostGIS drops M coordinates. A value that it refuses arrives as text.',
+           'If consumers need the exact value, publish it as text, with a generated column or a projection.', 'info'
+    FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
+    WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
+      AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
+      AND EXISTS (WITH RECURSIVE parts (type) AS (
+                      SELECT a.atttypid
+                      UNION
+                      SELECT coalesce(f.atttypid, nullif(t.typbasetype, 0), t.typelem)
+                      FROM parts p JOIN pg_type t ON t.oid = p.type LEFT JOIN pg_attribute f ON f.attrelid = t.typrelid)
+                  SELECT FROM parts p JOIN pg_cast k ON k.castsource = p.type
+                  WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f')
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           'Call outbox.guard() again.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ..., for each trigger outbox_*.', 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+        SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+               'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+        FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+    END IF;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.rule_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column

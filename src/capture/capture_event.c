@@ -14,6 +14,7 @@
 #include "utils/snapmgr.h"
 
 #include "log/log.h"
+#include "wire/encode.h"
 
 static void
 append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *row, bool *odd)
@@ -97,28 +98,47 @@ push_header(JsonbParseState **state, const char *name, const char *text)
 	pushJsonbValue(state, WJB_VALUE, &value);
 }
 
+/*
+ * Whether to leave out the value of a subject or a header because of this complaint, which may be NULL. The event then
+ * says so in *drift. With on_drift => 'error' the value stays, and the check of the event refuses it.
+ */
+static bool
+leaves_out(const OutboxCapture *capture, const char *what, const char *complaint, const char **drift)
+{
+	if (complaint == NULL || capture->fail_on_drift)
+		return false;
+	ereport(WARNING,
+			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+			 errmsg("captured event of \"%s\" is enqueued without its \"%s\"", capture->aggregate_type, what),
+			 errdetail("The column's value %s.", complaint),
+			 errhint("Correct the row. To refuse such rows, call outbox.capture() with on_drift => 'error'.")));
+	*drift = *drift == NULL ? psprintf("\"%s\" is not valid", what) : psprintf("%s, \"%s\" is not valid", *drift, what);
+	return true;
+}
+
 /* NULL and empty values are left out: a header can't be empty. */
 static Jsonb *
-make_headers(const OutboxCapture *capture, const OutboxRowData *row)
+make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char *drift)
 {
 	JsonbParseState *state = NULL;
 
-	if (capture->header_count == 0 && capture->drift == NULL)
+	if (capture->header_count == 0 && drift == NULL)
 		return NULL;
 	pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
 	for (int i = 0; i < capture->header_count; i++)
 	{
 		const OutboxValue *value = &capture->headers[i];
+		const char *name = capture->header_names[i];
 		char	   *text;
 
 		if (value->attnum == 0 || row->nulls[value->attnum - 1])
 			continue;
 		text = outbox_value_text(value, row->values[value->attnum - 1]);
-		if (text[0] != '\0')
-			push_header(&state, capture->header_names[i], text);
+		if (text[0] != '\0' && !leaves_out(capture, name, outbox_event_header_complaint(name, text), &drift))
+			push_header(&state, name, text);
 	}
-	if (capture->drift != NULL)
-		push_header(&state, "outbox-drift", capture->drift);
+	if (drift != NULL)
+		push_header(&state, "outbox-drift", drift);
 	return JsonbValueToJsonb(pushJsonbValue(&state, WJB_END_OBJECT, NULL));
 }
 
@@ -137,12 +157,15 @@ set_version(const OutboxCapture *capture, const OutboxRowData *row, OutboxNewEve
 }
 
 static void
-set_subject(const OutboxCapture *capture, const OutboxRowData *row, OutboxNewEvent *event)
+set_subject(const OutboxCapture *capture, const OutboxRowData *row, OutboxNewEvent *event, const char **drift)
 {
 	const OutboxValue *value = &capture->subject;
 
 	if (value->attnum > 0 && !row->nulls[value->attnum - 1])
 		event->subject = outbox_value_text(value, row->values[value->attnum - 1]);
+	if (event->subject != NULL && event->subject[0] != '\0' &&
+		leaves_out(capture, "subject", outbox_encode_check_subject(outbox_event_utf8(event->subject)), drift))
+		event->subject = NULL;
 }
 
 /*
@@ -160,6 +183,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 							.dataschema = capture->dataschema,
 							.payload_kind = PAYLOAD_JSONB};
 	bool		may_cast = capture->depends;
+	const char *drift = capture->drift;
 	OutboxSavedRole writer;
 
 	Assert(row != NULL);
@@ -167,8 +191,8 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	/* to_json() calls the casts that users have given their types. */
 	if (may_cast)
 		outbox_capture_become_owner(rule, NULL, &writer);
-	event.headers = make_headers(capture, row);
-	set_subject(capture, row, &event);
+	set_subject(capture, row, &event, &drift);
+	event.headers = make_headers(capture, row, drift);
 	set_version(capture, row, &event);
 	if (capture->projection == NULL)
 		make_payload(capture, old, new, &event);

@@ -14,9 +14,11 @@
 
 #include "access/htup_details.h"
 #include "access/transam.h"
+#include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "common/shortest_dec.h"
 #include "mb/pg_wchar.h"
+#include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "parser/parse_coerce.h"
 #include "utils/builtins.h"
@@ -29,6 +31,8 @@
 #include "utils/json.h"
 #include "utils/jsonb.h"
 #include "utils/lsyscache.h"
+#include "utils/resowner.h"
+#include "utils/typcache.h"
 #include "utils/uuid.h"
 
 #include "runtime/fixed_settings.h"
@@ -124,13 +128,29 @@ outbox_value_attnum(TupleDesc desc, const char *name)
 	return 0;
 }
 
+/* Whether to_json() calls a cast for the type or for one of its parts. */
 static bool
 has_cast_to_json(Oid type)
 {
 	Oid			function;
 
-	return type >= FirstNormalObjectId &&
-		find_coercion_pathway(JSONOID, type, COERCION_EXPLICIT, &function) == COERCION_PATH_FUNC;
+	check_stack_depth();
+	if (type < FirstNormalObjectId)
+		return false;
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return has_cast_to_json(get_element_type(type));
+	if (type_is_rowtype(type))
+	{
+		TupleDesc	fields = lookup_rowtype_tupdesc_copy(type, -1);
+
+		for (int i = 0; i < fields->natts; i++)
+		{
+			if (has_cast_to_json(TupleDescAttr(fields, i)->atttypid))
+				return true;
+		}
+	}
+	return find_coercion_pathway(JSONOID, type, COERCION_EXPLICIT, &function) == COERCION_PATH_FUNC;
 }
 
 static char
@@ -207,6 +227,7 @@ outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum)
 	fmgr_info_cxt(output, &value->output, CurrentMemoryContext);
 	if (value->form != FORM_OTHER)
 		return;
+	value->has_cast = has_cast_to_json(value->type);
 	/* to_json() asks the expression for its argument's type. */
 	fmgr_info_cxt(F_TO_JSON, &value->to_json, CurrentMemoryContext);
 	argument = (Node *) makeNullConst(value->type, -1, InvalidOid);
@@ -298,26 +319,71 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
+/* Calls a function in a subtransaction, and returns NULL if it refuses its argument. Errors that may pass are raised. */
+static void *
+try_call(FmgrInfo *function, Datum argument)
+{
+	MemoryContext caller = CurrentMemoryContext;
+	ResourceOwner owner = CurrentResourceOwner;
+	void	   *volatile result = NULL;
+
+	BeginInternalSubTransaction(NULL);
+	MemoryContextSwitchTo(caller);
+	PG_TRY();
+	{
+		result = DatumGetPointer(FunctionCall1(function, argument));
+		ReleaseCurrentSubTransaction();
+	}
+	PG_CATCH();
+	{
+		ErrorData  *error;
+		int			category = ERRCODE_TO_CATEGORY(geterrcode());
+
+		MemoryContextSwitchTo(caller);
+		error = CopyErrorData();
+		FlushErrorState();
+		RollbackAndReleaseCurrentSubTransaction();
+		CurrentResourceOwner = owner;
+		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
+			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
+			ReThrowError(error);
+	}
+	PG_END_TRY();
+	MemoryContextSwitchTo(caller);
+	CurrentResourceOwner = owner;
+	return result;
+}
+
 /*
- * Whether JSON may be something that jsonb can't hold: escapes of U+0000 and
- * of half a surrogate pair, and numbers of absurd size. May say so of others.
+ * Whether jsonb can't hold this JSON. Its input function decides. It is asked only about large numbers, and about
+ * escapes that may be U+0000, half a surrogate pair, or a character that the database's encoding lacks.
  */
 static bool
 is_odd_json(const char *json)
 {
 	int			digits = 0;
+	bool		in_string = false;
+	FmgrInfo	input;
+	const char *c;
 
-	for (const char *c = json; *c != '\0'; c++)
+	for (c = json; *c != '\0'; c++)
 	{
-		if (*c == '\\' && c[1] == 'u' && (strncmp(c + 2, "0000", 4) == 0 || c[2] == 'd' || c[2] == 'D'))
-			return true;
-		if (digits > 0 && (*c == 'e' || *c == 'E') && strspn(c + 1, "+-0123456789") > 4)
-			return true;
-		digits = *c >= '0' && *c <= '9' ? digits + 1 : 0;
-		if (digits > 10000)
-			return true;
+		if (*c == '"')
+			in_string = !in_string;
+		else if (!in_string)
+		{
+			digits = *c >= '0' && *c <= '9' ? digits + 1 : 0;
+			if (digits > 1000 || ((*c == 'e' || *c == 'E') && strspn(c + 1, "+-0123456789") > 4))
+				break;
+		}
+		else if (*c == '\\' && c[1] != '\0' && *++c == 'u' &&
+				 (GetDatabaseEncoding() != PG_UTF8 || strncmp(c + 1, "0000", 4) == 0 || c[1] == 'd' || c[1] == 'D'))
+			break;
 	}
-	return false;
+	if (*c == '\0')
+		return false;
+	fmgr_info(F_JSONB_IN, &input);
+	return try_call(&input, CStringGetDatum(json)) == NULL;
 }
 
 /*
@@ -327,14 +393,20 @@ is_odd_json(const char *json)
 void
 outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool *odd)
 {
+	FmgrInfo   *to_json = (FmgrInfo *) &value->to_json;
+	char		form = value->form;
+	text	   *json = NULL;
 	char	   *string;
 
-	if (value->form == FORM_OTHER)
-		string = TextDatumGetCString(FunctionCall1((FmgrInfo *) &value->to_json, datum));
-	else
-		string = outbox_value_text(value, datum);
+	if (form == FORM_OTHER)
+	{
+		json = value->has_cast ? try_call(to_json, datum) : DatumGetPointer(FunctionCall1(to_json, datum));
+		if (json == NULL)
+			form = FORM_OUTPUT;
+	}
+	string = json != NULL ? text_to_cstring(json) : outbox_value_text(value, datum);
 
-	switch (value->form)
+	switch (form)
 	{
 		case FORM_OTHER:
 		case FORM_JSON:

@@ -19,6 +19,7 @@ typedef struct OutboxValue
 	Oid			type;			/* without domains */
 	char		form;			/* private */
 	bool		depends;		/* on settings: write it between fix and restore */
+	bool		has_cast;		/* its JSON comes from a cast that may refuse it */
 	FmgrInfo	output;
 	FmgrInfo	to_json;
 } OutboxValue;

@@ -156,14 +156,12 @@ check_header_key(const char *key)
 				 is_attribute ? errhint("A CloudEvents extension attribute of your own is named \"ce-\" and 1 to 20 lower-case letters and digits.") : 0));
 }
 
-/* One header whose key and value are palloc'd strings. */
-static void
-check_header(const char *key, const char *value)
+/* Says what is wrong with a header's value, or returns NULL. */
+const char *
+outbox_event_header_complaint(const char *key, const char *value)
 {
-	const char *complaint;
+	const char *complaint = outbox_encode_check_header_value(outbox_event_utf8(value));
 
-	check_header_key(key);
-	complaint = outbox_encode_check_header_value(outbox_event_utf8(value));
 	if (complaint == NULL && strcmp(key, OUTBOX_TTL_HEADER) == 0)
 		complaint = outbox_encode_check_ttl(value);
 	if (complaint == NULL && strcmp(key, OUTBOX_SCHEDULE_HEADER) == 0 && strcmp(value, OUTBOX_SCHEDULE_VALUE) != 0)
@@ -172,6 +170,15 @@ check_header(const char *key, const char *value)
 		complaint = outbox_attribute_check_traceparent(value);
 	if (complaint == NULL && outbox_encode_same_header_key(key, "tracestate"))
 		complaint = outbox_attribute_check_tracestate(value);
+	return complaint;
+}
+
+static void
+check_header(const char *key, const char *value)
+{
+	const char *complaint = outbox_event_header_complaint(key, value);
+
+	check_header_key(key);
 	if (complaint != NULL)
 		ereport(ERROR,
 				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),

@@ -184,7 +184,8 @@ COMMENT ON FUNCTION outbox.capture IS
 - `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
   The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
 - `replicated` also captures rows that arrive by logical replication.
-- `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped.
+- `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped,
+  and if the value of a column is not a valid subject or header.
 - `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 

@@ -94,6 +94,20 @@ BEGIN
                         -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
                         AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
     UNION ALL
+    SELECT c.captured::text, format('column "%s" of capture "%s" is published by a cast to json', a.attname, c.name),
+           'The cast may lose data, as that of PostGIS drops M coordinates. A value that it refuses arrives as text.',
+           'If consumers need the exact value, publish it as text, with a generated column or a projection.', 'info'
+    FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
+    WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
+      AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
+      AND EXISTS (WITH RECURSIVE parts (type) AS (
+                      SELECT a.atttypid
+                      UNION
+                      SELECT coalesce(f.atttypid, nullif(t.typbasetype, 0), t.typelem)
+                      FROM parts p JOIN pg_type t ON t.oid = p.type LEFT JOIN pg_attribute f ON f.attrelid = t.typrelid)
+                  SELECT FROM parts p JOIN pg_cast k ON k.castsource = p.type
+                  WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f')
+    UNION ALL
     SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
            'Call outbox.guard() again.', 'info'
     FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
