@@ -1285,6 +1285,18 @@ BEGIN
         PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
     END LOOP;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_drop_triggers(kind text, rule_id bigint, target regclass)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t record;
+BEGIN
+    FOR t IN SELECT g.tgname, r.target FROM outbox.rule_triggers r JOIN pg_trigger g ON g.oid = r.oid
+             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2
+               AND r.target = ANY (ARRAY(SELECT outbox.rule_tables($3)))
+    LOOP
+        EXECUTE format('DROP TRIGGER IF EXISTS %I ON %s', t.tgname, t.target);
+    END LOOP;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -1754,6 +1766,12 @@ BEGIN
     SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
            'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
+           'Each change makes the events of both captures.',
+           format('Unless you want both: SELECT outbox.uncapture(%L, %L);', c.captured, c.name), 'warning'
+    FROM (SELECT DISTINCT captured FROM captures) p CROSS JOIN LATERAL outbox.rule_tables(p.captured) t (relid)
+         JOIN captures c ON c.captured = t.relid AND c.captured <> p.captured
     UNION ALL
     SELECT t.relid::text,
            'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',

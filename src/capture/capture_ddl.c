@@ -10,6 +10,7 @@
  */
 #include "capture/capture.h"
 
+#include "access/xact.h"
 #include "catalog/namespace.h"
 #include "commands/event_trigger.h"
 #include "miscadmin.h"
@@ -37,8 +38,18 @@ outbox_rule_save(PG_FUNCTION_ARGS)
 		PG_ARGISNULL(1) ? NULL : psprintf("%u", PG_GETARG_OID(1)),
 		PG_ARGISNULL(2) ? NULL : text_to_cstring(PG_GETARG_TEXT_PP(2)),
 		PG_ARGISNULL(3) ? NULL : DatumGetCString(DirectFunctionCall1(jsonb_out, PG_GETARG_DATUM(3)))};
+	const char *id = outbox_rule_query("SELECT coalesce(outbox.rule_save_for($1::oid, $2, $3::oid, $4, $5::jsonb), 0)", 5, parameters);
 
-	PG_RETURN_INT64(strtoi64(outbox_rule_query("SELECT coalesce(outbox.rule_save_for($1::oid, $2, $3::oid, $4, $5::jsonb), 0)", 5, parameters), NULL, 10));
+	/* That function reads the catalog with the transaction's snapshot, and this query with a new one. */
+	parameters[0] = id;
+	if (IsolationUsesXactSnapshot() && OidIsValid(outbox_rule_function("rule_follow_trigger")) &&
+		outbox_rule_query("SELECT id FROM outbox.rules WHERE id <> $1::bigint AND kind = $2 AND target = $3::oid AND name = $4", 4, parameters) != NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+				 errmsg("could not serialize access due to a concurrent call of outbox.%s()", parameters[1]),
+				 errdetail("Another transaction has defined \"%s\" for the table since this one began.", parameters[3]),
+				 errhint("Retry the transaction.")));
+	PG_RETURN_INT64(strtoi64(id, NULL, 10));
 }
 
 static void

@@ -48,6 +48,12 @@ BEGIN
            'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
     UNION ALL
+    SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
+           'Each change makes the events of both captures.',
+           format('Unless you want both: SELECT outbox.uncapture(%L, %L);', c.captured, c.name), 'warning'
+    FROM (SELECT DISTINCT captured FROM captures) p CROSS JOIN LATERAL outbox.rule_tables(p.captured) t (relid)
+         JOIN captures c ON c.captured = t.relid AND c.captured <> p.captured
+    UNION ALL
     SELECT t.relid::text,
            'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
            'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'

@@ -317,7 +317,7 @@ BEGIN
              WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2
                AND r.target = ANY (ARRAY(SELECT outbox.rule_tables($3)))
     LOOP
-        EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.target);
+        EXECUTE format('DROP TRIGGER IF EXISTS %I ON %s', t.tgname, t.target);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.rule_drop_triggers(text, bigint, regclass) IS 'drops the triggers of a capture or a guard';
