@@ -1297,11 +1297,21 @@ BEGIN
         EXECUTE format('DROP TRIGGER IF EXISTS %I ON %s', t.tgname, t.target);
     END LOOP;
 END $$;
+CREATE FUNCTION outbox.rule_virtual_column(target regclass, definition jsonb)
+RETURNS text LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT min(a.attname::text)
+    FROM pg_attribute a,
+         unnest('{key_columns, changed_columns, header_columns, subject_column, version_column}'::text[]) k
+    WHERE a.attrelid = $1 AND a.attgenerated = 'v' AND $2 -> k ? a.attname
+$$;
+COMMENT ON FUNCTION outbox.rule_virtual_column(regclass, jsonb) IS
+'a virtual generated column whose value a capture or a guard needs, or null';
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
     removed bigint;
+    virtual text := outbox.rule_virtual_column(target, settings);
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
         RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
@@ -1314,6 +1324,11 @@ BEGIN
         SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
                                 AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
         RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF virtual IS NOT NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('a %s cannot use the virtual column "%s"', kind, virtual),
+            DETAIL = 'Triggers do not get the values of virtual generated columns.',
+            HINT = 'Name the columns that it is computed from, or use a stored generated column.';
     END IF;
 
     -- Two calls at once would not see each other's triggers.
@@ -1364,7 +1379,7 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'rule_definition', NU
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables,
              rule_enable, rule_write, rule_carry, rule_complete, rule_follow_trigger,
-             rule_drop_triggers, rule_remove, rule_save_for}'::name[]);
+             rule_drop_triggers, rule_remove, rule_virtual_column, rule_save_for}'::name[]);
 
 -- ---- sql/install/capture/follow_ddl.sql
 
@@ -1711,6 +1726,62 @@ INSERT INTO outbox.privileges VALUES
 
 -- ---- sql/install/capture/backfill_read.sql
 
+CREATE OR REPLACE FUNCTION outbox.backfill_key(target regclass, id_columns smallint[])
+RETURNS TABLE (place bigint, identity text, value text, type text,
+               equal text, after text, up_to text, forward text, backward text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    WITH columns AS (
+        SELECT i.indexrelid, i.indisprimary, k.place, k.attnum, k.class, k.collid, a.attname, a.atttypid,
+               a.attnotnull AND NOT EXISTS (
+                   SELECT FROM pg_constraint n WHERE n.conrelid = target AND n.contype = 'n' AND NOT n.convalidated
+                                                 AND n.conkey = ARRAY[k.attnum]) AS attnotnull,
+               k.options & 1 <> 0 AS descends, k.options & 2 <> 0 AS nulls_first
+        FROM pg_index i,
+             unnest(i.indkey::int2[], i.indclass::oid[], i.indcollation::oid[], i.indoption::int2[])
+                 WITH ORDINALITY k (attnum, class, collid, options, place)
+             LEFT JOIN pg_attribute a ON a.attrelid = target AND a.attnum = k.attnum
+        WHERE i.indrelid = target AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND k.place <= i.indnkeyatts
+    ), chosen AS (
+        SELECT c.indexrelid FROM columns c JOIN pg_opclass o ON o.oid = c.class JOIN pg_am m ON m.oid = o.opcmethod
+        GROUP BY c.indexrelid, c.indisprimary HAVING bool_and(c.attnotnull IS TRUE AND m.amname = 'btree')
+        ORDER BY bool_and(c.attnum = ANY (id_columns)) DESC, c.indisprimary DESC,
+                 array_agg(c.attnum ORDER BY c.place), c.indexrelid
+        LIMIT 1
+    )
+    SELECT c.place, concat_ws(':', c.attnum, c.atttypid, c.class, c.collid, c.descends),
+           format('(%I.%I%s%s)', r.relname, c.attname, CASE WHEN t.oid <> c.atttypid THEN '::' || t.name END,
+                  ' COLLATE ' || nullif(c.collid, 0)::regcollation::text),
+           t.name, s.names[3], s.names[CASE WHEN c.descends THEN 1 ELSE 5 END],
+           s.names[CASE WHEN c.descends THEN 4 ELSE 2 END],
+           format('USING %s NULLS %s', s.names[CASE WHEN c.descends THEN 5 ELSE 1 END],
+                  CASE WHEN c.nulls_first THEN 'FIRST' ELSE 'LAST' END),
+           format('USING %s NULLS %s', s.names[CASE WHEN c.descends THEN 1 ELSE 5 END],
+                  CASE WHEN c.nulls_first THEN 'LAST' ELSE 'FIRST' END)
+    FROM columns c JOIN chosen USING (indexrelid) JOIN pg_opclass o ON o.oid = c.class
+         JOIN pg_class r ON r.oid = target,
+         -- The strategies 1 to 5 of a btree are <, <=, =, >= and >.
+         LATERAL (SELECT array_agg(format('OPERATOR(%s.%s)', p.oprnamespace::regnamespace, p.oprname)
+                                   ORDER BY m.amopstrategy) AS names
+                  FROM pg_amop m JOIN pg_operator p ON p.oid = m.amopopr
+                  WHERE (m.amopfamily, m.amoplefttype, m.amoprighttype) = (o.opcfamily, o.opcintype, o.opcintype)) s,
+         LATERAL (WITH RECURSIVE base AS (
+                      SELECT y.oid, y.typname, y.typnamespace, y.typbasetype FROM pg_type y
+                      WHERE y.oid = (SELECT CASE x.typtype WHEN 'p' THEN c.atttypid ELSE x.oid END
+                                     FROM pg_type x WHERE x.oid = o.opcintype)
+                      UNION ALL
+                      SELECT y.oid, y.typname, y.typnamespace, y.typbasetype
+                      FROM base JOIN pg_type y ON y.oid = base.typbasetype)
+                  SELECT b.oid, format('%s.%I', b.typnamespace::regnamespace, b.typname) AS name
+                  FROM base b WHERE b.typbasetype = 0) t
+    ORDER BY c.place;
+    IF NOT FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no usable unique key', target),
+            DETAIL = 'A backfill reads the table in the order of a key, and remembers the key at which it stopped.',
+            HINT = 'Add a primary key, or a unique index on NOT NULL columns without expressions or a WHERE clause.';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.backfill_key');
 CALL outbox.fix_settings('outbox.backfill_source');
 CALL outbox.fix_settings('outbox.backfill_measure');
@@ -1786,6 +1857,10 @@ BEGIN
            'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
     FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
     WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
+           'Triggers see it as null.', format('Call outbox.%s() again with other columns.', r.kind), 'error'
+    FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE v IS NOT NULL
     UNION ALL
     SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
            'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'

@@ -29,10 +29,13 @@
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "parser/parser.h"
+#include "rewrite/rewriteHandler.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/rel.h"
+
+#include "runtime/compat.h"
 
 PG_FUNCTION_INFO_V1(outbox_is_unconfined);
 PG_FUNCTION_INFO_V1(outbox_confine_condition);
@@ -212,14 +215,14 @@ tell_context(void *search_path)
 }
 
 static bool
-evaluate(const OutboxRule *rule, const char *when, const OutboxRowData *old, const OutboxRowData *new)
+evaluate(const OutboxRule *rule, Node *when, const OutboxRowData *old, const OutboxRowData *new)
 {
 	EState *estate = CreateExecutorState();
 	MemoryContext caller = MemoryContextSwitchTo(estate->es_query_cxt);
 	ExprContext *context = GetPerTupleExprContext(estate);
 	const char *search_path = outbox_capture_search_path(rule);
 	ErrorContextCallback callback = {error_context_stack, tell_context, (void *) search_path};
-	Node *node = as_the_writer_sees(stringToNode(when), NULL);
+	Node *node = as_the_writer_sees(when, NULL);
 	OutboxSavedRole writer;
 	bool result;
 
@@ -253,8 +256,9 @@ outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool h
 	Relation root = table_open(rule->root, AccessShareLock);
 	const Trigger *trigger = outbox_rule_trigger(root, outbox_rule_function("capture_row"), rule->id, 1, events[operation]);
 	bool found = trigger != NULL && !(heed_disabled && trigger->tgenabled == TRIGGER_DISABLED);
-	char *when = found && trigger->tgqual != NULL ? pstrdup(trigger->tgqual) : NULL;
+	Node *when = found && trigger->tgqual != NULL ? stringToNode(trigger->tgqual) : NULL;
+	Node *expanded = outbox_expand_virtual_columns(outbox_expand_virtual_columns(when, root, PRS2_OLD_VARNO), root, PRS2_NEW_VARNO);
 
 	table_close(root, NoLock);
-	return found && (when == NULL || evaluate(rule, when, old, new));
+	return found && (when == NULL || evaluate(rule, expanded, old, new));
 }

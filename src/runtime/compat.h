@@ -94,6 +94,13 @@
 #define outbox_index_begin_scan(table, index, snapshot, keys) index_beginscan(table, index, snapshot, keys, 0)
 #endif
 
+/* 18 added virtual generated columns. */
+#if PG_VERSION_NUM >= 180000
+#define outbox_expand_virtual_columns(node, table, varno) expand_generated_columns_in_expr(node, table, varno)
+#else
+#define outbox_expand_virtual_columns(node, table, varno) (node)
+#endif
+
 /* 16 added an argument for errors that are not raised. */
 #if PG_VERSION_NUM >= 160000
 #define outbox_qualified_names(text) stringToQualifiedNameList(text, NULL)

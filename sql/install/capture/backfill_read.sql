@@ -11,7 +11,10 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
     WITH columns AS (
-        SELECT i.indexrelid, i.indisprimary, k.place, k.attnum, k.class, k.collid, a.attname, a.atttypid, a.attnotnull,
+        SELECT i.indexrelid, i.indisprimary, k.place, k.attnum, k.class, k.collid, a.attname, a.atttypid,
+               a.attnotnull AND NOT EXISTS (
+                   SELECT FROM pg_constraint n WHERE n.conrelid = target AND n.contype = 'n' AND NOT n.convalidated
+                                                 AND n.conkey = ARRAY[k.attnum]) AS attnotnull,
                k.options & 1 <> 0 AS descends, k.options & 2 <> 0 AS nulls_first
         FROM pg_index i,
              unnest(i.indkey::int2[], i.indclass::oid[], i.indcollation::oid[], i.indoption::int2[])

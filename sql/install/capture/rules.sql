@@ -350,11 +350,22 @@ END $$;
 COMMENT ON FUNCTION outbox.rule_remove(text, regclass, text) IS
 'ends a capture or a guard; returns its id, or null if there was none';
 
+CREATE FUNCTION outbox.rule_virtual_column(target regclass, definition jsonb)
+RETURNS text LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT min(a.attname::text)
+    FROM pg_attribute a,
+         unnest('{key_columns, changed_columns, header_columns, subject_column, version_column}'::text[]) k
+    WHERE a.attrelid = $1 AND a.attgenerated = 'v' AND $2 -> k ? a.attname
+$$;
+COMMENT ON FUNCTION outbox.rule_virtual_column(regclass, jsonb) IS
+'a virtual generated column whose value a capture or a guard needs, or null';
+
 CREATE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
     removed bigint;
+    virtual text := outbox.rule_virtual_column(target, settings);
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
         RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
@@ -367,6 +378,11 @@ BEGIN
         SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
                                 AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
         RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF virtual IS NOT NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('a %s cannot use the virtual column "%s"', kind, virtual),
+            DETAIL = 'Triggers do not get the values of virtual generated columns.',
+            HINT = 'Name the columns that it is computed from, or use a stored generated column.';
     END IF;
 
     -- Two calls at once would not see each other's triggers.
@@ -471,4 +487,4 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'rule_definition', NU
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables,
              rule_enable, rule_write, rule_carry, rule_complete, rule_follow_trigger,
-             rule_drop_triggers, rule_remove, rule_save_for}'::name[]);
+             rule_drop_triggers, rule_remove, rule_virtual_column, rule_save_for}'::name[]);
