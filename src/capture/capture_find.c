@@ -9,6 +9,7 @@
 #include "capture/capture.h"
 
 #include "access/genam.h"
+#include "access/relscan.h"
 #include "access/table.h"
 #include "access/tableam.h"
 #include "catalog/pg_am.h"
@@ -131,18 +132,20 @@ make_keys(const Search *search, Relation table, Relation index, ScanKey keys)
 
 		if (bms_is_member(column, search->columns))
 			ScanKeyEntryInitialize(&keys[count++], search->row->nulls[column - 1] ? SK_ISNULL | SK_SEARCHNULL : 0,
-								   (AttrNumber) (i + 1), BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
+								   index->rd_index->indkey.values[i], BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
 								   get_opcode(get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber)),
 								   search->row->values[column - 1]);
 	}
 	return count;
 }
 
-/* Opens the index that narrows the search most, or returns NULL. */
-static Relation
-choose_index(const Search *search, Relation table)
+/* Scans all versions, by the index that narrows the search most if there is one. */
+static SysScanDesc
+begin_scan(const Search *search, Relation table)
 {
 	ScanKeyData keys[INDEX_MAX_KEYS];
+	ScanKeyData chosen_keys[INDEX_MAX_KEYS];
+	int			chosen_count = 0;
 	Oid			chosen = InvalidOid;
 	int			best = 0;
 	ListCell   *cell;
@@ -151,16 +154,19 @@ choose_index(const Search *search, Relation table)
 	{
 		Relation	index = lfirst(cell);
 		int			count = make_keys(search, table, index, keys);
-		int			rank = count > 0 && keys[0].sk_attno == 1 ? INDEX_MAX_KEYS + count : count;
+		int			rank = count > 0 && keys[0].sk_attno == index->rd_index->indkey.values[0] ? INDEX_MAX_KEYS + count : count;
 
 		if (index->rd_index->indisunique && count == index->rd_index->indnkeyatts)
 			rank = INT_MAX;
 		if (rank > best)
+		{
+			best = rank;
 			chosen = RelationGetRelid(index);
-		best = Max(best, rank);
+			chosen_count = make_keys(search, table, index, chosen_keys);
+		}
 		index_close(index, NoLock);
 	}
-	return OidIsValid(chosen) ? index_open(chosen, NoLock) : NULL;
+	return systable_beginscan(table, chosen, OidIsValid(chosen), SnapshotAny, chosen_count, chosen_keys);
 }
 
 /* Whether a version agrees with the row. It is compared as aggregate ids are, so 1.0 is not 1.00. */
@@ -196,19 +202,12 @@ static void
 search_table(Search *search, Relation table, bool enforced)
 {
 	TupleConversionMap *map = convert_tuples_by_name(RelationGetDescr(table), search->rule->desc);
-	TupleTableSlot *slot = table_slot_create(table, NULL);
-	Relation	index = choose_index(search, table);
-	ScanKeyData keys[INDEX_MAX_KEYS];
-	int			count = index == NULL ? 0 : make_keys(search, table, index, keys);
-	IndexScanDesc by_index = index == NULL ? NULL : outbox_index_begin_scan(table, index, SnapshotAny, count);
-	TableScanDesc all = index == NULL ? table_beginscan(table, SnapshotAny, 0, NULL) : NULL;
+	SysScanDesc scan = begin_scan(search, table);
+	HeapTuple	tuple;
 
-	if (index != NULL)
-		index_rescan(by_index, keys, count, NULL, 0);
-	while (!is_ambiguous(search) && (index != NULL ? index_getnext_slot(by_index, ForwardScanDirection, slot) : table_scan_getnextslot(all, ForwardScanDirection, slot)))
+	while (!is_ambiguous(search) && (tuple = systable_getnext(scan)) != NULL)
 	{
-		HeapTuple	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
-		bool		is_live = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf);
+		bool		is_live = table_tuple_satisfies_snapshot(table, scan->slot, SnapshotSelf);
 		CommandId	stored = outbox_capture_command(tuple->t_data, false);
 		bool		is_changed = !enforced && (stored == search->row->command || (!is_live && outbox_capture_command(tuple->t_data, true) == search->row->command));
 		OutboxRowData version;
@@ -222,14 +221,7 @@ search_table(Search *search, Relation table, bool enforced)
 		if (is_live)
 			*search->found = version;
 	}
-	ExecDropSingleTupleTableSlot(slot);
-	if (index == NULL)
-		table_endscan(all);
-	else
-	{
-		index_endscan(by_index);
-		index_close(index, NoLock);
-	}
+	systable_endscan(scan);
 }
 
 /* Whether all partitions together have exactly one such row, which this transaction has stored. */

@@ -152,8 +152,10 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 static List *
 exposed_schemas(Oid function)
 {
-	char	   *path = outbox_rule_query(psprintf("SELECT o.option_value FROM pg_proc p, pg_options_to_table(p.proconfig) o WHERE p.oid = '%u'"
-												  " AND o.option_name = 'search_path' AND o.option_value !~ 'pg_temp$'", function), 0, NULL);
+	const char *query = "SELECT o.option_value FROM pg_proc p, pg_options_to_table(p.proconfig) o"
+						" WHERE p.oid = $1::oid AND o.option_name = 'search_path' AND o.option_value !~ 'pg_temp$'";
+	const char *parameter = psprintf("%u", function);
+	char	   *path = outbox_rule_query(query, 1, &parameter);
 	List	   *names = NIL;
 
 	if (path != NULL)
