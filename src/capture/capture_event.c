@@ -350,7 +350,8 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 	outbox_capture_tell_drift(rule, rule->detail);
 	out = outbox_capture_enqueue(rule, operation, old, new);
 	if (out.removals > 0)
-		outbox_capture_settle(rule, &out.events[0], old, true);
+		outbox_capture_settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
 	if (out.count > out.removals)
-		outbox_capture_settle(rule, &out.events[out.removals], new, false);
+		outbox_capture_settle(rule, &out.events[out.removals], new,
+							  old != NULL && outbox_key_same(&rule->key, rule->desc, old, new) ? OUTBOX_OP_UPDATE : OUTBOX_OP_INSERT);
 }

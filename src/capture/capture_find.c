@@ -169,23 +169,30 @@ begin_scan(const Search *search, Relation table)
 	return systable_beginscan(table, chosen, OidIsValid(chosen), SnapshotAny, chosen_count, chosen_keys);
 }
 
-/* Whether a version agrees with the row. It is compared as aggregate ids are, so 1.0 is not 1.00. */
+/* Values are compared as aggregate ids are, so 1.0 is not 1.00. */
+bool
+outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other)
+{
+	for (int column = -1; (column = bms_next_member(columns, column)) >= 0;)
+	{
+		if (!outbox_value_same(rule->desc, column, one, other))
+			return false;
+	}
+	return true;
+}
+
+/* Reads a version if it agrees with the row. */
 static bool
 agrees(const Search *search, TupleConversionMap *map, HeapTuple tuple, OutboxRowData *version)
 {
 	tuple = map == NULL ? heap_copytuple(tuple) : execute_attr_map_tuple(tuple, map);
 	outbox_rule_read_row(search->rule, NULL, tuple, version);
-	for (int column = -1; (column = bms_next_member(search->columns, column)) >= 0;)
-	{
-		if (!outbox_value_same(search->rule->desc, column, search->row, version))
-		{
-			heap_freetuple(tuple);
-			pfree(version->values);
-			pfree(version->nulls);
-			return false;
-		}
-	}
-	return true;
+	if (outbox_capture_same_in(search->rule, search->columns, search->row, version))
+		return true;
+	heap_freetuple(tuple);
+	pfree(version->values);
+	pfree(version->nulls);
+	return false;
 }
 
 /*

@@ -138,12 +138,28 @@ is_marked(const TriggerData *trigger)
 	return HeapTupleHeaderIndicatesMovedPartitions(trigger->tg_trigtuple->t_data);
 }
 
+/* After a partition has refused a row, the next INSERT is that of another row. */
+static bool
+is_another_row(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
+{
+	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
+
+	if (identity->columns != NULL && old->command != new->command)
+		return true;
+	return outbox_key_same(&rule->key, rule->desc, old, new) && !outbox_capture_same_in(rule, identity->unenforced, old, new);
+}
+
 static void
 arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 {
 	OutboxRowData new;
 
 	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, false, &new);
+	if (rule->desc->natts != move->rule->desc->natts || is_another_row(rule, &move->old, &new))
+	{
+		end_as_delete(move);
+		return;
+	}
 	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &move->old, &new))
 		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &move->old, &new);
 	free_move(move);

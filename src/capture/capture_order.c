@@ -25,6 +25,7 @@ typedef struct Reported
 	FullTransactionId transaction;
 	int64		any;
 	int64		stored;			/* of the inserts and updates */
+	bool		joined;			/* a row has come into the aggregate */
 } Reported;
 
 /* Aggregates share these entries, and a rollback to a savepoint leaves them. Both cause only needless lookups. */
@@ -56,14 +57,17 @@ outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, boo
 
 /* Notes a change, and returns what was noted before it. */
 static Reported
-note(const OutboxRule *rule, uint64 aggregate, CommandId command, bool removed)
+note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperation operation)
 {
 	Reported   *entry = &reported[(aggregate + rule->id) % lengthof(reported)];
 	Reported	before = {GetTopFullTransactionId(), -1, -1};
 
 	if (FullTransactionIdEquals(entry->transaction, before.transaction))
 		before = *entry;
-	*entry = (Reported) {before.transaction, Max(before.any, command), removed ? before.stored : Max(before.stored, command)};
+	entry->transaction = before.transaction;
+	entry->any = Max(before.any, command);
+	entry->stored = operation == OUTBOX_OP_DELETE ? before.stored : Max(before.stored, command);
+	entry->joined = before.joined || operation == OUTBOX_OP_INSERT;
 	return before;
 }
 
@@ -80,12 +84,13 @@ correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *
 		(void) outbox_capture_enqueue(rule, operation, is_update ? new : old, new);
 }
 
-/* Call it after the event which says that the row was stored or removed. */
+/* Call it after the event of a row. The operation is what its aggregate sees, so a new key is an insert. */
 void
-outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, bool removed)
+outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
 {
 	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
-	Reported	before = note(rule, event->agg_hash, row->command, removed);
+	Reported	before = note(rule, event->agg_hash, row->command, operation);
+	bool		removed = operation == OUTBOX_OP_DELETE;
 	bool		may_be_replaced;
 	OutboxRowData present;
 	OutboxFound found;
@@ -93,7 +98,7 @@ outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const
 	/* Nothing has overtaken the transaction's first event of an aggregate. Only a preloaded library knows of that. */
 	if (identity->columns == NULL || (event->follows == 0 && outbox_shared != NULL))
 		return;
-	may_be_replaced = identity->deferrable || before.stored > row->command ||
+	may_be_replaced = (identity->deferrable && before.joined) || before.stored > row->command ||
 		(identity->unenforced != NULL && before.stored == row->command);
 	if (removed ? !may_be_replaced : before.any <= row->command)
 		return;
