@@ -103,8 +103,25 @@ UPDATE account SET secret = 'new';  -- nothing that the event tells
 UPDATE account SET secret = 'newer', tenant = '';
 DELETE FROM account;
 SELECT event_type, payload, headers, subject, aggregate_version, dataschema FROM outbox.events WHERE aggregate_type = 'account' ORDER BY position;
-SELECT pg_temp.attempt($$INSERT INTO account (id, route) VALUES (2, 'a b')$$), pg_temp.attempt($$INSERT INTO account (id, tenant) VALUES (2, E'a\nb')$$);
+INSERT INTO account (id, route, tenant) VALUES (3, 'a b', E'a\nb');
+SELECT subject, headers FROM outbox.events WHERE aggregate_type = 'account' AND aggregate_id = '3';
 SELECT header_columns, subject_column, version_column, dataschema, old_values, except_columns FROM outbox.captures WHERE captured = 'account'::regclass;
+SELECT outbox.capture('account', header_columns => '{"tenant": "tenant"}', subject_column => 'route',
+                      on_drift => 'error');
+SELECT pg_temp.attempt($$INSERT INTO account (id, route) VALUES (2, 'a b')$$),
+       pg_temp.attempt($$INSERT INTO account (id, tenant) VALUES (2, E'a\nb')$$);
+
+-- A value that its cast refuses arrives as text, also inside another type. A cancel is not a refusal.
+CREATE TYPE figure AS ENUM ('22000', '57014');
+CREATE FUNCTION figure_json(figure) RETURNS json LANGUAGE plpgsql AS 'BEGIN RAISE USING ERRCODE = $1; END';
+CREATE CAST (figure AS json) WITH FUNCTION figure_json;
+CREATE TYPE layer AS (figures figure[]);
+CREATE TABLE drawing (id int PRIMARY KEY, one figure, layer layer, hidden figure);
+SELECT outbox.capture('drawing', except_columns => '{hidden}');
+INSERT INTO drawing VALUES (1, '22000', '({22000})');
+INSERT INTO drawing VALUES (2, '57014');
+SELECT payload FROM outbox.events WHERE aggregate_type = 'drawing';
+SELECT problem FROM outbox.lint() WHERE object = 'capture_test.drawing' ORDER BY 1;
 
 -- a wide table
 DO $$ BEGIN EXECUTE 'CREATE TABLE wide (' || (SELECT string_agg('c' || i || ' int', ', ') FROM generate_series(1, 1600) i) || ')'; END $$;

@@ -94,6 +94,12 @@ SQL
 ok(wait_published($node, 'latin'), 'published');
 is_deeply([ map { $_->{payload} } of_type('cr%C3%A8me', $nats->dump('OUTBOX')) ],
 	[ '{"brûlée":"é","j":{"ü": "\u0000"}}', '{"brûlée":"à","j":{"ü": 1}}', '{"schema": "public", "table": "crème"}' ], 'the payloads in UTF-8');
+is($node->safe_psql('latin', <<'SQL'), '1|1', 'an escape that the encoding lacks leaves outbox.events readable');
+CREATE TABLE price (id int PRIMARY KEY, sign json);
+SELECT FROM outbox.capture('price');
+INSERT INTO price VALUES (1, '"\u20ac"'), (2, '"\u00a3"');
+SELECT count(payload), count(payload_bytes) FROM outbox.events WHERE aggregate_type = 'price';
+SQL
 
 # ---- dump and restore: the captures come along, and the restore makes no events
 

@@ -122,6 +122,10 @@ as_owner(q{CREATE TABLE versioned (id int PRIMARY KEY, version int); SELECT outb
 is(sql(q{SELECT aggregate_version, headers ->> 'outbox-drift' FROM outbox.events WHERE aggregate_type = 'versioned'}),
 	'|integer column "version" is missing', 'a version column that has become text does not publish an address in memory');
 
+sql(q{CREATE SCHEMA closed; CREATE FUNCTION closed.project(text, meddled, meddled) RETURNS jsonb RETURN '1'::jsonb});
+like(error_of(q{SELECT outbox.capture('meddled', projection => 'closed.project')}), qr/role owner may not call/,
+	'a superuser cannot give a table a projection that its owner may not call');
+
 # ------------------------------------------------------------ other tables
 
 my $holder = $node->background_psql('postgres');

@@ -1,0 +1,79 @@
+-- Which events a capture adds when triggers fire out of order, and that it adds none when they don't.
+-- test/t/capture/copy_equals_table.pl judges only the end of each sequence.
+\getenv srcdir PG_ABS_SRCDIR
+\set ECHO none
+\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/regress/capture.psql
+\set ECHO all
+
+CREATE TABLE bill (id int PRIMARY KEY, number text);
+CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE bill SET number = 'N' || id WHERE id = NEW.id AND id > 0;
+    DELETE FROM bill WHERE id = NEW.id AND id < 0;
+    RETURN NULL;
+END $$;
+SELECT outbox.capture('bill', old_values => true, on_truncate => 'event');
+CREATE TRIGGER runs_second AFTER INSERT ON bill FOR EACH ROW EXECUTE FUNCTION number();
+INSERT INTO bill VALUES (1), (-1);
+SELECT * FROM pg_temp.news();
+ALTER TRIGGER runs_second ON bill RENAME TO comes_first;
+INSERT INTO bill VALUES (2), (-2);
+SELECT * FROM pg_temp.news();
+BEGIN;
+TRUNCATE bill;
+COPY bill (id) FROM stdin (FREEZE);
+3
+\.
+COMMIT;
+SELECT * FROM pg_temp.news();
+
+-- An added event passes the capture's filters like any other.
+SELECT outbox.capture('bill', insert_event => 'made', update_event => 'changed', condition => 'NEW.number IS NULL');
+INSERT INTO bill VALUES (4), (-4);
+SELECT * FROM pg_temp.news();
+
+-- Several actions of foreign keys change one row before its first trigger fires.
+CREATE TABLE person (id int PRIMARY KEY);
+CREATE TABLE note (id int PRIMARY KEY, a int REFERENCES person ON DELETE SET NULL,
+                   b int REFERENCES person ON DELETE SET NULL, c int REFERENCES person ON DELETE SET NULL);
+INSERT INTO person VALUES (1);
+INSERT INTO note VALUES (1, 1, 1, 1);
+SELECT outbox.capture('note');
+DELETE FROM person;
+SELECT * FROM pg_temp.news();
+
+-- A key is taken after it was given up, and then before.
+CREATE TABLE seat (id int PRIMARY KEY DEFERRABLE, guest text);
+INSERT INTO seat VALUES (1, 'a'), (2, 'b');
+SELECT outbox.capture('seat');
+UPDATE seat SET id = id - 1;
+SELECT * FROM pg_temp.news();
+UPDATE seat SET id = id + 1;
+SELECT * FROM pg_temp.news();
+-- Earlier events of the transaction make no difference.
+BEGIN;
+UPDATE seat SET guest = upper(guest);
+UPDATE seat SET id = id - 1;
+COMMIT;
+SELECT * FROM pg_temp.news();
+
+-- A row that its new partition has refused is not the row that is inserted next.
+CREATE TABLE line (id int, basket int, zone int, PRIMARY KEY (id, zone)) PARTITION BY LIST (zone);
+CREATE TABLE line_0 PARTITION OF line FOR VALUES IN (0);
+CREATE TABLE line_1 PARTITION OF line FOR VALUES IN (1);
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+CREATE TRIGGER refuse BEFORE INSERT ON line_1 FOR EACH ROW EXECUTE FUNCTION refuse();
+INSERT INTO line VALUES (1, 7, 0);
+SELECT outbox.capture('line', 'basket', '{basket}');
+BEGIN;
+UPDATE line SET zone = 1;
+INSERT INTO line VALUES (2, 7, 0);
+COMMIT;
+SELECT * FROM pg_temp.news();
+WITH moved AS (UPDATE line SET zone = 1 RETURNING id) INSERT INTO line SELECT 3 + count(*), 7, 0 FROM moved;
+SELECT * FROM pg_temp.news();
+
+\set ECHO none
+SET client_min_messages = error;
+DROP SCHEMA capture_test CASCADE;

@@ -1,0 +1,239 @@
+# OutboxApplication.pm
+#
+# Draws an application for t/capture/copy_equals_table.pl: a table "t" with its keys, partitions and triggers, the
+# arguments of its capture, and statements that write it. All chance comes from rand().
+
+package OutboxApplication;
+
+use strict;
+use warnings;
+
+use Exporter 'import';
+
+our @EXPORT_OK = qw(one_of chance);
+
+sub one_of { my @choices = @_; return $choices[ rand @choices ] }
+sub chance { my ($share) = @_; return rand() < $share }
+
+# "key" is the aggregate id. With "lines", an aggregate has several rows, which consumers tell apart by their id.
+# With "by_trigger", no index keeps the ids unique.
+my @LAYOUTS = (
+	({ key => 'id', constraint => 'PRIMARY KEY (id)', has_plain_key => 1 }) x 3,
+	{ key => 'id', constraint => 'PRIMARY KEY (id) DEFERRABLE' },
+	{ key => 'id', constraint => 'PRIMARY KEY (id) INITIALLY DEFERRED' },
+	{ key => 'id', constraint => 'PRIMARY KEY (zone, id), UNIQUE (id)', has_plain_key => 1 },
+	{ key => 'id', constraint => 'CHECK (true)', by_trigger => 1, no_index => 1 },
+	{ key => 'id,zone', constraint => 'PRIMARY KEY (id, zone)', partitioned => 1 },
+	{ key => 'id,zone', constraint => 'PRIMARY KEY (id, zone) INITIALLY DEFERRED', partitioned => 1 },
+	{ key => 'id', constraint => 'PRIMARY KEY (id, zone)', partitioned => 1, by_trigger => 1 },
+	{ key => 'id', constraint => 'PRIMARY KEY (zone, id)', partitioned => 1, by_trigger => 1 },
+	({ key => 'basket', constraint => 'PRIMARY KEY (id)', lines => 1, has_plain_key => 1 }) x 2,
+	{ key => 'basket', constraint => 'PRIMARY KEY (id, zone)', lines => 1, partitioned => 1, by_trigger => 1 });
+
+our $COLUMNS = 'id, zone, basket, n, maker, editor, label, doc, shape';
+
+sub draw
+{
+	my ($class, $version) = @_;
+	my $self = bless { %{ one_of(@LAYOUTS) }, version => $version }, $class;
+
+	$self->{virtual} = chance(0.5) && $version >= 18;
+	$self->{odd_values} = one_of(qw(none none label doc shape));
+	$self->{payload} = one_of(qw(row row row old_values columns changed projection), $self->{lines} ? ('sum') x 5 : ());
+	$self->{columns} = [ split(/, /, $COLUMNS), 'parent', $self->{virtual} ? () : qw(twice number) ];
+	$self->{columns} = [qw(id zone n)] if $self->{payload} =~ /columns|changed|projection/;
+	$self->{key} = 'number' if $self->{key} eq 'id' && chance(0.1);
+	return $self;
+}
+
+# ---------------------------------------------------------------- the schema
+
+sub _table
+{
+	my ($self) = @_;
+	my $kept = $self->{virtual} ? 'VIRTUAL' : 'STORED';
+	my $action = one_of('CASCADE', 'SET NULL');
+	my @columns = (
+		'id ' . one_of(qw(int bigint numeric app.code)) . ' NOT NULL', 'zone int NOT NULL',
+		(map { "$_ int" } qw(basket n maker editor parent)), 'label text', 'doc json', 'shape shape',
+		"twice int GENERATED ALWAYS AS (n * 2) $kept", "number int GENERATED ALWAYS AS (id + 1000) $kept");
+
+	$columns[0] =~ s/app\.code/int/ if $self->{virtual};
+	my @sql = 'CREATE TABLE t (' . join(', ', @columns, $self->{constraint}) . ')';
+	if ($self->{partitioned})
+	{
+		$sql[0] .= ' PARTITION BY LIST (zone)';
+		push @sql, 'CREATE TABLE t_0 PARTITION OF t FOR VALUES IN (0)',
+		  'CREATE TABLE t_12 PARTITION OF t FOR VALUES IN (1, 2) PARTITION BY LIST (zone)',
+		  'CREATE TABLE t_1 PARTITION OF t_12 FOR VALUES IN (1)',
+		  'CREATE TABLE t_2 (' . join(', ', reverse @columns) . ')', 'ALTER TABLE t_12 ATTACH PARTITION t_2 DEFAULT';
+	}
+	push @sql, 'CREATE UNIQUE INDEX ON t (number)'
+	  if $self->{key} eq 'number' && !$self->{virtual} && $self->{has_plain_key};
+	push @sql, map { "ALTER TABLE t ADD FOREIGN KEY ($_) REFERENCES people ON UPDATE CASCADE ON DELETE $action" }
+	  grep { chance(0.5) } qw(maker editor);
+	push @sql, "ALTER TABLE t ADD FOREIGN KEY (parent) REFERENCES t (id) ON UPDATE CASCADE ON DELETE $action"
+	  if $self->{has_plain_key} && $columns[0] !~ /numeric/ && chance(0.4);
+	return @sql;
+}
+
+# What a trigger or a function does about the row "r".
+sub _reaction
+{
+	my ($self) = @_;
+	my $where = 'WHERE id = ' . one_of('r.id', 'r.id', 'r.id', 'r.id + 1', 'r.id - 1');
+	my $insert = 'INSERT INTO t (id, zone, basket, n) SELECT r.id, ' . one_of('r.zone', 1) . ', r.basket, 7'
+	  . ' WHERE NOT EXISTS (SELECT FROM t WHERE id = r.id)';
+
+	return one_of(
+		(map { 'UPDATE t SET ' . $self->_assignment . " $where" } 1 .. 4),
+		"UPDATE t SET n = n + 1 $where; UPDATE t SET " . $self->_assignment . " $where",
+		"DELETE FROM t $where", $insert, "DELETE FROM t $where; $insert",
+		"BEGIN DELETE FROM t $where; RAISE 'undo'; EXCEPTION WHEN raise_exception THEN END");
+}
+
+# Triggers fire in the order of their names, so "a" is before those of the capture and "z" after them.
+sub _trigger
+{
+	my ($self, $number) = @_;
+	my $name = one_of(qw(a a z)) . $number;
+	my $time = one_of(qw(AFTER AFTER AFTER BEFORE));
+	my $events = one_of('INSERT', 'UPDATE', 'DELETE', 'INSERT OR UPDATE', 'INSERT OR UPDATE OR DELETE');
+	my ($kind, $deferred) = $time eq 'AFTER' && chance(0.15) ? ('CONSTRAINT', 'INITIALLY DEFERRED') : ('', '');
+	my $reaction = $time eq 'BEFORE' && chance(0.4) ? 'RETURN NULL' : $self->_reaction;
+	($time, $events, $kind, $deferred, $reaction) = ('BEFORE', 'INSERT', '', '', 'RETURN NULL')
+	  if $self->{partitioned} && chance(0.2);
+	my ($depth, $every) = ($deferred ? 1 : one_of(1, 1, 2), one_of(1, 2, 3));
+
+	return <<"SQL" =~ s/\n\z//r;
+CREATE FUNCTION $name() RETURNS trigger LANGUAGE plpgsql AS \$\$
+DECLARE r record := coalesce(NEW, OLD);
+BEGIN IF r.id < 100 AND r.n % $every = 0 THEN $reaction; END IF; RETURN r; END \$\$;
+CREATE $kind TRIGGER $name $time $events ON t $deferred FOR EACH ROW WHEN (pg_trigger_depth() < $depth)
+EXECUTE FUNCTION $name()
+SQL
+}
+
+# The type "shape" is like a geometry of PostGIS: its cast to json refuses some values.
+sub schema
+{
+	my ($self) = @_;
+	my ($reaction, $volatility) = ($self->_reaction, one_of(qw(STABLE VOLATILE)));
+
+	$self->{home} = one_of(qw(app app private));
+	$self->{names_aggregate} = $self->{payload} eq 'sum' && $volatility eq 'STABLE' && chance(0.5);
+	return (<<'TYPES', $self->_table, <<"FUNCTIONS", $self->{by_trigger} ? <<'UNIQUE' : ());
+CREATE SCHEMA app; CREATE SCHEMA private; CREATE DOMAIN code AS int; CREATE TYPE shape AS ENUM ('point', 'curve');
+CREATE FUNCTION shape_json(shape) RETURNS json LANGUAGE plpgsql
+AS $$ BEGIN IF $1 = 'curve' THEN RAISE 'curves are not supported'; END IF; RETURN '{"type": "Point"}'; END $$;
+CREATE CAST (shape AS json) WITH FUNCTION shape_json;
+CREATE TABLE staging (); CREATE TABLE people (id int PRIMARY KEY); INSERT INTO people VALUES (1), (2)
+TYPES
+CREATE FUNCTION react(r t) RETURNS int LANGUAGE plpgsql AS \$\$ BEGIN $reaction; RETURN 1; END \$\$;
+CREATE FUNCTION holds(int) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN \$1 IS NOT NULL; END';
+CREATE FUNCTION $self->{home}.projection(text, old t, new t) RETURNS jsonb LANGUAGE sql $volatility AS \$\$
+SELECT jsonb_build_object('id', (r).id, 'zone', (r).zone, 'n', (r).n) FROM (SELECT coalesce(new, old) r) s \$\$;
+CREATE FUNCTION $self->{home}.sum(text, old t, new t) RETURNS TABLE (aggregate_id text, payload jsonb)
+LANGUAGE sql $volatility AS \$\$
+SELECT DISTINCT b::text, to_jsonb((SELECT coalesce(sum(n), 0) FROM app.t WHERE basket = b))
+FROM unnest(ARRAY[old.basket, new.basket]) b WHERE b IS NOT NULL \$\$;
+GRANT USAGE ON SCHEMA app TO writer; GRANT ALL ON ALL TABLES IN SCHEMA app TO writer
+FUNCTIONS
+CREATE FUNCTION unique_ids() RETURNS trigger LANGUAGE plpgsql
+AS 'BEGIN ASSERT (SELECT count(*) = count(DISTINCT id) FROM t); RETURN NULL; END';
+CREATE TRIGGER "0" AFTER INSERT OR UPDATE ON t FOR EACH ROW EXECUTE FUNCTION unique_ids()
+UNIQUE
+}
+
+# They leave the rows from id 100 on alone.
+sub triggers { my ($self) = @_; return map { $self->_trigger($_) } 1 .. one_of(0, 1, 1, 2, 3) }
+
+# --------------------------------------------------------------- the capture
+
+# The calls that capture all changes of a table. Each condition holds for all rows.
+sub capture
+{
+	my ($self, $table) = @_;
+	my %payload = (
+		old_values => 'old_values => true',
+		columns => q{columns => '{id,zone,n}'},
+		changed => q[columns => '{id,zone,n}', changed => '{id,zone,basket,] . one_of(qw(n twice)) . q[}'],
+		map { $_ => "projection => '$self->{home}.$_'" } qw(projection sum));
+	my @options = grep { chance(0.2) } 'unchanged_updates => true', q{subject_column => 'label'},
+	  'header_columns => ' . one_of((q{'{"label": "label"}'}) x 4, q{'{}'}, q{'{"a": "n", "A": "n"}'}),
+	  q{version_column => 'n'}, 'replicated => true', q{condition => 'holds(1)'},
+	  q{dataschema => 'urn:' || repeat('x', } . one_of(1, 1, 1, 2000) . ')';
+	my $key = $self->{names_aggregate} ? 'id' : $self->{key};
+	my $arguments = join(', ', $payload{ $self->{payload} } // (), @options, q{on_truncate => 'event'});
+
+	return "SELECT outbox.capture('$table', 't', '{$key}', $arguments)";
+}
+
+# A capture beside the one that consumers copy from.
+sub other_capture
+{
+	my $condition = one_of('NEW.twice > OLD.twice', 'holds(NEW.twice)', 'NEW.n > 3');
+
+	return q{SELECT outbox.capture('t', 'other', '{id}', name => 'other', update_event => 'grew', }
+	  . "columns => '{id}', on_truncate => 'event', condition => '$condition')";
+}
+
+# ---------------------------------------------------------------- statements
+
+sub row
+{
+	my ($self, $id) = @_;
+	my %value = (label => 'outbox.plain', doc => '{"a": 1}', shape => 'point');
+	my %odd = (
+		label => [ 'two words', "two\nlines", '', 'a.*', ' a' ],
+		doc => [ sprintf('"%08x-%04x"', rand(2**32), rand(2**16)), '"\ud83d\ude00"', '"\\\\u0000"', '1e+0001' ],
+		shape => [qw(point curve)]);
+	my $person = one_of(1, 2, 'NULL::int');
+
+	$value{$_} = one_of(@{ $odd{$_} }) foreach grep { $odd{$_} } $self->{odd_values};
+	return sprintf(q{(%d, %d, %d, %d, %s, %s, '%s', '%s'::json, '%s'::shape)},
+		$id // rand(8), rand(3), rand(2), 1 + rand(6), $person, $person, @value{qw(label doc shape)});
+}
+
+sub _assignment
+{
+	my ($self) = @_;
+
+	return one_of('n = t.n + 1', 'n = t.n + 1', 'n = t.n', 'zone = (t.zone + 1) % 3', 'basket = 1 - t.basket',
+		'parent = t.id', $self->{lines} ? () : ('id = t.id + 1', one_of('id = t.id - 1', 'id = 7 - t.id')));
+}
+
+sub _truncate
+{
+	my ($self) = @_;
+
+	return if $self->{payload} eq 'sum' || chance(0.6);
+	return 'TRUNCATE ' . one_of('t', $self->{partitioned} ? ('t_0', 't_12', 't_2', 't_0, t_1', 't_1, t') : ());
+}
+
+# $file has rows for COPY.
+sub statement
+{
+	my ($self, $file) = @_;
+	my $rows = 'VALUES ' . join(', ', map { $self->row } 0 .. rand(3));
+	my $insert = "INSERT INTO t ($COLUMNS) $rows";
+	my $where = 'WHERE ' . one_of('true', 'n % 2 = 0', 'zone = 1', map { "id $_ " . int(rand(8)) } qw(= < >));
+	my $change = $self->_assignment;
+
+	return one_of(
+		$insert, "$insert ON CONFLICT DO NOTHING", "$insert ON CONFLICT ON CONSTRAINT t_pkey DO UPDATE SET $change",
+		"INSERT INTO t ($COLUMNS) SELECT * FROM ($rows) v WHERE column1 NOT IN (SELECT id FROM t) RETURNING react(t)",
+		("UPDATE t SET $change $where") x 4, "UPDATE t SET $change $where RETURNING react(t)",
+		"DELETE FROM t $where" . one_of('', ' RETURNING react(t)'),
+		"WITH d AS (DELETE FROM t $where RETURNING *) INSERT INTO t (id, zone, basket, n) SELECT id, 1, 1, n FROM d",
+		"WITH d AS (DELETE FROM t $where) $insert", "UPDATE t SET zone = (zone + 1) % 3 $where; $insert",
+		"$insert; DELETE FROM t USING t o WHERE t.id = o.id AND t.n " . one_of(qw(< >)) . ' o.n',
+		"MERGE INTO t USING ($rows) v ($COLUMNS) ON t.id = v.id WHEN MATCHED AND t.n > 4 THEN DELETE"
+		  . " WHEN MATCHED THEN UPDATE SET $change WHEN NOT MATCHED THEN INSERT ($COLUMNS) VALUES ($COLUMNS)",
+		"COPY t (id, zone, basket, n) FROM '$file' $where",
+		one_of('DELETE FROM people WHERE id = 1; INSERT INTO people VALUES (1)',
+			'UPDATE people SET id = (SELECT max(id) + 1 FROM people) WHERE id = 2; INSERT INTO people VALUES (2)'),
+		$self->_truncate);
+}
+
+1;

@@ -1,0 +1,294 @@
+# Drawn applications write a captured table, and its twin in a database without the extension.
+# The copy that a consumer builds from the events equals the table, and no write fails that the twin takes.
+#
+# CAPTURE_SEED is the first seed, and CAPTURE_CASES the number of seeds. A failure prints its history.
+
+use strict;
+use warnings;
+
+use OutboxApplication qw(one_of chance);
+use OutboxPsql;
+use OutboxSql;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+use Time::HiRes qw(sleep);
+
+my $FIRST = $ENV{CAPTURE_SEED} // 1;
+my $CASES = $ENV{CAPTURE_CASES} // 80;
+my $INSERT = "INSERT INTO t ($OutboxApplication::COLUMNS) VALUES ";
+my $ROLES = <<'SQL';
+CREATE ROLE owner IN ROLE pg_read_server_files; CREATE ROLE writer IN ROLE pg_read_server_files;
+GRANT CREATE ON DATABASE postgres TO owner; SELECT outbox.grant_producer('owner');
+SQL
+
+my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ],
+	extra => "outbox.workers = 0\noutbox.allow_reset = on\nautovacuum = off\njit = off\nlog_statement = none");
+use_node($node);
+sql("$ROLES CREATE DATABASE twin OWNER owner");
+my ($superuser, $version) = split(/\|/, sql(q{SELECT user, current_setting('server_version_num')::int / 10000}));
+my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
+append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
+
+my ($app, %sessions, @history, %count);
+
+# ------------------------------------------------------------------ sessions
+
+sub session
+{
+	my ($db, $name) = @_;
+
+	return $sessions{$db}{$name} //= OutboxPsql::session($node, user => $superuser, database => $db,
+		application_name => $name, search_path => 'app', client_min_messages => 'error',
+		statement_timeout => slack(30) . 's');
+}
+
+sub start
+{
+	my ($db, $name, $query) = @_;
+
+	push @history, "/* $name */ " . ($query =~ s/\n\z//r) . ';' if $db ne 'twin' && $name !~ /judge|holder/;
+	session($db, $name)->start($query);
+	return session($db, $name);
+}
+
+sub error_in { my @step = @_; return (start(@step)->finish)[1] }
+
+sub must
+{
+	my @step = @_;
+	my ($out, $error) = start(@step)->finish;
+
+	die "a step failed: $error" if $error;
+	return $out;
+}
+
+sub in_both { my @step = @_; return map { must($_, @step) } qw(twin postgres) }
+
+# Session "a" commits when the statement of "b" has ended or waits. Returns the errors of both.
+sub race
+{
+	my ($db, $of_a, $of_b) = @_;
+	my $error = error_in($db, 'a', "BEGIN; $of_a");
+	my $waiter = start($db, 'b', $of_b);
+
+	sleep(0.002) until $waiter->has_answer || must($db, 'judge', 'SELECT count(*) FROM pg_locks WHERE NOT granted');
+	$error .= error_in($db, 'a', 'COMMIT');
+	return $error . ($waiter->finish)[1];
+}
+
+# ---------------------------------------------------------------- the oracle
+
+sub compare_errors
+{
+	my ($of_twin, $error) = @_;
+
+	die "a write fails that the twin takes: $error" if $error && !$of_twin;
+	die "a write fails only on the twin: $of_twin" if $of_twin && !$error;
+	$count{ $error ? 'refused' : 'taken' }++;
+	return !$error;
+}
+
+sub write_both { my @step = @_; return compare_errors(map { error_in($_, @step) } qw(twin postgres)) }
+
+# The queries for the consumer's copy and for the table. The name of a partition has the digits of its zones.
+sub copy_and_table
+{
+	my $either = q{coalesce(nullif(payload -> 'new', 'null'), payload -> 'old')};
+	my $row = $app->{payload} eq 'old_values' ? $either : 'payload';
+	my $identity = $app->{lines} && $app->{payload} ne 'sum' ? "aggregate_id, $row -> 'id'" : 'aggregate_id';
+	my $newest = "SELECT aggregate_id, r FROM (SELECT DISTINCT ON ($identity) *, $row AS r FROM e"
+	  . " WHERE aggregate_id <> '*' ORDER BY $identity, position DESC) l";
+	my %shown = (shape => q{CASE shape WHEN 'point' THEN '{"type": "Point"}' ELSE to_jsonb(shape::text) END});
+	my $pairs = join(', ', map { "'$_', " . ($shown{$_} // $_) } @{ $app->{columns} });
+
+	return ("$newest WHERE r <> '0'", 'SELECT basket::text, to_jsonb(sum(n)) FROM t GROUP BY 1')
+	  if $app->{payload} eq 'sum';
+	return (<<"SQL", "SELECT concat_ws(':', $app->{key}), jsonb_build_object($pairs) FROM t");
+$newest WHERE event_type <> 't.deleted' AND NOT EXISTS (
+    SELECT FROM e WHERE e.event_type = 't.truncated' AND e.position > l.position
+                    AND (e.payload ->> 'table' = 't' OR e.payload ->> 'table' ~ (r ->> 'zone')))
+SQL
+}
+
+sub compare_copy
+{
+	my ($copy, $table) = copy_and_table();
+	my $difference = must('postgres', 'judge', <<"SQL");
+WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events WHERE aggregate_type = 't'),
+     copy AS ($copy), stored AS ($table)
+SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d
+UNION ALL SELECT 'only in the table', * FROM (TABLE stored EXCEPT ALL TABLE copy) d
+SQL
+
+	die "the copy differs:\n$difference\n" if $difference ne '';
+	return;
+}
+
+sub fresh_id { return 100 * ++$app->{fresh_ids} + 100 }
+
+sub events_of_one_insert
+{
+	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 't'};
+	my $before = must('postgres', 'judge', $events);
+
+	write_both('a', 'INSERT INTO t (id, zone, basket, n) VALUES (' . fresh_id() . ', 0, 0, 1)');
+	return must('postgres', 'judge', $events) - $before;
+}
+
+# -------------------------------------------------------------------- scenes
+
+sub one_statement { return write_both(one_of(qw(a b)), $app->statement($file)) }
+
+sub transaction
+{
+	my $name = one_of(qw(a b));
+
+	in_both($name, 'BEGIN ISOLATION LEVEL ' . one_of('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE'));
+	foreach (0 .. rand(4))
+	{
+		in_both($name, 'SAVEPOINT s');
+		in_both($name, write_both($name, $app->statement($file)) && chance(0.8) ? 'RELEASE s' : 'ROLLBACK TO s');
+	}
+	return write_both($name, one_of(('COMMIT') x 5, 'ROLLBACK')) if chance(0.8);
+	return if !compare_errors(map { error_in($_, $name, "PREPARE TRANSACTION '$_'") } qw(twin postgres));
+	return map { must($_, $name, "COMMIT PREPARED '$_'") } qw(twin postgres);
+}
+
+# No trigger reacts to these rows, so the outcome does not depend on where the second writer waits.
+sub two_writers
+{
+	my @writes = map { one_of($INSERT . $app->row(fresh_id()), 'UPDATE t SET n = n + 1 WHERE id > 100') } 1, 2;
+
+	return compare_errors(map { race($_, @writes) } qw(twin postgres));
+}
+
+# A refusal must leave things as they were. Returns whether the table has a capture.
+sub capture
+{
+	my $call = $app->capture('t');
+
+	if (chance(0.7)) { error_in('postgres', 'owner', $call) }
+	else
+	{
+		my $level = one_of('READ COMMITTED', 'REPEATABLE READ');
+
+		race('postgres', "SET LOCAL ROLE owner; $call", "BEGIN ISOLATION LEVEL $level; SET LOCAL ROLE owner; $call");
+		must('postgres', 'b', 'COMMIT');
+	}
+	return 0 if !must('postgres', 'judge', q{SELECT count(*) FROM pg_trigger WHERE tgname ~ '^outbox_capture'});
+	die "an insert has not exactly one event\n" if events_of_one_insert() != 1;
+	return 1;
+}
+
+sub backfill_call { return q{CALL outbox.backfill('t', condition => 'true', batch_size => } . one_of(3, 1000) . ')' }
+
+# The rows that existed before, or that DDL has changed, reach the consumer only in this way.
+sub backfill
+{
+	return if $app->{no_index};
+	my $write = $app->statement($file);
+	my $of_twin = error_in('twin', 'a', $write);
+
+	my $error = error_in('postgres', 'a', "BEGIN; $write");
+	my $call = start('postgres', 'owner', backfill_call());
+
+	sleep(0.002) until $call->has_answer || must('postgres', 'judge',
+		q{SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' OR wait_event = 'PgSleep'});
+	compare_errors($of_twin, $error . error_in('postgres', 'a', 'COMMIT'));
+	$error = ($call->finish)[1];
+	die "the backfill fails: $error" if $error;
+	return;
+}
+
+sub migration
+{
+	my $column = 'c' . fresh_id();
+	my $write = $app->statement($file);
+	my $change = one_of('ANALYZE t', 'CREATE INDEX ON t (basket)', 'ALTER TABLE t ALTER label TYPE varchar(50)',
+		"ALTER TABLE t ADD $column int; ALTER TABLE t DROP $column",
+		'ALTER TABLE t RENAME id TO ident; ALTER TABLE t RENAME ident TO id');
+
+	return in_both('owner', one_of('VACUUM t', 'VACUUM FULL t', 'REINDEX TABLE t')) if chance(0.2);
+	if ($app->{no_index} || chance(0.7))
+	{
+		return compare_errors(map { race($_, "SET LOCAL ROLE owner; $change", $write) } qw(twin postgres));
+	}
+	in_both('owner', "ALTER TABLE t ADD $column int DEFAULT 5");
+	push @{ $app->{columns} }, $column if $app->{payload} =~ /row|old_values/;
+	return backfill();
+}
+
+sub attach_captured_table
+{
+	return if !$app->{partitioned};
+	in_both('owner', 'ALTER TABLE t DETACH PARTITION t_0');
+	error_in('postgres', 'owner', $app->capture('t_0'));
+	in_both('owner', 'ALTER TABLE t ATTACH PARTITION t_0 FOR VALUES IN (0)');
+	die "events are doubled, and lint() is silent\n" if events_of_one_insert() > 1 && !must('postgres', 'judge',
+		q{SELECT count(*) FROM outbox.lint() WHERE object = 'app.t_0' AND remedy ~ 'uncapture'});
+	return must('postgres', 'owner', q{SELECT outbox.uncapture('t_0')});
+}
+
+# ----------------------------------------------------------------- histories
+
+sub set_up
+{
+	in_both('judge', 'DROP SCHEMA IF EXISTS app, private CASCADE');
+	must('postgres', 'judge', 'SELECT outbox.reset()');
+	# An old snapshot prevents pruning, so that statements meet the rows of both tables in the same order.
+	in_both('holder', 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT');
+	in_both('owner', $_) foreach 'SET ROLE owner', $app->schema;
+	in_both('owner', $INSERT . join(', ', map { $app->row($_) } 1 .. 4)) if !$app->{no_index};
+	in_both('owner', $_) foreach $app->triggers;
+	in_both($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
+	in_both('a', q{CREATE TEMP TABLE staging (); SET TimeZone = 'Asia/Tokyo'}) if chance(0.3);
+	return;
+}
+
+# A unique column whose NOT NULL is not validated, beside a key that is no better for a backfill.
+sub add_unfinished_key
+{
+	return if $version < 18 || !$app->{lines} || $app->{partitioned} || $app->{payload} =~ /row|old_values/;
+	return in_both('owner', <<'SQL');
+ALTER TABLE t ADD token uuid UNIQUE, ADD serial serial UNIQUE, DROP CONSTRAINT t_pkey CASCADE;
+ALTER TABLE t ALTER token SET DEFAULT gen_random_uuid(), ADD NOT NULL token NOT VALID;
+CREATE UNIQUE INDEX ON t ((id + 0)); GRANT ALL ON t_serial_seq TO writer
+SQL
+}
+
+sub play
+{
+	my @scenes = ((\&one_statement) x 14, (\&transaction) x 6, (\&two_writers) x 3,
+		\&capture, \&backfill, \&migration, \&migration, \&attach_captured_table);
+
+	set_up();
+	add_unfinished_key() if $app->{payload} eq 'sum' && chance(0.3);
+	return if !capture() && !capture();
+	$count{captured}++;
+	error_in('postgres', 'owner', $app->other_capture) if chance(0.3);
+	foreach my $scene (\&backfill, map { one_of(@scenes) } 1 .. 25)
+	{
+		$scene->();
+		compare_copy();
+	}
+	return;
+}
+
+foreach my $seed ($FIRST .. $FIRST + $CASES - 1)
+{
+	srand($seed);
+	($app, %sessions, @history) = OutboxApplication->draw($version);
+	my $problem = eval { play(); 1 } ? '' : $@;
+
+	ok($problem eq '', "seed $seed")
+	  or diag(join("\n", "${ROLES}SET search_path = app; -- in each session", @history, "-- seed $seed: $problem"));
+	%sessions = ();
+	sql_in($_, "ROLLBACK PREPARED '$_'") foreach $problem ? split(/\n/, sql('SELECT gid FROM pg_prepared_xacts')) : ();
+}
+note(join(', ', map { "$_: $count{$_}" } sort keys %count));
+cmp_ok($count{captured}, '>=', int($CASES * 0.8), 'capture() accepts most applications');
+cmp_ok($count{taken}, '>', $count{refused}, 'most writes succeed');
+
+check_no_crash($node);
+done_testing();
