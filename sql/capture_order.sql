@@ -33,6 +33,12 @@ SELECT outbox.capture('bill', insert_event => 'made', update_event => 'changed',
 INSERT INTO bill VALUES (4), (-4);
 SELECT * FROM pg_temp.news();
 
+-- A projection that reads the table needs no added event.
+CREATE FUNCTION stored(text, bill, bill) RETURNS jsonb STABLE RETURN (SELECT to_jsonb(b) FROM bill b WHERE id = $3.id);
+SELECT outbox.capture('bill', projection => 'stored');
+INSERT INTO bill VALUES (5);
+SELECT * FROM pg_temp.news();
+
 -- Several actions of foreign keys change one row before its first trigger fires.
 CREATE TABLE person (id int PRIMARY KEY);
 CREATE TABLE note (id int PRIMARY KEY, a int REFERENCES person ON DELETE SET NULL,

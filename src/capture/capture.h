@@ -106,8 +106,7 @@ extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operati
 extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
 extern bytea *outbox_capture_json(const char *json);
 extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
-extern OutboxCaptured outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation,
-											 const OutboxRowData *old, const OutboxRowData *new);
+extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);
 

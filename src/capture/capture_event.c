@@ -318,7 +318,7 @@ lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData 
  * if a transaction has ended meanwhile.
  */
 OutboxCaptured
-outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
 	uint64		ended = capture->volatility == PROVOLATILE_STABLE ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
@@ -333,8 +333,6 @@ outbox_capture_enqueue(const OutboxRule *rule, OutboxOperation operation, const 
 		if (GetTransactionSnapshot()->snapXactCompletionCount != ended)
 			out = make_events(rule, operation, old, new);
 	}
-	if (out.count > 0)
-		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	return out;
 }
 
@@ -348,7 +346,9 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 	if (operation == OUTBOX_OP_UPDATE && !outbox_capture_wants_update(rule, old, new))
 		return;
 	outbox_capture_tell_drift(rule, rule->detail);
-	out = outbox_capture_enqueue(rule, operation, old, new);
+	out = outbox_capture_events(rule, operation, old, new);
+	if (out.count > 0)
+		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	if (out.removals > 0)
 		outbox_capture_settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
 	if (out.count > out.removals)

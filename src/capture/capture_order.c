@@ -16,6 +16,7 @@
 #include "access/htup_details.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "utils/datum.h"
 
 #include "runtime/shmem.h"
 
@@ -76,12 +77,20 @@ note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperatio
  * an update names the present row as the old one, too: nobody who compares the two counts the change again.
  */
 static void
-correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+correct(const OutboxRule *rule, const OutboxNewEvent *last, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	bool		is_update = operation == OUTBOX_OP_UPDATE;
+	OutboxCaptured out;
 
-	if ((!is_update || outbox_capture_wants_update(rule, old, new)) && outbox_condition_holds(rule, operation, true, old, new))
-		(void) outbox_capture_enqueue(rule, operation, is_update ? new : old, new);
+	if ((is_update && !outbox_capture_wants_update(rule, old, new)) || !outbox_condition_holds(rule, operation, true, old, new))
+		return;
+	out = outbox_capture_events(rule, operation, is_update ? new : old, new);
+	/* A projection that reads the table has reported the present state already. */
+	if (is_update && out.count == 1 && rule->calls_function &&
+		datum_image_eq(PointerGetDatum(out.events[0].payload), PointerGetDatum(last->payload), false, -1))
+		return;
+	if (out.count > 0)
+		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 }
 
 /* Call it after the event of a row. The operation is what its aggregate sees, so a new key is an insert. */
@@ -107,11 +116,11 @@ outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const
 	if (!removed && found == OUTBOX_FOUND_SAME)
 	{
 		if (!outbox_rule_same_row(rule, row, &present))
-			correct(rule, OUTBOX_OP_UPDATE, row, &present);
+			correct(rule, event, OUTBOX_OP_UPDATE, row, &present);
 		return;
 	}
 	if (!removed)
-		correct(rule, OUTBOX_OP_DELETE, row, NULL);
+		correct(rule, event, OUTBOX_OP_DELETE, row, NULL);
 	if (found != OUTBOX_FOUND_NONE)
-		correct(rule, OUTBOX_OP_INSERT, NULL, &present);
+		correct(rule, event, OUTBOX_OP_INSERT, NULL, &present);
 }
