@@ -107,15 +107,14 @@ extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCaptur
 extern bytea *outbox_capture_json(const char *json);
 extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
+
+/* capture_order.c */
+extern void outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, bool removed, OutboxRowData *row);
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);
 
-/* capture_order.c */
-extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
-extern void outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, bool removed, OutboxRowData *row);
-extern void outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation);
-
 /* capture_find.c */
+extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
 extern void outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity);
 extern bool outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);

@@ -335,23 +335,3 @@ outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const O
 	}
 	return out;
 }
-
-/* Enqueues the events of a change, whose rows come from outbox_capture_read(). */
-void
-outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
-					  const OutboxRowData *old, const OutboxRowData *new)
-{
-	OutboxCaptured out;
-
-	if (operation == OUTBOX_OP_UPDATE && !outbox_capture_wants_update(rule, old, new))
-		return;
-	outbox_capture_tell_drift(rule, rule->detail);
-	out = outbox_capture_events(rule, operation, old, new);
-	if (out.count > 0)
-		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
-	if (out.removals > 0)
-		outbox_capture_settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
-	if (out.count > out.removals)
-		outbox_capture_settle(rule, &out.events[out.removals], new,
-							  old != NULL && outbox_key_same(&rule->key, rule->desc, old, new) ? OUTBOX_OP_UPDATE : OUTBOX_OP_INSERT);
-}

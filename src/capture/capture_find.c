@@ -9,6 +9,7 @@
 #include "capture/capture.h"
 
 #include "access/genam.h"
+#include "access/htup_details.h"
 #include "access/relscan.h"
 #include "access/table.h"
 #include "access/tableam.h"
@@ -32,6 +33,17 @@ typedef struct Search
 	int			count;
 	int			changed;		/* the versions that the row's command has stored or removed */
 } Search;
+
+/* The command of this transaction that has stored or removed a version of a row, or InvalidCommandId. */
+CommandId
+outbox_capture_command(HeapTupleHeader version, bool removed)
+{
+	if (removed && ((version->t_infomask & HEAP_XMAX_INVALID) != 0 || HEAP_XMAX_IS_LOCKED_ONLY(version->t_infomask)))
+		return InvalidCommandId;
+	if (!TransactionIdIsCurrentTransactionId(removed ? HeapTupleHeaderGetUpdateXid(version) : HeapTupleHeaderGetXmin(version)))
+		return InvalidCommandId;
+	return removed ? HeapTupleHeaderGetCmax(version) : HeapTupleHeaderGetCmin(version);
+}
 
 /* 0 for an expression. */
 static int

@@ -13,7 +13,6 @@
  */
 #include "capture/capture.h"
 
-#include "access/htup_details.h"
 #include "access/tableam.h"
 #include "access/xact.h"
 #include "utils/datum.h"
@@ -31,17 +30,6 @@ typedef struct Reported
 
 /* Aggregates share these entries, and a rollback to a savepoint leaves them. Both cause only needless lookups. */
 static Reported reported[1024];
-
-/* The command of this transaction that has stored or removed a version of a row, or InvalidCommandId. */
-CommandId
-outbox_capture_command(HeapTupleHeader version, bool removed)
-{
-	if (removed && ((version->t_infomask & HEAP_XMAX_INVALID) != 0 || HEAP_XMAX_IS_LOCKED_ONLY(version->t_infomask)))
-		return InvalidCommandId;
-	if (!TransactionIdIsCurrentTransactionId(removed ? HeapTupleHeaderGetUpdateXid(version) : HeapTupleHeaderGetXmin(version)))
-		return InvalidCommandId;
-	return removed ? HeapTupleHeaderGetCmax(version) : HeapTupleHeaderGetCmin(version);
-}
 
 /* Reads a row that a trigger is given, with its place and the command that has stored or removed it. */
 void
@@ -94,8 +82,8 @@ correct(const OutboxRule *rule, const OutboxNewEvent *last, OutboxOperation oper
 }
 
 /* Call it after the event of a row. The operation is what its aggregate sees, so a new key is an insert. */
-void
-outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
+static void
+settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
 {
 	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
 	Reported	before = note(rule, event->agg_hash, row->command, operation);
@@ -123,4 +111,24 @@ outbox_capture_settle(const OutboxRule *rule, const OutboxNewEvent *event, const
 		correct(rule, event, OUTBOX_OP_DELETE, row, NULL);
 	if (found != OUTBOX_FOUND_NONE)
 		correct(rule, event, OUTBOX_OP_INSERT, NULL, &present);
+}
+
+/* Enqueues the events of a change, whose rows come from outbox_capture_read(). */
+void
+outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
+					  const OutboxRowData *old, const OutboxRowData *new)
+{
+	OutboxCaptured out;
+
+	if (operation == OUTBOX_OP_UPDATE && !outbox_capture_wants_update(rule, old, new))
+		return;
+	outbox_capture_tell_drift(rule, rule->detail);
+	out = outbox_capture_events(rule, operation, old, new);
+	if (out.count > 0)
+		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
+	if (out.removals > 0)
+		settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
+	if (out.count > out.removals)
+		settle(rule, &out.events[out.removals], new,
+			   old != NULL && outbox_key_same(&rule->key, rule->desc, old, new) ? OUTBOX_OP_UPDATE : OUTBOX_OP_INSERT);
 }
