@@ -87,7 +87,7 @@ like(messages(q{CALL outbox.backfill('orders', 'strict')}), qr/ERROR: +42703:/, 
 app(<<'SQL');
 CREATE TABLE notes (id int PRIMARY KEY, title text);
 INSERT INTO notes VALUES (1, 'a'), (2, E'two\nlines'), (3, 'c');
-SELECT outbox.capture('notes', header_columns => '{"title": "title"}');
+SELECT outbox.capture('notes', on_drift => 'error', header_columns => '{"title": "title"}');
 SQL
 like(messages(q{CALL outbox.backfill('notes', batch_size => 1)}), qr/ERROR: .*CONTEXT: [^\n]*\(0,2\)[^\n]*"notes"/s,
 	'an error names the row that makes no valid event');
