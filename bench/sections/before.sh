@@ -10,7 +10,7 @@ install_release() {
 		mkdir -p "$WORK/before$folder"
 		tar -C "$folder" --exclude=bitcode --exclude='outbox*' -chf - . | tar -C "$WORK/before$folder" -xf -
 	done
-	mkdir "$WORK/before/src"
+	mkdir -p "$WORK/before/src"
 	git -C "$ROOT" archive "$commit" | tar -C "$WORK/before/src" --no-same-owner -xf -
 	quietly make -C "$WORK/before/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$WORK/before" install
 	chmod -R a+rX "$WORK/before"
