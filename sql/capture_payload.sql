@@ -122,6 +122,13 @@ INSERT INTO drawing VALUES (1, '22000', '({22000})');
 INSERT INTO drawing VALUES (2, '57014');
 SELECT payload FROM outbox.events WHERE aggregate_type = 'drawing';
 SELECT problem FROM outbox.lint() WHERE object = 'capture_test.drawing' ORDER BY 1;
+-- The same holds for a write during COMMIT.
+CREATE FUNCTION redraw() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM drawing; RETURN NULL; END';
+CREATE CONSTRAINT TRIGGER redraw AFTER INSERT ON drawing INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION redraw();
+BEGIN;
+INSERT INTO drawing VALUES (3);
+COMMIT;
+SELECT payload FROM outbox.events WHERE event_type = 'drawing.deleted' ORDER BY position;
 
 -- a wide table
 DO $$ BEGIN EXECUTE 'CREATE TABLE wide (' || (SELECT string_agg('c' || i || ' int', ', ') FROM generate_series(1, 1600) i) || ')'; END $$;

@@ -326,7 +326,12 @@ try_call(FmgrInfo *function, Datum argument)
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
 	void	   *volatile result = NULL;
+	ErrorData  *volatile passing = NULL;
 
+#ifdef USE_ASSERT_CHECKING
+	/* PostgreSQL wrongly asserts that a subtransaction is not rolled back into a COMMIT, where deferred triggers run. */
+	BeginInternalSubTransaction(NULL);
+#endif
 	BeginInternalSubTransaction(NULL);
 	MemoryContextSwitchTo(caller);
 	PG_TRY();
@@ -343,14 +348,18 @@ try_call(FmgrInfo *function, Datum argument)
 		error = CopyErrorData();
 		FlushErrorState();
 		RollbackAndReleaseCurrentSubTransaction();
-		CurrentResourceOwner = owner;
 		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
 			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
-			ReThrowError(error);
+			passing = error;
 	}
 	PG_END_TRY();
+#ifdef USE_ASSERT_CHECKING
+	ReleaseCurrentSubTransaction();
+#endif
 	MemoryContextSwitchTo(caller);
 	CurrentResourceOwner = owner;
+	if (passing != NULL)
+		ReThrowError(passing);
 	return result;
 }
 

@@ -84,12 +84,14 @@ sub _reaction
 	my $where = 'WHERE id = ' . one_of('r.id', 'r.id', 'r.id', 'r.id + 1', 'r.id - 1');
 	my $insert = 'INSERT INTO t (id, zone, basket, n) SELECT r.id, ' . one_of('r.zone', 1) . ', r.basket, 7'
 	  . ' WHERE NOT EXISTS (SELECT FROM t WHERE id = r.id)';
+	my $catch = 'EXCEPTION WHEN raise_exception THEN END';
 
 	return one_of(
 		(map { 'UPDATE t SET ' . $self->_assignment . " $where" } 1 .. 4),
 		"UPDATE t SET n = n + 1 $where; UPDATE t SET " . $self->_assignment . " $where",
 		"DELETE FROM t $where", $insert, "DELETE FROM t $where; $insert",
-		"BEGIN DELETE FROM t $where; RAISE 'undo'; EXCEPTION WHEN raise_exception THEN END");
+		# Without the outer block, PostgreSQL fails an assertion of its own in a deferred trigger.
+		"BEGIN BEGIN DELETE FROM t $where; RAISE 'undo'; $catch; $catch");
 }
 
 # Triggers fire in the order of their names, so "a" is before those of the capture and "z" after them.

@@ -281,9 +281,9 @@ foreach my $seed ($FIRST .. $FIRST + $CASES - 1)
 	($app, %sessions, @history) = OutboxApplication->draw($version);
 	my $problem = eval { play(); 1 } ? '' : $@;
 
-	die $problem if $problem =~ /^interrupted|does not answer/;
 	ok($problem eq '', "seed $seed")
 	  or diag(join("\n", "${ROLES}SET search_path = app; -- in each session", @history, "-- seed $seed: $problem"));
+	die $problem if $problem =~ /^interrupted|does not answer/;
 	%sessions = ();
 	sql_in($_, "ROLLBACK PREPARED '$_'") foreach $problem ? split(/\n/, sql('SELECT gid FROM pg_prepared_xacts')) : ();
 }
