@@ -33,10 +33,10 @@ SELECT outbox.capture('bill', insert_event => 'made', update_event => 'changed',
 INSERT INTO bill VALUES (4), (-4);
 SELECT * FROM pg_temp.news();
 
--- A projection that reads the table needs no added event.
-CREATE FUNCTION stored(text, bill, bill) RETURNS jsonb STABLE RETURN (SELECT to_jsonb(b) FROM bill b WHERE id = $3.id);
-SELECT outbox.capture('bill', projection => 'stored');
-INSERT INTO bill VALUES (5);
+-- A projection may count changes, so it is called only for those that happened.
+CREATE FUNCTION operation(text, bill, bill) RETURNS jsonb RETURN to_jsonb($1);
+SELECT outbox.capture('bill', projection => 'operation');
+INSERT INTO bill VALUES (5), (-5);
 SELECT * FROM pg_temp.news();
 
 -- Several actions of foreign keys change one row before its first trigger fires.
@@ -79,6 +79,44 @@ COMMIT;
 SELECT * FROM pg_temp.news();
 WITH moved AS (UPDATE line SET zone = 1 RETURNING id) INSERT INTO line SELECT 3 + count(*), 7, 0 FROM moved;
 SELECT * FROM pg_temp.news();
+
+-- A move that also changes the primary key is still an update.
+DROP TRIGGER refuse ON line_1;
+UPDATE line SET id = 4, zone = 1;
+SELECT * FROM pg_temp.news();
+
+-- A row that a trigger has moved is not deleted, even if the move made no event or the row can't be told from others.
+CREATE FUNCTION move_line() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM line WHERE id = 4;
+    UPDATE line SET id = id WHERE id = NEW.id;
+    UPDATE line SET zone = 1 WHERE id = NEW.id;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER a_move AFTER INSERT ON line_0 FOR EACH ROW EXECUTE FUNCTION move_line();
+SELECT outbox.capture('line', 'basket', '{basket}', columns => '{id}');
+INSERT INTO line VALUES (5, 7, 0);
+SELECT * FROM pg_temp.news();
+ALTER TABLE line DROP CONSTRAINT line_pkey;
+SELECT outbox.capture('line', 'basket', '{basket}');
+INSERT INTO line VALUES (6, 7, 0);
+SELECT * FROM pg_temp.news();
+
+-- An index may name a column twice.
+CREATE TABLE pair (a int, b int);
+CREATE INDEX ON pair (a, b, a);
+INSERT INTO pair VALUES (1, 1), (2, 1);
+SELECT outbox.capture('pair', 'pair', '{a,b}');
+UPDATE pair SET a = a + 1;
+SELECT * FROM pg_temp.news();
+
+-- Without an index, the table is not scanned for each row.
+CREATE TABLE heap AS SELECT generate_series(1, 2000) id;
+SELECT outbox.capture('heap', 'heap', '{id}');
+BEGIN;
+UPDATE heap SET id = id + 1;
+SELECT seq_tup_read < 500000 AS is_bounded FROM pg_stat_xact_user_tables WHERE relname = 'heap';
+ROLLBACK;
 
 \set ECHO none
 SET client_min_messages = error;

@@ -46,6 +46,7 @@ typedef struct OutboxIdentity
 
 typedef enum OutboxFound
 {
+	OUTBOX_FOUND_UNKNOWN,
 	OUTBOX_FOUND_NONE,
 	OUTBOX_FOUND_SAME,
 	OUTBOX_FOUND_OTHER /* agrees only in the unenforced columns, so a consumer may take it for another row */
@@ -75,6 +76,7 @@ typedef struct OutboxCapture
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
 	char		volatility;		/* of that function; 0 if there is none */
+	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	List	   *exposed;		/* schemas that its own search_path puts behind the temporary one */
 	SPIPlanPtr	plan;			/* made when it is first called */
 

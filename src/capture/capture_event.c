@@ -324,7 +324,7 @@ outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const O
 	uint64		ended = capture->volatility == PROVOLATILE_STABLE ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
 	OutboxCaptured out;
 
-	if (capture->volatility == PROVOLATILE_VOLATILE)
+	if (capture->locks_first)
 		lock_rows(rule, old, new);
 	out = make_events(rule, operation, old, new);
 	if (capture->volatility == PROVOLATILE_STABLE && out.count > 0)

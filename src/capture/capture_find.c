@@ -13,6 +13,7 @@
 #include "access/relscan.h"
 #include "access/table.h"
 #include "access/tableam.h"
+#include "access/xact.h"
 #include "catalog/pg_am.h"
 #include "catalog/pg_inherits.h"
 #include "miscadmin.h"
@@ -22,6 +23,12 @@
 #include "utils/snapmgr.h"
 
 #include "runtime/compat.h"
+
+/* Searches without a unique index may read so many versions in a transaction, and so many more for each search. */
+#define FIRST_CREDIT 100000
+#define SEARCH_CREDIT 32
+
+static int64 credit;
 
 /* A search for the rows that agree with a row in some columns. */
 typedef struct Search
@@ -135,6 +142,7 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 static int
 make_keys(const Search *search, Relation table, Relation index, ScanKey keys)
 {
+	Bitmapset  *left = bms_copy(search->columns);
 	int			count = 0;
 
 	for (int i = 0; i < index->rd_index->indnkeyatts; i++)
@@ -142,11 +150,12 @@ make_keys(const Search *search, Relation table, Relation index, ScanKey keys)
 		int			column = root_column(search->rule, table, index->rd_index->indkey.values[i]);
 		Oid			type = index->rd_opcintype[i];
 
-		if (bms_is_member(column, search->columns))
+		if (bms_is_member(column, left))
 			ScanKeyEntryInitialize(&keys[count++], search->row->nulls[column - 1] ? SK_ISNULL | SK_SEARCHNULL : 0,
 								   index->rd_index->indkey.values[i], BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
 								   get_opcode(get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber)),
 								   search->row->values[column - 1]);
+		left = bms_del_member(left, column);
 	}
 	return count;
 }
@@ -224,7 +233,7 @@ search_table(Search *search, Relation table, bool enforced)
 	SysScanDesc scan = begin_scan(search, table);
 	HeapTuple	tuple;
 
-	while (!is_ambiguous(search) && (tuple = systable_getnext(scan)) != NULL)
+	while (!is_ambiguous(search) && (tuple = systable_getnext(scan)) != NULL && (enforced || --credit >= 0))
 	{
 		bool		is_live = table_tuple_satisfies_snapshot(table, scan->slot, SnapshotSelf);
 		CommandId	stored = outbox_capture_command(tuple->t_data, false);
@@ -243,13 +252,17 @@ search_table(Search *search, Relation table, bool enforced)
 	systable_endscan(scan);
 }
 
-/* Whether all partitions together have exactly one such row, which this transaction has stored. */
+/* Returns false if it gives up, so that a statement does not scan the table for each of its rows. */
 static bool
 search_partitions(Search *search)
 {
+	static FullTransactionId credited;
+	static FullTransactionId warned;
 	Oid			top = get_rel_relkind(search->rule->root) == RELKIND_PARTITIONED_TABLE ? search->rule->root : InvalidOid;
 	ListCell   *cell;
 
+	credit = FullTransactionIdEquals(credited, GetTopFullTransactionId()) ? Max(credit, 0) + SEARCH_CREDIT : FIRST_CREDIT;
+	credited = GetTopFullTransactionId();
 	foreach(cell, OidIsValid(top) ? find_all_inheritors(top, NoLock, NULL) : list_make1_oid(search->rule->relid))
 	{
 		LOCKTAG		tag;
@@ -264,7 +277,16 @@ search_partitions(Search *search)
 			search_table(search, table, false);
 		table_close(table, NoLock);
 	}
-	return search->count == 1 && !is_ambiguous(search) && search->found->command != InvalidCommandId;
+	if (credit < 0 && !FullTransactionIdEquals(warned, credited))
+	{
+		warned = credited;
+		ereport(WARNING,
+				(errcode(ERRCODE_WARNING),
+				 errmsg("could not check the order of the events of table \"%s\"", get_rel_name(search->rule->root)),
+				 errdetail("Looking up its changed rows takes too long. If rows have replaced each other, their last events may be wrong."),
+				 errhint("Create an index on the columns of the aggregate id.")));
+	}
+	return credit >= 0;
 }
 
 /* Follows the updates of a stored row, which needs no index. Sets *moved if the row has left for another partition. */
@@ -272,19 +294,22 @@ static bool
 follow_updates(const Search *search, Relation table, bool *moved)
 {
 	TupleTableSlot *slot = table_slot_create(table, NULL);
-	TableScanDesc scan = table_beginscan_tid(table, SnapshotSelf);
 	ItemPointerData address = search->row->address;
 	bool		is_found = false;
 
-	table_tuple_get_latest_tid(scan, &address);
-	if (table_tuple_fetch_row_version(table, &address, SnapshotAny, slot))
+	/* This transaction has stored each of these versions, so none is pruned. */
+	while (table_tuple_fetch_row_version(table, &address, SnapshotAny, slot))
 	{
 		HeapTuple	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
+		bool		is_live = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf);
 
-		*moved = HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
-		is_found = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf) && agrees(search, search->rule->map, tuple, search->found);
+		CHECK_FOR_INTERRUPTS();
+		is_found = is_live && agrees(search, search->rule->map, tuple, search->found);
+		*moved = !is_live && HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
+		if (is_live || *moved || ItemPointerEquals(&address, &tuple->t_data->t_ctid))
+			break;
+		address = tuple->t_data->t_ctid;
 	}
-	table_endscan(scan);
 	ExecDropSingleTupleTableSlot(slot);
 	return is_found;
 }
@@ -306,7 +331,11 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	if (search.count > 0)
 		return OUTBOX_FOUND_SAME;
 	search.columns = identity->unenforced;
-	if (!by_key || search.columns == NULL || !search_partitions(&search))
+	if (!(by_key || moved) || search.columns == NULL)
+		return OUTBOX_FOUND_NONE;
+	if (!search_partitions(&search) || (moved && is_ambiguous(&search)))
+		return OUTBOX_FOUND_UNKNOWN;
+	if (search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId)
 		return OUTBOX_FOUND_NONE;
 	return moved ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
 }

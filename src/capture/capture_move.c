@@ -138,15 +138,20 @@ is_marked(const TriggerData *trigger)
 	return HeapTupleHeaderIndicatesMovedPartitions(trigger->tg_trigtuple->t_data);
 }
 
-/* After a partition has refused a row, the next INSERT is that of another row. */
+/*
+ * After a trigger has refused a moving row, the next INSERT is that of another row. Within one command, PostgreSQL
+ * does not tell which it is. If in doubt, a deletion and an insert are right for both.
+ */
 static bool
-is_another_row(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
+is_another_row(const OutboxRule *rule, Relation table, const OutboxRowData *old, const OutboxRowData *new)
 {
-	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
+	const OutboxCapture *capture = rule->detail;
 
-	if (identity->columns != NULL && old->command != new->command)
+	if (old->relid == new->relid || (capture->identity.columns != NULL && old->command != new->command))
 		return true;
-	return outbox_key_same(&rule->key, rule->desc, old, new) && !outbox_capture_same_in(rule, identity->unenforced, old, new);
+	return table->trigdesc->trig_insert_before_row && capture->event_types[OUTBOX_OP_INSERT] != NULL &&
+		capture->event_types[OUTBOX_OP_DELETE] != NULL && outbox_key_same(&rule->key, rule->desc, old, new) &&
+		!outbox_capture_same_in(rule, capture->identity.unenforced, old, new);
 }
 
 static void
@@ -155,7 +160,7 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 	OutboxRowData new;
 
 	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, false, &new);
-	if (rule->desc->natts != move->rule->desc->natts || is_another_row(rule, &move->old, &new))
+	if (rule->desc->natts != move->rule->desc->natts || is_another_row(rule, trigger->tg_relation, &move->old, &new))
 	{
 		end_as_delete(move);
 		return;

@@ -15,7 +15,6 @@
 
 #include "access/tableam.h"
 #include "access/xact.h"
-#include "utils/datum.h"
 
 #include "runtime/shmem.h"
 
@@ -65,7 +64,7 @@ note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperatio
  * an update names the present row as the old one, too: nobody who compares the two counts the change again.
  */
 static void
-correct(const OutboxRule *rule, const OutboxNewEvent *last, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	bool		is_update = operation == OUTBOX_OP_UPDATE;
 	OutboxCaptured out;
@@ -73,10 +72,6 @@ correct(const OutboxRule *rule, const OutboxNewEvent *last, OutboxOperation oper
 	if ((is_update && !outbox_capture_wants_update(rule, old, new)) || !outbox_condition_holds(rule, operation, true, old, new))
 		return;
 	out = outbox_capture_events(rule, operation, is_update ? new : old, new);
-	/* A projection that reads the table has reported the present state already. */
-	if (is_update && out.count == 1 && rule->calls_function &&
-		datum_image_eq(PointerGetDatum(out.events[0].payload), PointerGetDatum(last->payload), false, -1))
-		return;
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 }
@@ -101,16 +96,18 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 		return;
 
 	found = outbox_capture_find(rule, row, removed, may_be_replaced, &present);
+	if (found == OUTBOX_FOUND_UNKNOWN)
+		return;
 	if (!removed && found == OUTBOX_FOUND_SAME)
 	{
 		if (!outbox_rule_same_row(rule, row, &present))
-			correct(rule, event, OUTBOX_OP_UPDATE, row, &present);
+			correct(rule, OUTBOX_OP_UPDATE, row, &present);
 		return;
 	}
 	if (!removed)
-		correct(rule, event, OUTBOX_OP_DELETE, row, NULL);
+		correct(rule, OUTBOX_OP_DELETE, row, NULL);
 	if (found != OUTBOX_FOUND_NONE)
-		correct(rule, event, OUTBOX_OP_INSERT, NULL, &present);
+		correct(rule, OUTBOX_OP_INSERT, NULL, &present);
 }
 
 /* Enqueues the events of a change, whose rows come from outbox_capture_read(). */
@@ -126,6 +123,9 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 	out = outbox_capture_events(rule, operation, old, new);
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
+	/* A projection may count changes, or write. So it is called only for those that happened. */
+	if (rule->calls_function)
+		return;
 	if (out.removals > 0)
 		settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
 	if (out.count > out.removals)

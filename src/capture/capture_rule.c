@@ -9,7 +9,9 @@
 
 #include "access/table.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
+#include "funcapi.h"
 #include "parser/parse_func.h"
 #include "utils/builtins.h"
 #include "utils/json.h"
@@ -163,6 +165,16 @@ exposed_schemas(Oid function)
 	return names;
 }
 
+/* Whether each row has its own aggregate id, and the projection replaces it. That id then names no aggregate at all. */
+static bool
+ignores_key(const OutboxRule *rule, const OutboxCapture *capture)
+{
+	TupleDesc	result;
+
+	return capture->identity.unique && bms_num_members(capture->identity.columns) == rule->key.count &&
+		get_func_result_type(capture->function, NULL, &result) == TYPEFUNC_COMPOSITE && outbox_value_attnum(result, "aggregate_id") != 0;
+}
+
 /* The function takes (text, row, row). */
 static void
 load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
@@ -183,6 +195,7 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 		note_drift(capture, "function", capture->projection);
 	else
 		capture->volatility = func_volatile(capture->function);
+	capture->locks_first = capture->volatility == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
 }
 
 static const char *

@@ -121,6 +121,7 @@ sub schema
 {
 	my ($self) = @_;
 	my ($reaction, $volatility) = ($self->_reaction, one_of(qw(STABLE VOLATILE)));
+	my $identity = join(', ', 'id', grep { $self->{key} =~ /$_/ } qw(zone basket));
 
 	$self->{home} = one_of(qw(app app private));
 	$self->{names_aggregate} = $self->{payload} eq 'sum' && $volatility eq 'STABLE' && chance(0.5);
@@ -133,8 +134,11 @@ CREATE TABLE staging (); CREATE TABLE people (id int PRIMARY KEY); INSERT INTO p
 TYPES
 CREATE FUNCTION react(r t) RETURNS int LANGUAGE plpgsql AS \$\$ BEGIN $reaction; RETURN 1; END \$\$;
 CREATE FUNCTION holds(int) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN \$1 IS NOT NULL; END';
-CREATE FUNCTION $self->{home}.projection(text, old t, new t) RETURNS jsonb LANGUAGE sql $volatility AS \$\$
-SELECT jsonb_build_object('id', (r).id, 'zone', (r).zone, 'n', (r).n) FROM (SELECT coalesce(new, old) r) s \$\$;
+CREATE FUNCTION $self->{home}.projection(text, old t, new t) RETURNS TABLE (event_type text, payload jsonb)
+LANGUAGE sql $volatility AS \$\$
+SELECT CASE WHEN t.id IS NULL THEN 't.deleted' ELSE 't.stored' END,
+       jsonb_build_object('id', r.id, 'zone', t.zone, 'n', t.n)
+FROM (SELECT (coalesce(new, old)).*) r LEFT JOIN app.t USING ($identity) \$\$;
 CREATE FUNCTION $self->{home}.sum(text, old t, new t) RETURNS TABLE (aggregate_id text, payload jsonb)
 LANGUAGE sql $volatility AS \$\$
 SELECT DISTINCT b::text, to_jsonb((SELECT coalesce(sum(n), 0) FROM app.t WHERE basket = b))
