@@ -206,7 +206,7 @@ outbox_schedule_front(const Schedule *schedule)
 int
 outbox_schedule_held(const Schedule *schedule, const SchedEvent *event)
 {
-	return outbox_sched_find(schedule, event->aggregate)->held;
+	return outbox_sched_table_find(&schedule->table, event->aggregate)->held;
 }
 
 SchedEvent *
@@ -219,7 +219,7 @@ outbox_schedule_behind(const SchedEvent *event)
 static Aggregate *
 aggregate_in_flight(const Schedule *schedule, const SchedEvent *event)
 {
-	Aggregate  *aggregate = outbox_sched_find(schedule, event->aggregate);
+	Aggregate  *aggregate = outbox_sched_table_find(&schedule->table, event->aggregate);
 
 	SchedAssert(aggregate != NULL);
 	SchedAssert(aggregate->state == AGGREGATE_IN_FLIGHT && aggregate->head == event);
