@@ -25,6 +25,15 @@ sim_check_start(void)
 	sim_check_restart();
 }
 
+/* A crash can take back a watermark, together with the positions of aborted transactions below it. */
+void
+sim_check_recovery(void)
+{
+	View		view = sim_view(NULL);
+
+	promised = sim_watermark_max(&view);
+}
+
 /* ---------- what is known of an event ---------- */
 
 static bool

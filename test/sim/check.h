@@ -14,6 +14,7 @@ extern bool sim_print_notes;
 extern char sim_failure[512];
 
 extern void sim_check_start(void);
+extern void sim_check_recovery(void);
 
 /* Database. */
 extern void sim_check_commit(Xact *xact);	/* it becomes visible now */

@@ -206,6 +206,7 @@ crash(void)
 	if (!sim_server_is_up())
 		return;
 	sim_server_stop(!sim_one_in(4));
+	sim_check_recovery();
 	sim_check_restart();
 	sim_at(sim_now + sim_between(10 * MS, 500 * MS), start_again, NULL, 0);
 }
