@@ -52,6 +52,7 @@ foreach my $listener (qw(mute service nobody))
 	ok(passes("after_$listener", 'outbox.order'), "orders pass thousands of events for $listener");
 }
 ok(passes('mapped', 'mute.mapped'), 'so do events whose subject NATS maps to the stream');
+cmp_ok(scalar(arrivals($responders[0])), '<', 2000, 'they did not wait until each unanswered event had timed out');
 isnt(reasons(), 'ok', 'health() does not forget those that wait');
 
 stop_responding($_) foreach @responders;
