@@ -29,7 +29,7 @@ fall_due() {
 	local at
 	new_database "due_$round"
 	fresh_stream
-	at=$(sql -c "SELECT now() + interval '1 s' * (5 + $at_once / 50000)")
+	at=$(sql -c "SELECT now() + interval '1 s' * (5 + $at_once / 30000)")
 	schedule "$at_once" "$at" 256
 	[ "$(sql -c "SELECT now() < '$at'")" = t ] || die 'they were due before all were enqueued'
 	wait_for 600 "SELECT $(status "sum(published) = $at_once")" || die 'they are not published'
