@@ -33,6 +33,17 @@ SELECT outbox.capture('bill', insert_event => 'made', update_event => 'changed',
 INSERT INTO bill VALUES (4), (-4);
 SELECT * FROM pg_temp.news();
 
+-- Another capture of the aggregate makes the added event, but only if the late event has told something outdated.
+SELECT outbox.capture('bill', insert_event => 'made');
+SELECT outbox.capture('bill', name => 'numbered', update_event => 'numbered', condition => 'OLD.number IS NULL');
+SELECT outbox.capture('bill', 'audit', name => 'audit', update_event => 'audited');
+INSERT INTO bill VALUES (6);
+SELECT * FROM pg_temp.news();
+SELECT outbox.capture('bill', insert_event => 'made', columns => '{id}');
+INSERT INTO bill VALUES (7);
+SELECT * FROM pg_temp.news();
+SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'audit');
+
 -- A projection may count changes, so it is called only for those that happened.
 CREATE FUNCTION operation(text, bill, bill) RETURNS jsonb RETURN to_jsonb($1);
 SELECT outbox.capture('bill', projection => 'operation');

@@ -75,9 +75,9 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
-	char		volatility;		/* of that function; 0 if there is none */
+	bool		reads_tables;	/* it is not immutable */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
-	List	   *exposed;		/* schemas that its own search_path puts behind the temporary one */
+	const char *exposed;		/* see exposed_code(); NULL until a session with temporary objects needs it */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;
@@ -107,6 +107,7 @@ extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operati
 								 const OutboxRowData *old, const OutboxRowData *new, OutboxCaptured *out);
 extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
 extern bytea *outbox_capture_json(const char *json);
+extern bool outbox_capture_tells_apart(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
 
@@ -123,12 +124,13 @@ extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowDa
 
 /* capture_owner.c */
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
-extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema);
+extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool in_projection);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 
 /* capture_condition.c */
 extern bool outbox_condition_is_confined(const char *when);
 extern void outbox_condition_confine(Oid table, const char *name);
+extern bool outbox_capture_fires(const Trigger *trigger, OutboxOperation operation);
 extern bool outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool heed_disabled,
 								   const OutboxRowData *old, const OutboxRowData *new);
 extern int outbox_capture_trigger_depth(void);

@@ -5,7 +5,6 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
-#include "catalog/pg_proc.h"
 #include "mb/pg_wchar.h"
 #include "utils/builtins.h"
 #include "utils/jsonb.h"
@@ -234,12 +233,12 @@ differs(const OutboxRule *rule, const OutboxValue *value, const OutboxRowData *o
 	return value->attnum > 0 && !outbox_value_same(rule->desc, value->attnum, old, new);
 }
 
-/* Whether anything differs that the event tells; of a projection, and without payload, that may be all. */
-static bool
-tells_something(const OutboxRule *rule, const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new)
+/* Whether the events of two rows of one aggregate would differ. */
+bool
+outbox_capture_tells_apart(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
 {
-	if (capture->projection != NULL || capture->column_count == 0)
-		return !outbox_rule_same_row(rule, old, new);
+	const OutboxCapture *capture = rule->detail;
+
 	for (int i = 0; i < capture->column_count; i++)
 	{
 		if (differs(rule, &capture->columns[i].value, old, new))
@@ -250,8 +249,16 @@ tells_something(const OutboxRule *rule, const OutboxCapture *capture, const Outb
 		if (differs(rule, &capture->headers[i], old, new))
 			return true;
 	}
-	return differs(rule, &capture->subject, old, new) || differs(rule, &capture->version, old, new) ||
-		!outbox_key_same(&rule->key, rule->desc, old, new);
+	return differs(rule, &capture->subject, old, new) || differs(rule, &capture->version, old, new);
+}
+
+/* Whether anything differs that the event tells; of a projection, and without payload, that may be all. */
+static bool
+tells_something(const OutboxRule *rule, const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new)
+{
+	if (capture->projection != NULL || capture->column_count == 0)
+		return !outbox_rule_same_row(rule, old, new);
+	return outbox_capture_tells_apart(rule, old, new) || !outbox_key_same(&rule->key, rule->desc, old, new);
 }
 
 bool
@@ -309,29 +316,34 @@ lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData 
 		names[count++].aggregate_id = outbox_key_text(&rule->key, old);
 	if (new != NULL)
 		names[count++].aggregate_id = outbox_key_text(&rule->key, new);
-	outbox_append_lock(names, count);
+	(void) outbox_append_lock(names, count);
 }
 
 /*
- * A projection must see what the aggregate's previous writer has committed. A volatile one may write, so it runs
- * once, under the lock of the row's aggregate. A stable one tells first which aggregates to lock, if any, and runs again
- * if a transaction has ended meanwhile.
+ * A projection must see what the previous writer of its events' aggregates has committed. If it names an aggregate that
+ * was not locked yet, and any transaction has ended since it began, it runs again. One that has written can't be
+ * repeated, so a volatile one gets the lock of the row's aggregate first.
  */
 OutboxCaptured
 outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
-	uint64		ended = capture->volatility == PROVOLATILE_STABLE ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
+	uint64		ended;
+	CommandId	command;
 	OutboxCaptured out;
 
+	if (!capture->reads_tables)
+		return make_events(rule, operation, old, new);
 	if (capture->locks_first)
 		lock_rows(rule, old, new);
+	/* The counter advances only after a command that has written. */
+	CommandCounterIncrement();
+	command = GetCurrentCommandId(false);
+	ended = GetTransactionSnapshot()->snapXactCompletionCount;
 	out = make_events(rule, operation, old, new);
-	if (capture->volatility == PROVOLATILE_STABLE && out.count > 0)
-	{
-		outbox_append_lock(out.events, out.count);
-		if (GetTransactionSnapshot()->snapXactCompletionCount != ended)
-			out = make_events(rule, operation, old, new);
-	}
+	CommandCounterIncrement();
+	if (out.count > 0 && GetCurrentCommandId(false) == command && outbox_append_lock(out.events, out.count) &&
+		GetTransactionSnapshot()->snapXactCompletionCount != ended)
+		out = make_events(rule, operation, old, new);
 	return out;
 }

@@ -78,32 +78,44 @@ open_indexes(Relation table)
 	return indexes;
 }
 
-/* A unique index within the aggregate id is best. Next is the primary key, and then another without nulls. */
-static int
-rank_index(const OutboxRule *rule, Relation table, Form_pg_index index, const Bitmapset *key, Bitmapset **columns)
-{
-	*columns = bms_copy(key);
-	for (int i = 0; i < index->indnkeyatts; i++)
-	{
-		int			column = root_column(rule, table, index->indkey.values[i]);
-
-		if (!index->indisunique || column == 0 ||
-			!(bms_is_member(column, key) || TupleDescAttr(RelationGetDescr(table), index->indkey.values[i] - 1)->attnotnull))
-			return 0;
-		*columns = bms_add_member(*columns, column);
-	}
-	return bms_equal(*columns, key) ? 3 : 1 + index->indisprimary;
-}
-
 static Bitmapset *
-partition_columns(const OutboxRule *rule, Relation table)
+columns_in(const OutboxRule *rule, Relation table, List *expressions)
 {
 	Bitmapset  *columns = NULL;
 	ListCell   *cell;
 
-	foreach(cell, pull_var_clause((Node *) RelationGetPartitionQual(table), 0))
+	foreach(cell, pull_var_clause((Node *) expressions, 0))
 		columns = bms_add_member(columns, root_column(rule, table, lfirst_node(Var, cell)->varattno));
 	return columns;
+}
+
+/*
+ * A unique index within the aggregate id is best, and better without expressions, by which no row is looked up. Next
+ * is the primary key, and then another without nulls.
+ */
+static int
+rank_index(const OutboxRule *rule, Relation table, Relation index, const Bitmapset *key, OutboxIdentity *identity)
+{
+	Form_pg_index form = index->rd_index;
+	List	   *expressions = RelationGetIndexExpressions(index);
+	Bitmapset  *columns = bms_union(key, columns_in(rule, table, expressions));
+
+	if (!form->indisunique)
+		return 0;
+	for (int i = 0; i < form->indnkeyatts; i++)
+	{
+		int			column = root_column(rule, table, form->indkey.values[i]);
+
+		if (column == 0 || bms_is_member(column, key))
+			continue;
+		if (!TupleDescAttr(RelationGetDescr(table), form->indkey.values[i] - 1)->attnotnull)
+			return 0;
+		columns = bms_add_member(columns, column);
+	}
+	*identity = (OutboxIdentity) {.columns = columns, .unique = expressions == NIL, .deferrable = !form->indimmediate};
+	if (bms_equal(columns, key))
+		return 3 + identity->unique;
+	return identity->unique ? 1 + form->indisprimary : 0;
 }
 
 /* Works out what tells the rows of the trigger's table apart. Memory is the current context's. */
@@ -123,15 +135,15 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 	foreach(cell, open_indexes(table))
 	{
 		Relation	index = lfirst(cell);
-		Bitmapset  *columns;
-		int			rank = rank_index(rule, table, index->rd_index, key, &columns);
+		OutboxIdentity by_index = {0};
+		int			rank = rank_index(rule, table, index, key, &by_index);
 
 		if (rank > best)
-			*identity = (OutboxIdentity) {.columns = columns, .unique = true, .deferrable = !index->rd_index->indimmediate};
+			*identity = by_index;
 		best = Max(best, rank);
 		index_close(index, AccessShareLock);
 	}
-	moving = rule->relid == rule->root ? NULL : bms_difference(partition_columns(rule, table), key);
+	moving = rule->relid == rule->root ? NULL : bms_difference(columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))
 		identity->unenforced = bms_difference(identity->columns, moving);
 }

@@ -9,10 +9,11 @@
  *
  * A row that has changed again is not reason enough: a foreign key's action queues
  * its events behind ours, and they will set it right. What counts is whether a
- * later command has had its event already.
+ * later command has had its event already, from any capture of the table.
  */
 #include "capture/capture.h"
 
+#include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
 
@@ -47,7 +48,7 @@ outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, boo
 static Reported
 note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperation operation)
 {
-	Reported   *entry = &reported[(aggregate + rule->id) % lengthof(reported)];
+	Reported   *entry = &reported[(aggregate + rule->root) % lengthof(reported)];
 	Reported	before = {GetTopFullTransactionId(), -1, -1};
 
 	if (FullTransactionIdEquals(entry->transaction, before.transaction))
@@ -63,17 +64,48 @@ note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperatio
  * The capture's filters judge the step from the reported row to the present one. But that change has had its event, so
  * an update names the present row as the old one, too: nobody who compares the two counts the change again.
  */
-static void
-correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+static bool
+add_event(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	bool		is_update = operation == OUTBOX_OP_UPDATE;
 	OutboxCaptured out;
 
 	if ((is_update && !outbox_capture_wants_update(rule, old, new)) || !outbox_condition_holds(rule, operation, true, old, new))
-		return;
+		return false;
 	out = outbox_capture_events(rule, operation, is_update ? new : old, new);
-	if (out.count > 0)
-		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
+	outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
+	return true;
+}
+
+/* Whether another capture of the same table sends this row to the same aggregate. */
+static bool
+shares_aggregate(const OutboxRule *rule, const OutboxRule *other, const OutboxRowData *row)
+{
+	const OutboxCapture *capture = rule->detail;
+
+	return other->id != rule->id && other->root == rule->root && !other->calls_function &&
+		strcmp(((const OutboxCapture *) other->detail)->aggregate_type, capture->aggregate_type) == 0 &&
+		strcmp(outbox_key_text(&other->key, row), outbox_key_text(&rule->key, row)) == 0;
+}
+
+/* Several captures can divide a table's changes among them. So the others are asked if this one does not want the step. */
+static void
+correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+{
+	TriggerData	data = {.type = T_TriggerData};
+	TriggerDesc *triggers;
+
+	if (add_event(rule, operation, old, new))
+		return;
+	data.tg_relation = table_open(rule->relid, AccessShareLock);
+	triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		data.tg_trigger = &triggers->triggers[i];
+		if (outbox_capture_fires(data.tg_trigger, operation) && shares_aggregate(rule, outbox_capture_rule(&data), old != NULL ? old : new))
+			(void) add_event(outbox_capture_rule(&data), operation, old, new);
+	}
+	table_close(data.tg_relation, NoLock);
 }
 
 /* Call it after the event of a row. The operation is what its aggregate sees, so a new key is an insert. */
@@ -100,7 +132,7 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 		return;
 	if (!removed && found == OUTBOX_FOUND_SAME)
 	{
-		if (!outbox_rule_same_row(rule, row, &present))
+		if (outbox_capture_tells_apart(rule, row, &present))
 			correct(rule, OUTBOX_OP_UPDATE, row, &present);
 		return;
 	}

@@ -167,8 +167,8 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
 
-	for (int i = 0; i < list_length(capture->exposed); i++)
-		outbox_capture_refuse_shadows(rule, get_namespace_oid(list_nth(capture->exposed, i), true));
+	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root), true);
+	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true), true);
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);

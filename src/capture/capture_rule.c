@@ -17,7 +17,6 @@
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/regproc.h"
-#include "utils/varlena.h"
 
 #include "runtime/compat.h"
 
@@ -150,21 +149,6 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 		load_column(capture, &capture->headers[i], desc, columns[i]);
 }
 
-/* A function's own search_path has the temporary schema first, unless it names it. */
-static List *
-exposed_schemas(Oid function)
-{
-	const char *query = "SELECT o.option_value FROM pg_proc p, pg_options_to_table(p.proconfig) o"
-						" WHERE p.oid = $1::oid AND o.option_name = 'search_path' AND o.option_value !~ 'pg_temp$'";
-	const char *parameter = psprintf("%u", function);
-	char	   *path = outbox_rule_query(query, 1, &parameter);
-	List	   *names = NIL;
-
-	if (path != NULL)
-		(void) SplitIdentifierString(path, ',', &names);
-	return names;
-}
-
 /* Whether each row has its own aggregate id, and the projection replaces it. That id then names no aggregate at all. */
 static bool
 ignores_key(const OutboxRule *rule, const OutboxCapture *capture)
@@ -190,12 +174,11 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	outbox_role_switch(rule->owner, &writer);
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	outbox_role_restore(&writer);
-	capture->exposed = exposed_schemas(capture->function);
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
 	else
-		capture->volatility = func_volatile(capture->function);
-	capture->locks_first = capture->volatility == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
+		capture->reads_tables = func_volatile(capture->function) != PROVOLATILE_IMMUTABLE;
+	capture->locks_first = capture->reads_tables && func_volatile(capture->function) == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
 }
 
 static const char *

@@ -83,9 +83,9 @@ describe_key(void *arg, int index)
 /*
  * Locks the aggregates of all events, and the event_ids that the caller gave,
  * so that of two transactions with the same event_id the second sees what the
- * first did. Sorted and distinct.
+ * first did. Sorted and distinct. Returns whether any lock is new.
  */
-static void
+static bool
 lock_keys(int count, OutboxNameEvent name_event, void *arg)
 {
 	Key		   *keys = palloc_extended(sizeof(Key) * count * 2, MCXT_ALLOC_HUGE);
@@ -93,6 +93,7 @@ lock_keys(int count, OutboxNameEvent name_event, void *arg)
 	KeyContext	context = {keys, name_event, arg};
 	int			key_count = 0;
 	int			distinct = 0;
+	bool		is_new;
 
 	for (int i = 0; i < count; i++)
 	{
@@ -114,9 +115,10 @@ lock_keys(int count, OutboxNameEvent name_event, void *arg)
 		keys[distinct] = keys[i];
 		values[distinct++] = keys[i].key;
 	}
-	outbox_aggregate_lock_acquire(values, distinct, describe_key, &context);
+	is_new = outbox_aggregate_lock_acquire(values, distinct, describe_key, &context);
 	pfree(values);
 	pfree(keys);
+	return is_new;
 }
 
 /* Whether a row that the index finds by the key has the event_id. */
@@ -288,7 +290,7 @@ refuse_read_only(void)
 				 0));
 }
 
-static void
+static bool
 lock_for_append(OutboxAppend *append, int count, OutboxNameEvent name_event, void *arg)
 {
 	refuse_read_only();
@@ -301,16 +303,16 @@ lock_for_append(OutboxAppend *append, int count, OutboxNameEvent name_event, voi
 	outbox_backlog_check(append->database);
 
 	(void) GetTopTransactionId();
-	lock_keys(count, name_event, arg);
+	return lock_keys(count, name_event, arg);
 }
 
-/* Takes the locks of these events ahead, for a caller whose events depend on what the last holder has committed. */
-void
+/* Takes the locks of these events ahead, and returns whether any is new. Its last holder may have changed what they say. */
+bool
 outbox_append_lock(OutboxNewEvent *events, int count)
 {
 	OutboxAppend append;
 
-	lock_for_append(&append, count, outbox_append_name_of, events);
+	return lock_for_append(&append, count, outbox_append_name_of, events);
 }
 
 /*
@@ -322,7 +324,7 @@ outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnCo
 {
 	OutboxAppend *append = palloc(sizeof(OutboxAppend));
 
-	lock_for_append(append, count, name_event, arg);
+	(void) lock_for_append(append, count, name_event, arg);
 	append->on_conflict = on_conflict;
 	if (append->database != NULL)
 		outbox_feed_announce(append->database);

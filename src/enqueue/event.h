@@ -77,7 +77,7 @@ typedef void (*OutboxNameEvent)(void *arg, int index, OutboxEventName *name);
 /* append.c */
 typedef struct OutboxAppend OutboxAppend;
 
-extern void outbox_append_lock(OutboxNewEvent *events, int count);
+extern bool outbox_append_lock(OutboxNewEvent *events, int count);
 extern OutboxAppend *outbox_append_begin(int count, OutboxNameEvent name_event, void *arg, OutboxOnConflict on_conflict);
 extern void outbox_append_event(OutboxAppend *append, OutboxNewEvent *event);
 extern void outbox_append_end(OutboxAppend *append);

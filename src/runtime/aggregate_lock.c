@@ -415,28 +415,31 @@ wait_error_context(void *arg)
 }
 
 /* Without the preloaded library: the lock manager serves, with its limits. */
-static void
+static bool
 take_from_lock_manager(uint64 key)
 {
 	LOCKTAG		tag;
 
 	set_queue_tag(&tag, key);
-	(void) LockAcquire(&tag, ExclusiveLock, false, false);
+	return LockAcquire(&tag, ExclusiveLock, false, false) == LOCKACQUIRE_OK;
 }
 
 /*
  * Takes all keys for the current transaction or subtransaction, and
  * waits where another transaction holds one. keys are sorted and distinct, so
  * that two calls with the same keys don't deadlock. describe(arg, i) names
- * what keys[i] stands for, in the error context of a wait that fails.
+ * what keys[i] stands for, in the error context of a wait that fails. Returns
+ * whether the transaction did not hold all of them yet.
  */
-void
+bool
 outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 							  const char *(*describe)(void *arg, int index), void *arg)
 {
 	Holder self = {U64FromFullTransactionId(GetTopFullTransactionId()), GetCurrentTransactionId()};
 	WaitContext context = {describe, arg, 0};
 	ErrorContextCallback callback = {error_context_stack, wait_error_context, &context};
+	int			held_before = held_count;
+	bool		is_new = false;
 
 	for (context.index = 0; context.index < count; context.index++)
 	{
@@ -446,11 +449,12 @@ outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 			continue;
 		error_context_stack = &callback;
 		if (table == NULL)
-			take_from_lock_manager(key);
+			is_new |= take_from_lock_manager(key);
 		else
 			wait_and_take(key, self);
 		error_context_stack = callback.previous;
 	}
+	return is_new || held_count > held_before;
 }
 
 /* Takes a key. If another transaction holds it, it waits or returns false. The library must be preloaded. */

@@ -11,7 +11,7 @@
 extern Size outbox_aggregate_lock_shmem_size(void);
 extern void outbox_aggregate_lock_shmem_init(int tranche);
 
-extern void outbox_aggregate_lock_acquire(const uint64 *keys, int count,
+extern bool outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 										  const char *(*describe)(void *arg, int index), void *arg);
 extern bool outbox_aggregate_lock_try(uint64 key, bool wait);
 extern int64 outbox_aggregate_lock_note_position(uint64 key, int64 position);

@@ -15,6 +15,8 @@ our @EXPORT_OK = qw(one_of chance);
 sub one_of { my @choices = @_; return $choices[ rand @choices ] }
 sub chance { my ($share) = @_; return rand() < $share }
 
+my $SURROGATE = 'surrogate int GENERATED ALWAYS AS IDENTITY PRIMARY KEY';
+
 # "key" is the aggregate id. With "lines", an aggregate has several rows, which consumers tell apart by their id.
 # With "by_trigger", no index keeps the ids unique.
 my @LAYOUTS = (
@@ -22,6 +24,8 @@ my @LAYOUTS = (
 	{ key => 'id', constraint => 'PRIMARY KEY (id) DEFERRABLE' },
 	{ key => 'id', constraint => 'PRIMARY KEY (id) INITIALLY DEFERRED' },
 	{ key => 'id', constraint => 'PRIMARY KEY (zone, id), UNIQUE (id)', has_plain_key => 1 },
+	{ key => 'id', constraint => "$SURROGATE, UNIQUE (id)", has_plain_key => 1 },
+	({ key => 'id', constraint => $SURROGATE, index => '(id + 0)' }) x 2,
 	{ key => 'id', constraint => 'CHECK (true)', by_trigger => 1, no_index => 1 },
 	{ key => 'id,zone', constraint => 'PRIMARY KEY (id, zone)', partitioned => 1 },
 	{ key => 'id,zone', constraint => 'PRIMARY KEY (id, zone) INITIALLY DEFERRED', partitioned => 1 },
@@ -41,8 +45,15 @@ sub draw
 	$self->{odd_values} = one_of(qw(none none label doc shape));
 	$self->{payload} = one_of(qw(row row row old_values columns changed projection), $self->{lines} ? ('sum') x 5 : ());
 	$self->{columns} = [ split(/, /, $COLUMNS), 'parent', $self->{virtual} ? () : qw(twice number) ];
+	push @{ $self->{columns} }, 'surrogate' if $self->{constraint} =~ /surrogate/;
 	$self->{columns} = [qw(id zone n)] if $self->{payload} =~ /columns|changed|projection/;
-	$self->{key} = 'number' if $self->{key} eq 'id' && chance(0.1);
+	$self->{key} = 'number' if $self->{key} eq 'id' && !$self->{index} && chance(0.1);
+	# Several captures can share the operations, and only then can a condition name the row.
+	$self->{parts} = [ split(/, /, one_of(('insert update delete') x 7,
+		'insert, update, delete', 'insert update, delete', 'delete, update insert', 'update delete, insert')) ];
+	$self->{is_split} = @{ $self->{parts} } > 1;
+	$self->{filter} = $self->{is_split} && $self->{payload} ne 'sum' && chance(0.5) ? 'id % 2 = 0' : undef;
+	$self->{keeps_old_ids} = $self->{payload} !~ /sum|projection/ && !$self->{filter} && chance(0.15);
 	return $self;
 }
 
@@ -68,6 +79,7 @@ sub _table
 		  'CREATE TABLE t_1 PARTITION OF t_12 FOR VALUES IN (1)',
 		  'CREATE TABLE t_2 (' . join(', ', reverse @columns) . ')', 'ALTER TABLE t_12 ATTACH PARTITION t_2 DEFAULT';
 	}
+	push @sql, "CREATE UNIQUE INDEX ON t ($self->{index})" if $self->{index};
 	push @sql, 'CREATE UNIQUE INDEX ON t (number)'
 	  if $self->{key} eq 'number' && !$self->{virtual} && $self->{has_plain_key};
 	push @sql, map { "ALTER TABLE t ADD FOREIGN KEY ($_) REFERENCES people ON UPDATE CASCADE ON DELETE $action" }
@@ -124,7 +136,8 @@ sub schema
 	my $identity = join(', ', 'id', grep { $self->{key} =~ /$_/ } qw(zone basket));
 
 	$self->{home} = one_of(qw(app app private));
-	$self->{names_aggregate} = $self->{payload} eq 'sum' && $volatility eq 'STABLE' && chance(0.5);
+	$self->{names_aggregate} = $self->{payload} eq 'sum' && chance(0.5);
+	$volatility .= ' SET search_path = app' if chance(0.4);
 	return (<<'TYPES', $self->_table, <<"FUNCTIONS", $self->{by_trigger} ? <<'UNIQUE' : ());
 CREATE SCHEMA app; CREATE SCHEMA private; CREATE DOMAIN code AS int; CREATE TYPE shape AS ENUM ('point', 'curve');
 CREATE FUNCTION shape_json(shape) RETURNS json LANGUAGE plpgsql
@@ -156,7 +169,7 @@ sub triggers { my ($self) = @_; return map { $self->_trigger($_) } 1 .. one_of(0
 
 # --------------------------------------------------------------- the capture
 
-# The calls that capture all changes of a table. Each condition holds for all rows.
+# The calls that capture all changes of a table. Only "filter" leaves rows out.
 sub capture
 {
 	my ($self, $table) = @_;
@@ -167,12 +180,26 @@ sub capture
 		map { $_ => "projection => '$self->{home}.$_'" } qw(projection sum));
 	my @options = grep { chance(0.2) } 'unchanged_updates => true', q{subject_column => 'label'},
 	  'header_columns => ' . one_of((q{'{"label": "label"}'}) x 4, q{'{}'}, q{'{"a": "n", "A": "n"}'}),
-	  q{version_column => 'n'}, 'replicated => true', q{condition => 'holds(1)'},
+	  q{version_column => 'n'}, 'replicated => true', $self->{filter} ? () : q{condition => 'holds(1)'},
 	  q{dataschema => 'urn:' || repeat('x', } . one_of(1, 1, 1, 2000) . ')';
 	my $key = $self->{names_aggregate} ? 'id' : $self->{key};
-	my $arguments = join(', ', $payload{ $self->{payload} } // (), @options, q{on_truncate => 'event'});
+	my $arguments = join(', ', $payload{ $self->{payload} } // (), @options, q{on_truncate => 'event'},
+		$self->{keeps_old_ids} ? q{on_key_change => 'update'} : ());
 
-	return "SELECT outbox.capture('$table', 't', '{$key}', $arguments)";
+	return 'SELECT ' . join(', ',
+		map { "outbox.capture('$table', 't', '{$key}', $arguments" . $self->_part($_) . ')' } @{ $self->{parts} });
+}
+
+# The further arguments of the capture that has these operations.
+sub _part
+{
+	my ($self, $operations) = @_;
+	my %type = (insert => 't.created', update => 't.updated', delete => 't.deleted');
+	my ($name, $row) = $operations =~ /insert/ ? qw(main NEW) : ($operations, 'OLD');
+
+	return '' if !$self->{is_split};
+	return join(', ', '', "name => '$name'", (map { "${_}_event => '$type{$_}'" } split(/ /, $operations)),
+		$self->{filter} ? "condition => '$row.$self->{filter}'" : ());
 }
 
 # A capture beside the one that consumers copy from.
@@ -204,9 +231,12 @@ sub row
 sub _assignment
 {
 	my ($self) = @_;
-
-	return one_of('n = t.n + 1', 'n = t.n + 1', 'n = t.n', 'zone = (t.zone + 1) % 3', 'basket = 1 - t.basket',
+	my @all = ('n = t.n + 1', 'n = t.n + 1', 'n = t.n', 'zone = (t.zone + 1) % 3', 'basket = 1 - t.basket',
 		'parent = t.id', $self->{lines} ? () : ('id = t.id + 1', one_of('id = t.id - 1', 'id = 7 - t.id')));
+	my $key = $self->{key} =~ tr/,/|/r;
+
+	# Only a capture of all three operations makes an event for an old id.
+	return one_of($self->{is_split} && !$self->{keeps_old_ids} ? grep { !/^(id|$key) / } @all : @all);
 }
 
 sub _truncate
@@ -225,6 +255,7 @@ sub statement
 	my $insert = "INSERT INTO t ($COLUMNS) $rows";
 	my $where = 'WHERE ' . one_of('true', 'n % 2 = 0', 'zone = 1', map { "id $_ " . int(rand(8)) } qw(= < >));
 	my $change = $self->_assignment;
+	my $move = $self->{is_split} && $self->{key} =~ /zone/ ? $change : 'zone = (zone + 1) % 3';
 
 	return one_of(
 		$insert, "$insert ON CONFLICT DO NOTHING", "$insert ON CONFLICT ON CONSTRAINT t_pkey DO UPDATE SET $change",
@@ -232,10 +263,12 @@ sub statement
 		("UPDATE t SET $change $where") x 4, "UPDATE t SET $change $where RETURNING react(t)",
 		"DELETE FROM t $where" . one_of('', ' RETURNING react(t)'),
 		"WITH d AS (DELETE FROM t $where RETURNING *) INSERT INTO t (id, zone, basket, n) SELECT id, 1, 1, n FROM d",
-		"WITH d AS (DELETE FROM t $where) $insert", "UPDATE t SET zone = (zone + 1) % 3 $where; $insert",
+		"WITH d AS (DELETE FROM t $where) $insert", "UPDATE t SET $move $where; $insert",
 		"$insert; DELETE FROM t USING t o WHERE t.id = o.id AND t.n " . one_of(qw(< >)) . ' o.n',
 		"MERGE INTO t USING ($rows) v ($COLUMNS) ON t.id = v.id WHEN MATCHED AND t.n > 4 THEN DELETE"
 		  . " WHEN MATCHED THEN UPDATE SET $change WHEN NOT MATCHED THEN INSERT ($COLUMNS) VALUES ($COLUMNS)",
+		"WITH u AS (UPDATE t SET $move $where RETURNING 1)"
+		  . " INSERT INTO t ($COLUMNS) SELECT v.* FROM ($rows) v WHERE (SELECT count(*) >= 0 FROM u)",
 		"COPY t (id, zone, basket, n) FROM '$file' $where",
 		one_of('DELETE FROM people WHERE id = 1; INSERT INTO people VALUES (1)',
 			'UPDATE people SET id = (SELECT max(id) + 1 FROM people) WHERE id = 2; INSERT INTO people VALUES (2)'),

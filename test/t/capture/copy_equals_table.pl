@@ -91,6 +91,8 @@ sub compare_errors
 
 sub write_both { my @step = @_; return compare_errors(map { error_in($_, @step) } qw(twin postgres)) }
 
+sub filter { return $app->{filter} // 'true' }
+
 # The queries for the consumer's copy and for the table. The name of a partition has the digits of its zones.
 sub copy_and_table
 {
@@ -104,7 +106,7 @@ sub copy_and_table
 
 	return ("$newest WHERE r <> '0'", 'SELECT basket::text, to_jsonb(sum(n)) FROM t GROUP BY 1')
 	  if $app->{payload} eq 'sum';
-	return (<<"SQL", "SELECT concat_ws(':', $app->{key}), jsonb_build_object($pairs) FROM t");
+	return (<<"SQL", "SELECT concat_ws(':', $app->{key}), jsonb_build_object($pairs) FROM t WHERE " . filter());
 $newest WHERE event_type <> 't.deleted' AND NOT EXISTS (
     SELECT FROM e WHERE e.event_type = 't.truncated' AND e.position > l.position
                     AND (e.payload ->> 'table' = 't' OR e.payload ->> 'table' ~ (r ->> 'zone')))
@@ -114,10 +116,11 @@ SQL
 sub compare_copy
 {
 	my ($copy, $table) = copy_and_table();
+	my $removes = $app->{keeps_old_ids} ? 'false' : 'true';
 	my $difference = must('postgres', 'judge', <<"SQL");
 WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events WHERE aggregate_type = 't'),
      copy AS ($copy), stored AS ($table)
-SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d
+SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d WHERE $removes
 UNION ALL SELECT 'only in the table', * FROM (TABLE stored EXCEPT ALL TABLE copy) d
 SQL
 
@@ -181,7 +184,10 @@ sub capture
 	return 1;
 }
 
-sub backfill_call { return q{CALL outbox.backfill('t', condition => 'true', batch_size => } . one_of(3, 1000) . ')' }
+sub backfill_call
+{
+	return sprintf(q{CALL outbox.backfill('t', condition => '%s', batch_size => %d)}, filter(), one_of(3, 1000));
+}
 
 # The rows that existed before, or that DDL has changed, reach the consumer only in this way.
 sub backfill
@@ -227,7 +233,8 @@ sub attach_captured_table
 	in_both('owner', 'ALTER TABLE t ATTACH PARTITION t_0 FOR VALUES IN (0)');
 	die "events are doubled, and lint() is silent\n" if events_of_one_insert() > 1 && !must('postgres', 'judge',
 		q{SELECT count(*) FROM outbox.lint() WHERE object = 'app.t_0' AND remedy ~ 'uncapture'});
-	return must('postgres', 'owner', q{SELECT outbox.uncapture('t_0')});
+	return must('postgres', 'owner',
+		q{SELECT outbox.uncapture(captured, name) FROM outbox.captures WHERE captured = 't_0'::regclass});
 }
 
 # ----------------------------------------------------------------- histories
@@ -242,7 +249,7 @@ sub set_up
 	in_both('owner', $INSERT . join(', ', map { $app->row($_) } 1 .. 4)) if !$app->{no_index};
 	in_both('owner', $_) foreach $app->triggers;
 	in_both($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
-	in_both('a', q{CREATE TEMP TABLE staging (); SET TimeZone = 'Asia/Tokyo'}) if chance(0.3);
+	in_both('a', q{CREATE TEMP TABLE staging (); SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
 	return;
 }
 

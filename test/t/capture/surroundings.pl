@@ -54,6 +54,14 @@ is(sql(q{SELECT count(*) FROM outbox.events WHERE event_type = 'ann'}), 3, '... 
 my $plant = q{SET ROLE writer; CREATE TEMP VIEW vips AS SELECT length(public.lower('a'::varchar)) AS id; GRANT SELECT ON pg_temp.vips TO owner};
 like(messages("$plant; INSERT INTO shop.visits VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, 'a writer\'s temporary view does not run in a condition');
 like(messages("$plant; INSERT INTO shop.sales VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, '... nor in a projection');
+sql(<<'SQL');
+SET ROLE owner;
+CREATE FUNCTION shop.last_vip() RETURNS int LANGUAGE sql SET search_path = public AS 'SELECT max(id) FROM VIPS';
+CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb RETURN to_jsonb(shop.last_vip());
+SQL
+like(messages("$plant; INSERT INTO shop.sales VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, '... nor in a function that it calls');
+is(messages('SET ROLE writer; CREATE TEMP TABLE sales AS SELECT 3 AS id; INSERT INTO shop.sales TABLE sales'), '',
+	'a temporary table may hide one that the projection does not use');
 is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
 
 # ------------------------------------------------------------------ memory
