@@ -40,6 +40,19 @@ SELECT outbox.enqueue('invoice', '100', 'once', '{}', event_id => '0195e7a0-0000
 BEGIN; UPDATE invoice SET total = 77 WHERE id = 100;
 SELECT outbox.enqueue('invoice', '100', 'once', '{}', event_id => '0195e7a0-0000-7000-8000-00000000abcd', on_conflict => 'return') IS NOT NULL; COMMIT;
 
+-- A projection's lock is not an event, and neither is one that was rolled back under that lock.
+CREATE TABLE quiet (id int PRIMARY KEY);
+CREATE FUNCTION no_event(text, quiet, quiet) RETURNS jsonb RETURN NULL::jsonb;
+SELECT outbox.capture('quiet', projection => 'no_event'), outbox.guard('quiet');
+BEGIN;
+INSERT INTO quiet VALUES (1);
+SAVEPOINT s;
+SELECT outbox.enqueue('quiet', '1', 'e', '{}') IS NOT NULL AS ok;
+ROLLBACK TO s;
+COMMIT;
+DROP FUNCTION no_event;
+DROP TABLE quiet;
+
 -- savepoints: what is rolled back counts on neither side
 BEGIN; SAVEPOINT a; UPDATE invoice SET total = 6 WHERE id = 1; ROLLBACK TO a; COMMIT;
 BEGIN; UPDATE invoice SET total = 6 WHERE id = 1; SAVEPOINT a; SELECT outbox.enqueue('invoice', '1', 'changed', '{}') IS NOT NULL; ROLLBACK TO a; COMMIT;

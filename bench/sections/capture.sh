@@ -9,10 +9,11 @@ count_instructions() {
 	record "$1" "$(PG_CONFIG=$2 "$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
 }
 
-# nested release|tree ROWS: the application's trigger fires before that of the capture.
+# nested release|tree|idle ROWS: the application's trigger fires before that of the capture, or before an idle one.
 nested() {
-	local PG_BIN=$PG_BIN line
-	[ "$1" = tree ] || PG_BIN=$WORK/before$PG_BIN
+	local PG_BIN=$PG_BIN line second="SELECT FROM outbox.capture('orders')"
+	[ "$1" != idle ] || second='CREATE TRIGGER second AFTER INSERT OR UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION idle()'
+	[ "$1" != release ] || PG_BIN=$WORK/before$PG_BIN
 	fresh_postgres 'outbox.workers = 0' 'autovacuum = off'
 	line=$(
 		sql <<-SQL
@@ -25,13 +26,24 @@ nested() {
 			CREATE FUNCTION weigh() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
 			    INSERT INTO memory SELECT sum(total_bytes) / 1024 FROM pg_backend_memory_contexts; RETURN NULL; END';
 			CREATE TRIGGER weigh AFTER INSERT ON orders EXECUTE FUNCTION weigh();
-			SELECT FROM outbox.capture('orders');
+			CREATE FUNCTION idle() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+			$second;
 			INSERT INTO orders SELECT generate_series(1, $2);
 			SELECT split_part(pg_read_file('/proc/self/schedstat'), ' ', 1)::bigint / 1000 / $2, kb FROM memory;
 		SQL
 	)
 	record "$1_$2_us" "${line%|*}"
-	record "$1_$2_kb" "${line#*|}"
+	[ "$1" != idle ] || idle_kb=${line#*|}
+	record "$1_$2_kb" "$((${line#*|} - idle_kb))"
+}
+
+nested_round() {
+	local count kind idle_kb
+	for count in "$rows" "$many"; do
+		for kind in idle release tree; do
+			nested "$kind" "$count"
+		done
+	done
 }
 
 run_capture() {
@@ -42,10 +54,10 @@ run_capture() {
 	install_release
 	count_instructions release "$WORK/before$PG_BIN/pg_config"
 	count_instructions tree "$PG_CONFIG"
-	each_round in_turns "nested release $rows" "nested tree $rows" "nested release $many" "nested tree $many"
+	each_round nested_round
 	record_ratios instructions tree release
 	record_ratios time "tree_${many}_us" "tree_${rows}_us"
-	record_ratios memory "tree_${many}_kb" "release_${many}_kb"
+	record_ratios memory "tree_${many}_kb" "tree_${rows}_kb"
 }
 
 report_capture() {
@@ -54,8 +66,8 @@ report_capture() {
 		## capture: captured rows, against release $release
 
 		Instructions are counted by \`bench/capture --instructions\`. For nested writes, a trigger updates each row of one INSERT, in one round.
-		The capture then adds a third event for each row. Memory is that of the session's contexts when all triggers have fired.
-		It includes PostgreSQL's queue of triggers, and what any enqueue keeps for each aggregate.
+		The capture then adds a third event for each row. Memory is that of the session's contexts when all triggers have fired,
+		minus that of a session with an idle trigger in the capture's place. The aggregates' locks are in shared memory of a fixed size.
 
 	TEXT
 	table_head '' "$release" 'this tree'
@@ -66,5 +78,5 @@ report_capture() {
 	done
 	target "instructions for a row / those of $release" instructions at_most 1.05 3
 	target "CPU for a nested row at $many rows / at $rows" time at_most 1.2
-	target "memory at $many nested rows / that of $release" memory at_most 1.05
+	target "memory at $many nested rows / at $rows" memory at_most 1.05
 }

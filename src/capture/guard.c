@@ -3,13 +3,11 @@
  *	  Refuses, at commit, a transaction that changed a guarded table without
  *	  enqueuing an event.
  *
- * Two lists live in the backend, in the order in which things happened: the
- * aggregates of events (always noted, by enqueue/enqueued.c), and
- * what changed of guarded tables. Each entry has the id of its
- * subtransaction; those grow, so a rollback to a savepoint takes the entries
- * from its id on off the end of both lists. A change that finds its event in
- * the list already needs no entry: what takes the event back takes the change,
- * too. The rest is compared before the commit, after all deferred triggers.
+ * The lock of an aggregate knows whether its holder has made an event. A change
+ * that has its event already needs nothing more: what takes the event back takes
+ * the change, too. The others are listed, and checked before the commit, after all
+ * deferred triggers. Each has the id of its subtransaction; those grow, so a rollback
+ * to a savepoint takes the changes from its id on off the end of the list.
  */
 #include "capture/capture.h"
 
@@ -19,14 +17,14 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 
-#include "enqueue/enqueued.h"
 #include "log/log.h"
+#include "runtime/aggregate_lock.h"
 #include "runtime/settings.h"
 
 PG_FUNCTION_INFO_V1(outbox_guard_row);
 PG_FUNCTION_INFO_V1(outbox_guard_truncate);
 
-/* How far back a change looks for its event; the commit finds the others. */
+/* How far back a change looks for one of the same aggregate. */
 #define LOOK_BACK 16
 
 typedef struct Guard
@@ -51,22 +49,8 @@ typedef struct Change
 	const char *aggregate_id;
 } Change;
 
-/* The current transaction's; the array lives in TopMemoryContext. */
-static Change *changes = NULL;
-static int change_count = 0;
-static int change_space = 0;
-
-static void
-forget(void)
-{
-	change_count = 0;
-	if (change_space > OUTBOX_KEEP_NOTES)
-	{
-		pfree(changes);
-		changes = NULL;
-		change_space = 0;
-	}
-}
+/* The changes that had no event when they were made, in the transaction's memory. */
+static List *changes = NIL;
 
 /* ------------------------------------------------------------------- commit */
 
@@ -80,13 +64,12 @@ compare_hashes(const void *a, const void *b)
 }
 
 static bool
-has_event(const Change *change, const uint64 *hashes)
+has_event(const Change *change)
 {
-	if (outbox_enqueued_count() == 0)
-		return false;
-	return change->any ||
-		bsearch(&change->agg_hash, hashes, outbox_enqueued_count(), sizeof(uint64), compare_hashes) != NULL ||
-		bsearch(&change->other_hash, hashes, outbox_enqueued_count(), sizeof(uint64), compare_hashes) != NULL;
+	if (change->any)
+		return outbox_aggregate_lock_has_any_event();
+	return outbox_aggregate_lock_has_event(change->agg_hash) ||
+		(change->other_hash != change->agg_hash && outbox_aggregate_lock_has_event(change->other_hash));
 }
 
 /* What a change needs, in words; more: further aggregates that lack it. */
@@ -137,24 +120,26 @@ count_distinct(uint64 *hashes, int count)
 	return distinct;
 }
 
-/* Complains of the rule of changes[first], for all its changes that lack an event, and takes them off the list. */
+/* Complains of the rule of that change, for all its changes that lack an event, and takes them off the list. */
 static void
-complain_of_rule(int first, const uint64 *hashes)
+complain_of_rule(int first)
 {
-	Change		change = changes[first];
-	uint64	   *missing = palloc_extended(sizeof(uint64) * (change_count - first), MCXT_ALLOC_HUGE);
+	const Change *change = list_nth(changes, first);
+	uint64	   *missing = palloc(sizeof(uint64) * (list_length(changes) - first));
 	int			count = 0;
 	int			kept = first;
 
-	for (int i = first; i < change_count; i++)
+	for (int i = first; i < list_length(changes); i++)
 	{
-		if (changes[i].rule_id != change.rule_id || changes[i].root != change.root)
-			changes[kept++] = changes[i];
-		else if (!has_event(&changes[i], hashes))
-			missing[count++] = changes[i].agg_hash;
+		Change	   *other = list_nth(changes, i);
+
+		if (other->rule_id != change->rule_id || other->root != change->root)
+			lfirst(list_nth_cell(changes, kept++)) = other;
+		else if (!has_event(other))
+			missing[count++] = other->agg_hash;
 	}
-	change_count = kept;
-	complain(&change, count_distinct(missing, count) - 1);
+	changes = list_truncate(changes, kept);
+	complain(change, count_distinct(missing, count) - 1);
 	pfree(missing);
 }
 
@@ -162,20 +147,15 @@ complain_of_rule(int first, const uint64 *hashes)
 static void
 check(void)
 {
-	uint64	   *hashes = palloc_extended(sizeof(uint64) * Max(outbox_enqueued_count(), 1), MCXT_ALLOC_HUGE);
 	int			i = 0;
 
-	for (int e = 0; e < outbox_enqueued_count(); e++)
-		hashes[e] = outbox_enqueued()[e].agg_hash;
-	qsort(hashes, outbox_enqueued_count(), sizeof(uint64), compare_hashes);
-	while (i < change_count)
+	while (i < list_length(changes))
 	{
-		if (has_event(&changes[i], hashes))
+		if (has_event(list_nth(changes, i)))
 			i++;
 		else
-			complain_of_rule(i, hashes);
+			complain_of_rule(i);
 	}
-	pfree(hashes);
 }
 
 static void
@@ -187,14 +167,13 @@ xact_callback(XactEvent event, void *arg)
 		case XACT_EVENT_PRE_PREPARE:
 			/* These may still make events. */
 			outbox_capture_flush_moves();
-			if (change_count > 0)
-				check();
+			check();
 			break;
 		case XACT_EVENT_COMMIT:
 		case XACT_EVENT_ABORT:
 		case XACT_EVENT_PREPARE:
 			outbox_capture_forget_moves(TopSubTransactionId);
-			forget();
+			changes = NIL;
 			break;
 		default:
 			break;
@@ -207,8 +186,11 @@ subxact_callback(SubXactEvent event, SubTransactionId id, SubTransactionId paren
 	if (event != SUBXACT_EVENT_ABORT_SUB)
 		return;
 	outbox_capture_forget_moves(id);
-	while (change_count > 0 && changes[change_count - 1].subid >= id)
-		change_count--;
+	while (changes != NIL && ((Change *) llast(changes))->subid >= id)
+	{
+		pfree(llast(changes));
+		changes = list_delete_last(changes);
+	}
 }
 
 /*
@@ -230,27 +212,16 @@ outbox_guard_start(void)
 
 /* -------------------------------------------------------------------- notes */
 
-static bool
-has_recent_event(const Guard *guard, uint64 agg_hash)
-{
-	if (guard->any)
-		return outbox_enqueued_count() > 0;
-	for (int i = outbox_enqueued_count() - 1; i >= Max(outbox_enqueued_count() - LOOK_BACK, 0); i--)
-	{
-		if (outbox_enqueued()[i].agg_hash == agg_hash)
-			return true;
-	}
-	return false;
-}
-
 /* Noted already, at or above this level of savepoints. */
 static bool
-has_recent_change(const OutboxRule *rule, const Guard *guard, uint64 agg_hash, uint64 other_hash)
+is_recent(const Change *change)
 {
-	for (int i = change_count - 1; i >= Max(change_count - LOOK_BACK, 0); i--)
+	for (int i = list_length(changes) - 1; i >= Max(list_length(changes) - LOOK_BACK, 0); i--)
 	{
-		if (changes[i].rule_id == rule->id && changes[i].root == rule->root &&
-			(guard->any || (changes[i].agg_hash == agg_hash && changes[i].other_hash == other_hash)))
+		const Change *other = list_nth(changes, i);
+
+		if (other->rule_id == change->rule_id && other->root == change->root &&
+			(change->any || (other->agg_hash == change->agg_hash && other->other_hash == change->other_hash)))
 			return true;
 	}
 	return false;
@@ -261,24 +232,23 @@ note_change(const OutboxRule *rule, const char *id, const char *other_id)
 {
 	const Guard *guard = rule->detail;
 	uint64		agg_hash = outbox_append_hash(guard->aggregate_type, id);
-	uint64		other_hash = other_id == NULL ? agg_hash : outbox_append_hash(guard->aggregate_type, other_id);
+	Change		change = {.agg_hash = agg_hash,
+						  .other_hash = other_id == NULL ? agg_hash : outbox_append_hash(guard->aggregate_type, other_id),
+						  .subid = GetCurrentSubTransactionId(),
+						  .root = rule->root,
+						  .any = guard->any || rule->key.missing != NULL,
+						  .warns = guard->warns,
+						  .rule_id = rule->id};
+	MemoryContext caller;
 
-	if (has_recent_event(guard, agg_hash) || (other_id != NULL && has_recent_event(guard, other_hash)) ||
-		has_recent_change(rule, guard, agg_hash, other_hash))
+	if (has_event(&change) || is_recent(&change))
 		return;
 	outbox_guard_start();
-	changes = outbox_enqueued_make_room(changes, change_count, &change_space, sizeof(Change));
-	changes[change_count] = (Change) {
-		.agg_hash = agg_hash,
-		.other_hash = other_hash,
-		.subid = GetCurrentSubTransactionId(),
-		.root = rule->root,
-		.any = guard->any || rule->key.missing != NULL,
-		.warns = guard->warns,
-		.rule_id = rule->id,
-		.aggregate_type = MemoryContextStrdup(TopTransactionContext, guard->aggregate_type),
-		.aggregate_id = MemoryContextStrdup(TopTransactionContext, id)};
-	change_count++;
+	caller = MemoryContextSwitchTo(TopTransactionContext);
+	change.aggregate_type = pstrdup(guard->aggregate_type);
+	change.aggregate_id = pstrdup(id);
+	changes = lappend(changes, memcpy(palloc(sizeof(Change)), &change, sizeof(Change)));
+	MemoryContextSwitchTo(caller);
 }
 
 /* ----------------------------------------------------------------- triggers */

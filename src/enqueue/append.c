@@ -18,7 +18,6 @@
 #include "utils/fmgroids.h"
 #include "utils/snapmgr.h"
 
-#include "enqueue/enqueued.h"
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
 #include "log/citus.h"
@@ -365,16 +364,18 @@ outbox_append_event(OutboxAppend *append, OutboxNewEvent *event)
 	if (!event->occurred_at_given)
 		event->occurred_at = event->created_at;
 	event->agg_hash = outbox_append_hash(event->aggregate_type, event->aggregate_id);
-	outbox_enqueued_note(event->agg_hash);
 	if (event->event_id_given && is_repeated(append, event))
+	{
+		(void) outbox_aggregate_lock_note_event(event->agg_hash, 0);
 		return;
+	}
 
 	event->position = outbox_database_next_position(append->database, append->catalog->sequence);
 	if (event->priority > 0 && append->database != NULL)
 		outbox_feed_note_urgent(append->database, event->position);
 	if (!event->event_id_given)
 		outbox_event_id_make(append->catalog, event->created_at, event->position, &event->event_id);
-	event->follows = append->database == NULL ? 0 : outbox_aggregate_lock_note_position(event->agg_hash, event->position);
+	event->follows = outbox_aggregate_lock_note_event(event->agg_hash, event->position);
 	insert_row(&append->writer, event);
 }
 

@@ -45,6 +45,9 @@
 /* In pg_locks: locktype advisory, objsubid 101; users' own have 1 and 2. */
 #define LOCK_CLASS_AGGREGATE 101
 
+/* Where the lock manager serves, the holder of a key also takes it in this mode when it makes an event. */
+#define EVENT_MODE ShareLock
+
 /* Each transaction gets this many keys even beyond the limit, so that a large one can't stop all others. */
 #define RESERVED_KEYS 64
 
@@ -59,8 +62,10 @@ typedef struct Entry
 	uint64		key;
 	Holder holder;
 	int64		last_position;	/* that the holder drew under this key, 0: none; the holder's own to write */
+	TransactionId enqueuer;		/* the holder or its subtransaction that has made an event; also the holder's to write */
 	Oid			dboid;
 	uint32		next;			/* in its bucket, or in the free list */
+	uint32		held_before;	/* the entry that the holder took before this one */
 } Entry;
 
 typedef struct LockTable
@@ -79,10 +84,12 @@ static LockTable *table = NULL;
 static uint32 *buckets;
 static Entry *entries;
 
-/* Entries that the current transaction holds, in the order in which it took them; lives in TopMemoryContext. */
-static uint32 *held = NULL;
+/* The entries that the current transaction holds form a list, from the one that it took last. */
+static uint32 held_last = NO_ENTRY;
 static int	held_count = 0;
-static int	held_space = 0;
+
+/* The same as an entry's enqueuer, for all keys together. */
+static TransactionId any_enqueuer = InvalidTransactionId;
 
 /* The current transaction has freed keys by a rollback. Its retry must not overtake those who waited for them. */
 static bool queues_first = false;
@@ -181,20 +188,17 @@ take_free_entry(bool may_use_reserve)
 	return index;
 }
 
-/* The caller holds the bucket's partition exclusively. */
-static bool
-insert(uint32 bucket, uint64 key, Holder holder, bool may_use_reserve, uint32 *index)
+/* Returns NULL if the table has no room. The caller holds the bucket's partition exclusively. */
+static Entry *
+insert(uint32 bucket, uint64 key, Holder holder, bool may_use_reserve)
 {
-	*index = take_free_entry(may_use_reserve);
-	if (*index == NO_ENTRY)
-		return false;
-	entries[*index].key = key;
-	entries[*index].dboid = MyDatabaseId;
-	entries[*index].holder = holder;
-	entries[*index].last_position = 0;
-	entries[*index].next = BUCKET_FIRST(bucket);
-	buckets[bucket] = *index + 1;
-	return true;
+	uint32		index = take_free_entry(may_use_reserve);
+
+	if (index == NO_ENTRY)
+		return NULL;
+	entries[index] = (Entry) {.key = key, .holder = holder, .dboid = MyDatabaseId, .next = BUCKET_FIRST(bucket)};
+	buckets[bucket] = index + 1;
+	return &entries[index];
 }
 
 /* Takes an entry out of its bucket and frees it. The caller holds the partition exclusively. */
@@ -218,19 +222,6 @@ remove_entry(uint32 bucket, uint32 index)
 	entries[index].next = table->free_first;
 	table->free_first = index;
 	SpinLockRelease(&table->free_mutex);
-}
-
-/* So that remembering an entry can't fail once it is in the table. */
-static void
-make_room_in_held(void)
-{
-	if (held_count < held_space)
-		return;
-	if (held == NULL)
-		held = MemoryContextAlloc(TopMemoryContext, 64 * sizeof(uint32));
-	else
-		held = repalloc_huge(held, (Size) held_space * 2 * sizeof(uint32));
-	held_space = held_space == 0 ? 64 : held_space * 2;
 }
 
 /* The transaction that has most entries if there is one, or else any. Reads without locks, for a message only. */
@@ -289,28 +280,20 @@ take_if_room(uint64 key, Holder self, uint64 gone_holder, Holder *holder)
 {
 	uint32 bucket = bucket_of(MyDatabaseId, key);
 	Entry *entry;
-	bool has_room = true;
 
-	make_room_in_held();
 	*holder = self;
-
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);
 	entry = find(bucket, MyDatabaseId, key);
-	if (entry == NULL)
-	{
-		has_room = insert(bucket, key, self, held_count < RESERVED_KEYS, &held[held_count]);
-		held_count += has_room;
-	}
-	else if (entry->holder.top == gone_holder)
-	{
-		entry->holder = self;
-		entry->last_position = 0;
-		held[held_count++] = entry - entries;
-	}
-	else
+	if (entry != NULL && entry->holder.top != gone_holder)
 		*holder = entry->holder;
+	else if (entry != NULL || (entry = insert(bucket, key, self, held_count < RESERVED_KEYS)) != NULL)
+	{
+		*entry = (Entry) {.key = key, .holder = self, .dboid = MyDatabaseId, .next = entry->next, .held_before = held_last};
+		held_last = entry - entries;
+		held_count++;
+	}
 	LWLockRelease(partition_of(bucket));
-	return has_room;
+	return entry != NULL;
 }
 
 /* Does the same, or raises an error. Ended prepared transactions of a database without a relay may be what fills the table. */
@@ -328,18 +311,19 @@ try_take(uint64 key, Holder self, uint64 gone_holder)
 	return holder;
 }
 
-static bool
-is_held_by(uint64 key, uint64 top)
+/* The entry of a key that the current transaction holds, or NULL. Nobody else frees it. */
+static Entry *
+own_entry(uint64 key)
 {
 	uint32 bucket = bucket_of(MyDatabaseId, key);
 	Entry *entry;
-	bool is_held;
 
 	LWLockAcquire(partition_of(bucket), LW_SHARED);
 	entry = find(bucket, MyDatabaseId, key);
-	is_held = entry != NULL && entry->holder.top == top;
+	if (entry != NULL && entry->holder.top != U64FromFullTransactionId(GetTopFullTransactionIdIfAny()))
+		entry = NULL;
 	LWLockRelease(partition_of(bucket));
-	return is_held;
+	return entry;
 }
 
 static void
@@ -416,12 +400,12 @@ wait_error_context(void *arg)
 
 /* Without the preloaded library: the lock manager serves, with its limits. */
 static bool
-take_from_lock_manager(uint64 key)
+take_from_lock_manager(uint64 key, LOCKMODE mode)
 {
 	LOCKTAG		tag;
 
 	set_queue_tag(&tag, key);
-	return LockAcquire(&tag, ExclusiveLock, false, false) == LOCKACQUIRE_OK;
+	return LockAcquire(&tag, mode, false, false) == LOCKACQUIRE_OK;
 }
 
 /*
@@ -445,11 +429,11 @@ outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 	{
 		uint64		key = keys[context.index];
 
-		if (table != NULL && (queues_first ? is_held_by(key, self.top) : try_take(key, self, 0).top == self.top))
+		if (table != NULL && (queues_first ? own_entry(key) != NULL : try_take(key, self, 0).top == self.top))
 			continue;
 		error_context_stack = &callback;
 		if (table == NULL)
-			is_new |= take_from_lock_manager(key);
+			is_new |= take_from_lock_manager(key, ExclusiveLock);
 		else
 			wait_and_take(key, self);
 		error_context_stack = callback.previous;
@@ -469,34 +453,63 @@ outbox_aggregate_lock_try(uint64 key, bool wait)
 	return holder == self.top || wait || (has_ended(holder) && try_take(key, self, holder).top == self.top);
 }
 
+/* An earlier event that has not been rolled back lasts at least as long as this one. */
+static void
+note_enqueuer(TransactionId *enqueuer)
+{
+	if (!TransactionIdIsCurrentTransactionId(*enqueuer))
+		*enqueuer = GetCurrentTransactionId();
+}
+
 /*
- * Notes a position that this transaction has drawn under a key that it holds.
- * Returns the one before it, 0: none.
+ * Notes an event under a key that this transaction holds. Its position is 0 if the log had the event already.
+ * Returns the position that the transaction drew before it, 0: none.
  */
 int64
-outbox_aggregate_lock_note_position(uint64 key, int64 position)
+outbox_aggregate_lock_note_event(uint64 key, int64 position)
 {
-	uint32		bucket = bucket_of(MyDatabaseId, key);
-	int64		previous = 0;
-	Entry	   *entry;
+	Entry	   *entry = table == NULL ? NULL : own_entry(key);
+	int64		previous;
 
-	LWLockAcquire(partition_of(bucket), LW_SHARED);
-	entry = find(bucket, MyDatabaseId, key);
-	if (entry != NULL)
-	{
-		previous = entry->last_position;
+	note_enqueuer(&any_enqueuer);
+	if (table == NULL)
+		(void) take_from_lock_manager(key, EVENT_MODE);
+	if (entry == NULL)
+		return 0;
+	note_enqueuer(&entry->enqueuer);
+	previous = entry->last_position;
+	if (position != 0)
 		entry->last_position = position;
-	}
-	LWLockRelease(partition_of(bucket));
 	return previous;
+}
+
+/* Whether the current transaction has an event under this key that is not rolled back. */
+bool
+outbox_aggregate_lock_has_event(uint64 key)
+{
+	const Entry *entry = table == NULL ? NULL : own_entry(key);
+	LOCKTAG		tag;
+
+	if (table != NULL)
+		return entry != NULL && TransactionIdIsCurrentTransactionId(entry->enqueuer);
+	set_queue_tag(&tag, key);
+	return outbox_holds_lock(&tag, EVENT_MODE);
+}
+
+bool
+outbox_aggregate_lock_has_any_event(void)
+{
+	return TransactionIdIsCurrentTransactionId(any_enqueuer);
 }
 
 static void
 release_last(void)
 {
-	uint32 index = held[--held_count];
+	uint32 index = held_last;
 	uint32 bucket = bucket_of(MyDatabaseId, entries[index].key);
 
+	held_last = entries[index].held_before;
+	held_count--;
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);
 	remove_entry(bucket, index);
 	LWLockRelease(partition_of(bucket));
@@ -518,7 +531,7 @@ outbox_aggregate_lock_release_all(void)
 void
 outbox_aggregate_lock_release_from(TransactionId aborted)
 {
-	while (held_count > 0 && !TransactionIdPrecedes(entries[held[held_count - 1]].holder.taker, aborted))
+	while (held_count > 0 && !TransactionIdPrecedes(entries[held_last].holder.taker, aborted))
 	{
 		release_last();
 		queues_first = true;
@@ -538,12 +551,11 @@ void
 outbox_aggregate_lock_restore(uint64 key, FullTransactionId holder)
 {
 	uint32		bucket = bucket_of(MyDatabaseId, key);
-	uint32		index;
 	bool		full = false;
 
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);
 	if (find(bucket, MyDatabaseId, key) == NULL)
-		full = !insert(bucket, key, (Holder) {U64FromFullTransactionId(holder), XidFromFullTransactionId(holder)}, true, &index);
+		full = insert(bucket, key, (Holder) {U64FromFullTransactionId(holder), XidFromFullTransactionId(holder)}, true) == NULL;
 	LWLockRelease(partition_of(bucket));
 	if (full)
 		report_full(0);

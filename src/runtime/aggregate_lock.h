@@ -14,7 +14,9 @@ extern void outbox_aggregate_lock_shmem_init(int tranche);
 extern bool outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 										  const char *(*describe)(void *arg, int index), void *arg);
 extern bool outbox_aggregate_lock_try(uint64 key, bool wait);
-extern int64 outbox_aggregate_lock_note_position(uint64 key, int64 position);
+extern int64 outbox_aggregate_lock_note_event(uint64 key, int64 position);
+extern bool outbox_aggregate_lock_has_event(uint64 key);
+extern bool outbox_aggregate_lock_has_any_event(void);
 extern void outbox_aggregate_lock_release_all(void);
 extern void outbox_aggregate_lock_release_from(TransactionId aborted);
 extern void outbox_aggregate_lock_leave(void);

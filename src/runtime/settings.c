@@ -410,7 +410,7 @@ outbox_settings_define_preloaded(void)
 							"A relay that exits is replaced at once.",
 							&outbox_lease_ttl, 10000, 1000, 600000, PGC_SIGHUP, GUC_UNIT_MS, NULL, NULL, NULL);
 	DefineCustomIntVariable("outbox.max_open_aggregates", "Maximum number of aggregates with events in open transactions.",
-							"The limit is for all databases together, but a transaction's first 64 aggregates are never refused. Each takes about 45 bytes of shared memory once used.",
+							"The limit is for all databases together, but a transaction's first 64 aggregates are never refused. Each takes about 52 bytes of shared memory once used.",
 							&outbox_max_open_aggregates, 1000000, 1000, 100000000, PGC_POSTMASTER, 0, NULL, NULL, NULL);
 	DefineCustomIntVariable("outbox.max_databases", "Maximum number of databases with the extension.",
 							"Each takes about 400 kB of shared memory.",

@@ -1,14 +1,13 @@
 /*
  * pg_outbox.c
  *	  Stands in for src/log/log_scan.c, src/log/held.c, src/wire/encode.h, src/enqueue/event_id.c and src/log/writer.c,
- *	  which know the layout of real rows and messages, for src/enqueue/enqueued.c and src/log/standing.c.
+ *	  which know the layout of real rows and messages, and for src/log/standing.c.
  */
 #include "table.h"
 
 #include "postmaster/interrupt.h"
 #include "utils/guc.h"
 
-#include "enqueue/enqueued.h"
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
 #include "log/citus.h"
@@ -359,14 +358,6 @@ int64
 outbox_position_draw_unshared(Oid sequence)
 {
 	sim_fail("a position is drawn without shared memory");
-}
-
-/* ---------- src/enqueue/enqueued.c ---------- */
-
-/* Nothing is guarded. */
-void
-outbox_enqueued_note(uint64 agg_hash)
-{
 }
 
 /* ---------- src/log/standing.c ---------- */

@@ -120,6 +120,12 @@ GetCurrentTransactionIdIfAny(void)
 	return XidFromFullTransactionId(GetTopFullTransactionIdIfAny());
 }
 
+bool
+TransactionIdIsCurrentTransactionId(TransactionId xid)
+{
+	return TransactionIdIsValid(xid) && xid == GetCurrentTransactionIdIfAny();
+}
+
 FullTransactionId
 GetTopFullTransactionId(void)
 {

@@ -58,6 +58,19 @@ COMMIT;
 SELECT * FROM pg_temp.events_of('captured');
 DROP TABLE captured, guarded;
 
+-- A projection's lock is not an event, and neither is one that was rolled back under that lock.
+CREATE TABLE quiet (id int PRIMARY KEY);
+CREATE FUNCTION no_event(text, quiet, quiet) RETURNS jsonb RETURN NULL::jsonb;
+SELECT outbox.capture('quiet', projection => 'no_event'), outbox.guard('quiet');
+BEGIN;
+INSERT INTO quiet VALUES (1);
+SAVEPOINT s;
+SELECT outbox.enqueue('quiet', '1', 'e', '{}') IS NOT NULL AS ok;
+ROLLBACK TO s;
+COMMIT;
+DROP FUNCTION no_event;
+DROP TABLE quiet;
+
 -- the extension goes and comes
 DROP EXTENSION outbox;
 CREATE EXTENSION outbox;

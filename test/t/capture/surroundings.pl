@@ -78,6 +78,12 @@ my $kept = sql(q{BEGIN; UPDATE wide SET zone = 3 - zone; SELECT total_bytes FROM
 cmp_ok($kept, '<', 2000 * 150, 'a transaction does not keep the rows that it has moved between partitions');
 is(sql(q{SELECT count(*) FROM outbox.events WHERE event_type = 'wide.updated'}), 2000, '... and each is an update');
 
+sql(q{CREATE TABLE bulk (id serial PRIMARY KEY); SELECT outbox.capture('bulk'), outbox.guard('bulk')});
+my $load = 'INSERT INTO bulk SELECT FROM generate_series(1, 20000);'
+  . q{ SELECT sum(total_bytes) FROM pg_backend_memory_contexts WHERE name ~ '^Top';};
+my @used = split(/\n/, sql("BEGIN; $load $load ROLLBACK"));
+cmp_ok($used[1] - $used[0], '<', 20000, 'a transaction keeps nothing in its own memory for each aggregate');
+
 sql(<<'SQL');
 CREATE FUNCTION careful(text, wide, wide) RETURNS jsonb LANGUAGE plpgsql AS $$
 	BEGIN RETURN $3.body::jsonb; EXCEPTION WHEN data_exception THEN RETURN '{}'; END $$;
