@@ -62,6 +62,7 @@ typedef struct OutboxCapture
 	OutboxCaptureColumn *columns; /* that the payload has */
 	int			column_count;
 	bool		depends;		/* one of the values depends on settings */
+	bool		has_cast;		/* one of them has a cast to json */
 	int		   *changed;		/* an update counts only if one of these differs */
 	int			changed_count;
 	bool		has_changed;

@@ -16,7 +16,7 @@
 #include "wire/encode.h"
 
 static void
-append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *row, bool *odd)
+append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *row, bool catches, bool *odd)
 {
 	if (row == NULL)
 	{
@@ -35,7 +35,7 @@ append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *ro
 		if (row->nulls[index])
 			appendStringInfoString(out, "null");
 		else
-			outbox_value_json(out, &column->value, row->values[index], odd);
+			outbox_value_json(out, &column->value, row->values[index], catches, odd);
 	}
 	appendStringInfoChar(out, '}');
 }
@@ -45,7 +45,7 @@ append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *ro
  * jsonb can't hold is kept as text, so that outbox.events stays readable.
  */
 static void
-make_payload(const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new, OutboxNewEvent *event)
+make_payload(const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new, bool catches, OutboxNewEvent *event)
 {
 	StringInfoData body;
 	bool		odd = false;
@@ -55,13 +55,13 @@ make_payload(const OutboxCapture *capture, const OutboxRowData *old, const Outbo
 	if (capture->old_values)
 	{
 		appendStringInfoString(&body, "{\"old\":");
-		append_row(&body, capture, old, &odd);
+		append_row(&body, capture, old, catches, &odd);
 		appendStringInfoString(&body, ",\"new\":");
-		append_row(&body, capture, new, &odd);
+		append_row(&body, capture, new, catches, &odd);
 		appendStringInfoChar(&body, '}');
 	}
 	else
-		append_row(&body, capture, new != NULL ? new : old, &odd);
+		append_row(&body, capture, new != NULL ? new : old, catches, &odd);
 
 	event->payload = outbox_event_json_bytes(&body);
 	if (!odd)
@@ -167,6 +167,39 @@ set_subject(const OutboxCapture *capture, const OutboxRowData *row, OutboxNewEve
 		event->subject = NULL;
 }
 
+typedef struct Filling
+{
+	const OutboxRule *rule;
+	const OutboxRowData *old;
+	const OutboxRowData *new;
+	OutboxNewEvent *event;
+	bool		catches;
+} Filling;
+
+/* Gives an event what comes from the row's values, and returns it. */
+static void *
+fill(void *arg)
+{
+	const Filling *filling = arg;
+	const OutboxCapture *capture = filling->rule->detail;
+	const OutboxRowData *row = filling->new != NULL ? filling->new : filling->old;
+	bool		may_cast = capture->depends;
+	const char *drift = capture->drift;
+	OutboxSavedRole writer;
+
+	/* to_json() calls the casts that users have given their types. */
+	if (may_cast)
+		outbox_capture_become_owner(filling->rule, NULL, &writer);
+	if (capture->projection == NULL)
+		make_payload(capture, filling->old, filling->new, filling->catches, filling->event);
+	set_subject(capture, row, filling->event, &drift);
+	filling->event->headers = make_headers(capture, row, drift);
+	set_version(capture, row, filling->event);
+	if (may_cast)
+		outbox_role_restore(&writer);
+	return filling->event;
+}
+
 /*
  * Adds what becomes of one operation on a row: one event, or what the
  * projection makes of it. old is NULL for an insert, new for a delete.
@@ -181,22 +214,12 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 							.event_type = capture->event_types[operation],
 							.dataschema = capture->dataschema,
 							.payload_kind = PAYLOAD_JSONB};
-	bool		may_cast = capture->depends;
-	const char *drift = capture->drift;
-	OutboxSavedRole writer;
 
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
-	/* to_json() calls the casts that users have given their types. */
-	if (may_cast)
-		outbox_capture_become_owner(rule, NULL, &writer);
-	set_subject(capture, row, &event, &drift);
-	event.headers = make_headers(capture, row, drift);
-	set_version(capture, row, &event);
-	if (capture->projection == NULL)
-		make_payload(capture, old, new, &event);
-	if (may_cast)
-		outbox_role_restore(&writer);
+	/* Casts seldom refuse a value, so one subtransaction for the row comes before one for each value. */
+	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}) == NULL)
+		(void) fill(&(Filling) {rule, old, new, &event, true});
 
 	if (OidIsValid(capture->function))
 		outbox_capture_project(rule, operation, old, new, &event, out);

@@ -86,6 +86,7 @@ load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 		outbox_value_prepare(&column->value, desc, i + 1);
 		column->name = json_name(name);
 		capture->depends = capture->depends || column->value.depends;
+		capture->has_cast = capture->has_cast || column->value.has_cast;
 		capture->column_count++;
 	}
 }

@@ -232,13 +232,14 @@ note_change(const OutboxRule *rule, const char *id, const char *other_id)
 {
 	const Guard *guard = rule->detail;
 	uint64		agg_hash = outbox_append_hash(guard->aggregate_type, id);
-	Change		change = {.agg_hash = agg_hash,
-						  .other_hash = other_id == NULL ? agg_hash : outbox_append_hash(guard->aggregate_type, other_id),
-						  .subid = GetCurrentSubTransactionId(),
-						  .root = rule->root,
-						  .any = guard->any || rule->key.missing != NULL,
-						  .warns = guard->warns,
-						  .rule_id = rule->id};
+	Change		change = {
+		.agg_hash = agg_hash,
+		.other_hash = other_id == NULL ? agg_hash : outbox_append_hash(guard->aggregate_type, other_id),
+		.subid = GetCurrentSubTransactionId(),
+		.root = rule->root,
+		.any = guard->any || rule->key.missing != NULL,
+		.warns = guard->warns,
+		.rule_id = rule->id};
 	MemoryContext caller;
 
 	if (has_event(&change) || is_recent(&change))

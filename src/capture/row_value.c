@@ -319,9 +319,9 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
-/* Calls a function in a subtransaction, and returns NULL if it refuses its argument. Errors that may pass are raised. */
-static void *
-try_call(FmgrInfo *function, Datum argument)
+/* Runs work in a subtransaction, and returns its result or NULL after an error. Errors that may pass are raised. */
+void *
+outbox_value_try(void *(*work)(void *), void *arg)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
@@ -336,7 +336,7 @@ try_call(FmgrInfo *function, Datum argument)
 	MemoryContextSwitchTo(caller);
 	PG_TRY();
 	{
-		result = DatumGetPointer(FunctionCall1(function, argument));
+		result = work(arg);
 		ReleaseCurrentSubTransaction();
 	}
 	PG_CATCH();
@@ -361,6 +361,20 @@ try_call(FmgrInfo *function, Datum argument)
 	if (passing != NULL)
 		ReThrowError(passing);
 	return result;
+}
+
+typedef struct Call
+{
+	FmgrInfo   *function;
+	Datum		argument;
+} Call;
+
+static void *
+make_call(void *arg)
+{
+	const Call *call = arg;
+
+	return DatumGetPointer(FunctionCall1(call->function, call->argument));
 }
 
 /*
@@ -392,24 +406,25 @@ is_odd_json(const char *json)
 	if (*c == '\0')
 		return false;
 	fmgr_info(F_JSONB_IN, &input);
-	return try_call(&input, CStringGetDatum(json)) == NULL;
+	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}) == NULL;
 }
 
 /*
  * Appends a value that isn't NULL as JSON. Sets *odd when it holds what a json
  * value can and a jsonb value can't.
+ * With catches, a value that its cast refuses is written as text.
  */
 void
-outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool *odd)
+outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool catches, bool *odd)
 {
-	FmgrInfo   *to_json = (FmgrInfo *) &value->to_json;
+	Call		to_json = {(FmgrInfo *) &value->to_json, datum};
 	char		form = value->form;
 	text	   *json = NULL;
 	char	   *string;
 
 	if (form == FORM_OTHER)
 	{
-		json = value->has_cast ? try_call(to_json, datum) : DatumGetPointer(FunctionCall1(to_json, datum));
+		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json) : make_call(&to_json);
 		if (json == NULL)
 			form = FORM_OUTPUT;
 	}
