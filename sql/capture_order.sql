@@ -34,21 +34,29 @@ INSERT INTO bill VALUES (4), (-4);
 SELECT * FROM pg_temp.news();
 
 -- Another capture of the aggregate makes the added event, but only if the late event has told something outdated.
+-- One that announces a change of certain columns does not repeat it.
 SELECT outbox.capture('bill', insert_event => 'made');
-SELECT outbox.capture('bill', name => 'numbered', update_event => 'numbered', condition => 'OLD.number IS NULL');
+SELECT outbox.capture('bill', name => 'numbered', update_event => 'numbered', changed => '{number}');
+SELECT outbox.capture('bill', name => 'changed', update_event => 'changed');
 SELECT outbox.capture('bill', 'audit', name => 'audit', update_event => 'audited');
 INSERT INTO bill VALUES (6);
 SELECT * FROM pg_temp.news();
 SELECT outbox.capture('bill', insert_event => 'made', columns => '{id}');
 INSERT INTO bill VALUES (7);
 SELECT * FROM pg_temp.news();
-SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'audit');
+SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'changed'), outbox.uncapture('bill', 'audit');
 
 -- A projection may count changes, so it is called only for those that happened.
 CREATE FUNCTION operation(text, bill, bill) RETURNS jsonb RETURN to_jsonb($1);
 SELECT outbox.capture('bill', projection => 'operation');
 INSERT INTO bill VALUES (5), (-5);
 SELECT * FROM pg_temp.news();
+
+-- A volatile projection is called once, so it can't wait for aggregates that it names itself.
+CREATE FUNCTION elsewhere(text, bill, bill, OUT aggregate_id text, OUT payload jsonb) RETURN ('1'::text, '1'::jsonb);
+SELECT outbox.capture('bill', projection => 'elsewhere');
+ALTER FUNCTION elsewhere STABLE;
+SELECT outbox.capture('bill', projection => 'elsewhere');
 
 -- Several actions of foreign keys change one row before its first trigger fires.
 CREATE TABLE person (id int PRIMARY KEY);
@@ -91,6 +99,15 @@ SELECT * FROM pg_temp.news();
 WITH moved AS (UPDATE line SET zone = 1 RETURNING id) INSERT INTO line SELECT 3 + count(*), 7, 0 FROM moved;
 SELECT * FROM pg_temp.news();
 
+-- The same holds for a capture of only some operations.
+BEGIN;
+CREATE TABLE line_2 PARTITION OF line FOR VALUES IN (2);
+CREATE TRIGGER refuse BEFORE INSERT ON line_2 FOR EACH ROW WHEN (NEW.id = 3) EXECUTE FUNCTION refuse();
+SELECT outbox.capture('line', 'basket', '{basket}', delete_event => 'removed');
+WITH moved AS (UPDATE line SET zone = 2 RETURNING id) INSERT INTO line SELECT 9 + count(*), 7, 2 FROM moved;
+SELECT * FROM pg_temp.news();
+ROLLBACK;
+
 -- A move that also changes the primary key is still an update.
 DROP TRIGGER refuse ON line_1;
 UPDATE line SET id = 4, zone = 1;
@@ -119,6 +136,20 @@ CREATE INDEX ON pair (a, b, a);
 INSERT INTO pair VALUES (1, 1), (2, 1);
 SELECT outbox.capture('pair', 'pair', '{a,b}');
 UPDATE pair SET a = a + 1;
+SELECT * FROM pg_temp.news();
+
+-- A row is looked up by the expression that keeps its key unique.
+CREATE TABLE member (id serial PRIMARY KEY, email text);
+CREATE UNIQUE INDEX ON member (lower(email));
+CREATE FUNCTION rejoin() RETURNS trigger LANGUAGE plpgsql
+AS 'BEGIN INSERT INTO member (email) VALUES (OLD.email); RETURN NULL; END';
+CREATE TRIGGER a_rejoin AFTER DELETE ON member FOR EACH ROW EXECUTE FUNCTION rejoin();
+INSERT INTO member (email) VALUES ('Ann');
+SELECT outbox.capture('member', 'member', '{email}');
+BEGIN;
+DELETE FROM member;
+SELECT pg_stat_get_xact_numscans('member_lower_idx'::regclass) AS lookups;
+COMMIT;
 SELECT * FROM pg_temp.news();
 
 -- Without an index, the table is not scanned for each row.

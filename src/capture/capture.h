@@ -76,9 +76,8 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
-	bool		reads_tables;	/* it is not immutable */
+	char		volatility;		/* of that function; 0 if there is none */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
-	const char *exposed;		/* see exposed_code(); NULL until a session with temporary objects needs it */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;
@@ -125,7 +124,7 @@ extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowDa
 
 /* capture_owner.c */
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
-extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool in_projection);
+extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool spare_tables);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 
 /* capture_condition.c */

@@ -5,6 +5,7 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
+#include "catalog/pg_proc.h"
 #include "mb/pg_wchar.h"
 #include "utils/builtins.h"
 #include "utils/jsonb.h"
@@ -343,30 +344,22 @@ lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData 
 }
 
 /*
- * A projection must see what the previous writer of its events' aggregates has committed. If it names an aggregate that
- * was not locked yet, and any transaction has ended since it began, it runs again. One that has written can't be
- * repeated, so a volatile one gets the lock of the row's aggregate first.
+ * A projection must see what the aggregate's previous writer has committed. A volatile one may have side effects, so it
+ * runs once, under the lock of the row's aggregate. A stable one tells first which aggregates to lock, if any, and runs
+ * again if a lock is new and a transaction has ended meanwhile.
  */
 OutboxCaptured
 outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
-	uint64		ended;
-	CommandId	command;
+	bool		is_stable = capture->volatility == PROVOLATILE_STABLE;
+	uint64		ended = is_stable ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
 	OutboxCaptured out;
 
-	if (!capture->reads_tables)
-		return make_events(rule, operation, old, new);
 	if (capture->locks_first)
 		lock_rows(rule, old, new);
-	/* The counter advances only after a command that has written. */
-	CommandCounterIncrement();
-	command = GetCurrentCommandId(false);
-	ended = GetTransactionSnapshot()->snapXactCompletionCount;
 	out = make_events(rule, operation, old, new);
-	CommandCounterIncrement();
-	if (out.count > 0 && GetCurrentCommandId(false) == command && outbox_append_lock(out.events, out.count) &&
-		GetTransactionSnapshot()->snapXactCompletionCount != ended)
+	if (is_stable && out.count > 0 && outbox_append_lock(out.events, out.count) && GetTransactionSnapshot()->snapXactCompletionCount != ended)
 		out = make_events(rule, operation, old, new);
 	return out;
 }

@@ -16,6 +16,7 @@
 #include "access/xact.h"
 #include "catalog/pg_am.h"
 #include "catalog/pg_inherits.h"
+#include "executor/executor.h"
 #include "miscadmin.h"
 #include "optimizer/optimizer.h"
 #include "utils/lsyscache.h"
@@ -89,10 +90,7 @@ columns_in(const OutboxRule *rule, Relation table, List *expressions)
 	return columns;
 }
 
-/*
- * A unique index within the aggregate id is best, and better without expressions, by which no row is looked up. Next
- * is the primary key, and then another without nulls.
- */
+/* A unique index within the aggregate id is best. Next is the primary key, and then another without nulls. */
 static int
 rank_index(const OutboxRule *rule, Relation table, Relation index, const Bitmapset *key, OutboxIdentity *identity)
 {
@@ -112,10 +110,10 @@ rank_index(const OutboxRule *rule, Relation table, Relation index, const Bitmaps
 			return 0;
 		columns = bms_add_member(columns, column);
 	}
-	*identity = (OutboxIdentity) {.columns = columns, .unique = expressions == NIL, .deferrable = !form->indimmediate};
+	*identity = (OutboxIdentity) {.columns = columns, .unique = true, .deferrable = !form->indimmediate};
 	if (bms_equal(columns, key))
-		return 3 + identity->unique;
-	return identity->unique ? 1 + form->indisprimary : 0;
+		return 3;
+	return expressions == NIL ? 1 + form->indisprimary : 0;
 }
 
 /* Works out what tells the rows of the trigger's table apart. Memory is the current context's. */
@@ -150,23 +148,47 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 
 /* --------------------------------------------------------------- searching */
 
+/* Computes an expression of an index for the row. */
+static Datum
+compute(const Search *search, Relation table, Expr *expression, bool *isnull)
+{
+	TupleConversionMap *map = convert_tuples_by_name(search->rule->desc, RelationGetDescr(table));
+	ExprContext *context = CreateStandaloneExprContext();
+	Datum		value;
+
+	context->ecxt_scantuple = MakeSingleTupleTableSlot(RelationGetDescr(table), &TTSOpsHeapTuple);
+	ExecStoreHeapTuple(map == NULL ? search->row->tuple : execute_attr_map_tuple(search->row->tuple, map), context->ecxt_scantuple, false);
+	value = ExecEvalExpr(ExecInitExpr(expression, NULL), context, isnull);
+	ExecDropSingleTupleTableSlot(context->ecxt_scantuple);
+	FreeExprContext(context, true);
+	return value;
+}
+
 /* Makes the scan keys for an index, and returns their number. */
 static int
 make_keys(const Search *search, Relation table, Relation index, ScanKey keys)
 {
 	Bitmapset  *left = bms_copy(search->columns);
+	List	   *expressions = RelationGetIndexExpressions(index);
 	int			count = 0;
 
+	/* systable_beginscan() takes column 0 for the index's first expression, unless it is told to scan the table. */
+	if (expressions != NIL && index->rd_index->indisunique && RelationGetRelid(table) == search->row->relid && !IgnoreSystemIndexes &&
+		bms_is_subset(columns_in(search->rule, table, expressions), left))
+		left = bms_add_member(left, 0);
 	for (int i = 0; i < index->rd_index->indnkeyatts; i++)
 	{
 		int			column = root_column(search->rule, table, index->rd_index->indkey.values[i]);
 		Oid			type = index->rd_opcintype[i];
+		bool		isnull = column != 0 && search->row->nulls[column - 1];
+		Datum		value;
 
-		if (bms_is_member(column, left))
-			ScanKeyEntryInitialize(&keys[count++], search->row->nulls[column - 1] ? SK_ISNULL | SK_SEARCHNULL : 0,
-								   index->rd_index->indkey.values[i], BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
-								   get_opcode(get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber)),
-								   search->row->values[column - 1]);
+		if (!bms_is_member(column, left))
+			continue;
+		value = column != 0 ? search->row->values[column - 1] : compute(search, table, linitial(expressions), &isnull);
+		ScanKeyEntryInitialize(&keys[count++], isnull ? SK_ISNULL | SK_SEARCHNULL : 0,
+							   index->rd_index->indkey.values[i], BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
+							   get_opcode(get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber)), value);
 		left = bms_del_member(left, column);
 	}
 	return count;

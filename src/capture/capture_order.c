@@ -61,8 +61,8 @@ note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperatio
 }
 
 /*
- * The capture's filters judge the step from the reported row to the present one. But that change has had its event, so
- * an update names the present row as the old one, too: nobody who compares the two counts the change again.
+ * The step from the reported row to the present one has had its events. So an added update names the present row as the
+ * old one, too: no condition or consumer that compares the two counts a change again.
  */
 static bool
 add_event(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
@@ -70,25 +70,28 @@ add_event(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData
 	bool		is_update = operation == OUTBOX_OP_UPDATE;
 	OutboxCaptured out;
 
-	if ((is_update && !outbox_capture_wants_update(rule, old, new)) || !outbox_condition_holds(rule, operation, true, old, new))
+	if (is_update && !(outbox_capture_tells_apart(rule, old, new) && outbox_capture_wants_update(rule, old, new)))
 		return false;
-	out = outbox_capture_events(rule, operation, is_update ? new : old, new);
+	old = is_update ? new : old;
+	if (!outbox_condition_holds(rule, operation, true, old, new))
+		return false;
+	out = outbox_capture_events(rule, operation, old, new);
 	outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	return true;
 }
 
-/* Whether another capture of the same table sends this row to the same aggregate. */
+/* Whether another capture sends this row to the same aggregate. One with "changed" would announce a change again. */
 static bool
-shares_aggregate(const OutboxRule *rule, const OutboxRule *other, const OutboxRowData *row)
+can_stand_in(const OutboxRule *rule, const OutboxRule *other, const OutboxRowData *row)
 {
-	const OutboxCapture *capture = rule->detail;
+	const OutboxCapture *capture = other->detail;
 
-	return other->id != rule->id && other->root == rule->root && !other->calls_function &&
-		strcmp(((const OutboxCapture *) other->detail)->aggregate_type, capture->aggregate_type) == 0 &&
+	return other->id != rule->id && other->root == rule->root && !other->calls_function && !capture->has_changed &&
+		strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, capture->aggregate_type) == 0 &&
 		strcmp(outbox_key_text(&other->key, row), outbox_key_text(&rule->key, row)) == 0;
 }
 
-/* Several captures can divide a table's changes among them. So the others are asked if this one does not want the step. */
+/* Several captures can divide a table's changes among them. If this one can't add the event, the first that can does. */
 static void
 correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
@@ -102,8 +105,9 @@ correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
 		data.tg_trigger = &triggers->triggers[i];
-		if (outbox_capture_fires(data.tg_trigger, operation) && shares_aggregate(rule, outbox_capture_rule(&data), old != NULL ? old : new))
-			(void) add_event(outbox_capture_rule(&data), operation, old, new);
+		if (outbox_capture_fires(data.tg_trigger, operation) && can_stand_in(rule, outbox_capture_rule(&data), old != NULL ? old : new) &&
+			add_event(outbox_capture_rule(&data), operation, old, new))
+			break;
 	}
 	table_close(data.tg_relation, NoLock);
 }

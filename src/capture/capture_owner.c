@@ -22,7 +22,6 @@
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/formatting.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
@@ -81,52 +80,15 @@ only_trusted_create(Oid schema, Oid owner)
 	return trusted;
 }
 
-/*
- * A projection searches the temporary schema last, unless a function sets a search_path that does not end with it. If
- * the projection may reach such a function, this is the source of all that it may reach, without qualified names.
- */
-static const char *
-exposed_code(const OutboxRule *rule)
-{
-	const char *query =
-		"WITH RECURSIVE reached (oid) AS (SELECT $1::oid UNION SELECT n.oid FROM reached JOIN pg_proc p USING (oid),"
-		"  regexp_split_to_table(concat(p.prosrc, pg_get_function_sqlbody(p.oid)), '[^[:alnum:]_]+') word, LATERAL ("
-		"    SELECT oid FROM pg_proc WHERE proname IN (word::name, lower(word)::name) UNION ALL"
-		"    SELECT tgfoid FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid WHERE relname IN (word::name, lower(word)::name)"
-		"      AND p.provolatile = 'v') n WHERE n.oid >= 16384)"
-		" SELECT string_agg(regexp_replace(prosrc, '[.]\"?[[:alnum:]_]+', '', 'g'), ' ') FROM reached JOIN pg_proc USING (oid)"
-		" HAVING bool_or(EXISTS (SELECT FROM unnest(proconfig) c WHERE c ~ '^search_path=' AND c !~ 'pg_temp$'))";
-	OutboxCapture *capture = rule->detail;
-
-	if (capture->exposed == NULL)
-	{
-		const char *function = psprintf("%u", capture->function);
-		const char *code = outbox_rule_query(query, 1, &function);
-
-		capture->exposed = MemoryContextStrdup(rule->context, code == NULL ? "" : code);
-	}
-	return capture->exposed;
-}
-
-/* A query that is built at run time may name anything. */
-static bool
-may_name(const char *code, const char *name)
-{
-	const char *lower = asc_tolower(code, strlen(code));
-
-	return strstr(lower, asc_tolower(name, strlen(name))) != NULL || strstr(lower, "execute") != NULL;
-}
-
 /* Every table and view has a row type of its name, so this check covers them, too. */
 static void
-refuse_shadow(const OutboxRule *rule, Oid temporary_type, Oid schema, bool in_projection)
+refuse_shadow(Oid temporary_type, Oid schema, Oid owner)
 {
 	HeapTuple tuple = SearchSysCacheCopy1(TYPEOID, ObjectIdGetDatum(temporary_type));
 	Form_pg_type type = tuple == NULL ? NULL : (Form_pg_type) GETSTRUCT(tuple);
 
-	if (type != NULL && !is_trusted(type->typowner, rule->owner) &&
-		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)) &&
-		(!in_projection || may_name(exposed_code(rule), NameStr(type->typname))))
+	if (type != NULL && !is_trusted(type->typowner, owner) &&
+		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("temporary object \"%s\" hides the one in schema \"%s\"", NameStr(type->typname), get_namespace_name(schema)),
@@ -139,7 +101,7 @@ refuse_shadow(const OutboxRule *rule, Oid temporary_type, Oid schema, bool in_pr
  * that schema, another role must not have put a temporary one of the same name in its place.
  */
 void
-outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool in_projection)
+outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool spare_tables)
 {
 	Oid temporary;
 	Oid toast;
@@ -159,8 +121,9 @@ outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool in_projec
 	{
 		Form_pg_depend object = (Form_pg_depend) GETSTRUCT(tuple);
 
-		if (object->classid == TypeRelationId || object->classid == RelationRelationId)
-			refuse_shadow(rule, object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, in_projection);
+		if (object->classid == TypeRelationId ||
+			(object->classid == RelationRelationId && !(spare_tables && get_rel_relkind(object->objid) == RELKIND_RELATION)))
+			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner);
 	}
 	systable_endscan(scan);
 	table_close(catalog, AccessShareLock);

@@ -178,8 +178,8 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
 	else
-		capture->reads_tables = func_volatile(capture->function) != PROVOLATILE_IMMUTABLE;
-	capture->locks_first = capture->reads_tables && func_volatile(capture->function) == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
+		capture->volatility = func_volatile(capture->function);
+	capture->locks_first = capture->volatility == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
 }
 
 static const char *

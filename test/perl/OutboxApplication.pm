@@ -51,6 +51,7 @@ sub draw
 	# Several captures can share the operations, and only then can a condition name the row.
 	$self->{parts} = [ split(/, /, one_of(('insert update delete') x 7,
 		'insert, update, delete', 'insert update, delete', 'delete, update insert', 'update delete, insert')) ];
+	$self->{parts} = ['insert update delete'] if $self->{payload} eq 'changed';
 	$self->{is_split} = @{ $self->{parts} } > 1;
 	$self->{filter} = $self->{is_split} && $self->{payload} ne 'sum' && chance(0.5) ? 'id % 2 = 0' : undef;
 	$self->{keeps_old_ids} = $self->{payload} !~ /sum|projection/ && !$self->{filter} && chance(0.15);
@@ -136,14 +137,15 @@ sub schema
 	my $identity = join(', ', 'id', grep { $self->{key} =~ /$_/ } qw(zone basket));
 
 	$self->{home} = one_of(qw(app app private));
-	$self->{names_aggregate} = $self->{payload} eq 'sum' && chance(0.5);
+	$self->{names_aggregate} = $self->{payload} eq 'sum' && $volatility eq 'STABLE' && chance(0.5);
 	$volatility .= ' SET search_path = app' if chance(0.4);
 	return (<<'TYPES', $self->_table, <<"FUNCTIONS", $self->{by_trigger} ? <<'UNIQUE' : ());
 CREATE SCHEMA app; CREATE SCHEMA private; CREATE DOMAIN code AS int; CREATE TYPE shape AS ENUM ('point', 'curve');
 CREATE FUNCTION shape_json(shape) RETURNS json LANGUAGE plpgsql
 AS $$ BEGIN IF $1 = 'curve' THEN RAISE 'curves are not supported'; END IF; RETURN '{"type": "Point"}'; END $$;
 CREATE CAST (shape AS json) WITH FUNCTION shape_json;
-CREATE TABLE staging (); CREATE TABLE people (id int PRIMARY KEY); INSERT INTO people VALUES (1), (2)
+CREATE TABLE staging (); CREATE TABLE raises ();
+CREATE TABLE people (id int PRIMARY KEY); INSERT INTO people VALUES (1), (2)
 TYPES
 CREATE FUNCTION react(r t) RETURNS int LANGUAGE plpgsql AS \$\$ BEGIN $reaction; RETURN 1; END \$\$;
 CREATE FUNCTION holds(int) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN \$1 IS NOT NULL; END';
@@ -209,6 +211,19 @@ sub other_capture
 
 	return q{SELECT outbox.capture('t', 'other', '{id}', name => 'other', update_event => 'grew', }
 	  . "columns => '{id}', on_truncate => 'event', condition => '$condition')";
+}
+
+# A capture of one kind of change, in the same aggregate. The table "raises" has a row for each such change.
+sub transition
+{
+	my ($self) = @_;
+
+	return <<"SQL";
+CREATE FUNCTION count_raise() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO raises SELECT; RETURN NULL; END';
+CREATE TRIGGER count_raise AFTER UPDATE ON t FOR EACH ROW WHEN (NEW.n > OLD.n) EXECUTE FUNCTION count_raise();
+SELECT outbox.capture('t', 't', '{$self->{key}}', name => 'raise', update_event => 'raised',
+                      condition => 'NEW.n > OLD.n')
+SQL
 }
 
 # ---------------------------------------------------------------- statements

@@ -118,13 +118,16 @@ sub compare_copy
 	my ($copy, $table) = copy_and_table();
 	my $removes = $app->{keeps_old_ids} ? 'false' : 'true';
 	my $difference = must('postgres', 'judge', <<"SQL");
-WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events WHERE aggregate_type = 't'),
+WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events
+           WHERE aggregate_type = 't' AND event_type <> 'raised'),
      copy AS ($copy), stored AS ($table)
 SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d WHERE $removes
 UNION ALL SELECT 'only in the table', * FROM (TABLE stored EXCEPT ALL TABLE copy) d
 SQL
 
 	die "the copy differs:\n$difference\n" if $difference ne '';
+	die "a condition has not one event for each change that meets it\n" if must('postgres', 'judge',
+		q{SELECT count(*) - (SELECT count(*) FROM raises) FROM outbox.events WHERE event_type = 'raised'});
 	return;
 }
 
@@ -274,6 +277,8 @@ sub play
 	return if !capture() && !capture();
 	$count{captured}++;
 	error_in('postgres', 'owner', $app->other_capture) if chance(0.3);
+	# The trigger that counts would miss a row that moves to another partition.
+	error_in('postgres', 'owner', $app->transition) if !$app->{partitioned} && chance(0.5);
 	foreach my $scene (\&backfill, map { one_of(@scenes) } 1 .. 25)
 	{
 		$scene->();

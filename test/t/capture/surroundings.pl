@@ -60,6 +60,10 @@ CREATE FUNCTION shop.last_vip() RETURNS int LANGUAGE sql SET search_path = publi
 CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb RETURN to_jsonb(shop.last_vip());
 SQL
 like(messages("$plant; INSERT INTO shop.sales VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, '... nor in a function that it calls');
+like(messages('SET ROLE writer; CREATE TEMP TABLE vips AS SELECT 7 AS id; GRANT SELECT ON vips TO owner;'
+	  . ' INSERT INTO shop.sales VALUES (1)'), qr/"vips" hides/, 'a writer\'s temporary table does not feed an event');
+like(messages(q{CREATE TEMP TABLE mine (); BEGIN; TABLE mine; INSERT INTO shop.sales VALUES (1); PREPARE TRANSACTION 'a'}),
+	qr/temporary objects/, 'after a projection, PostgreSQL still knows that the transaction has used a temporary table');
 is(messages('SET ROLE writer; CREATE TEMP TABLE sales AS SELECT 3 AS id; INSERT INTO shop.sales TABLE sales'), '',
 	'a temporary table may hide one that the projection does not use');
 is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
