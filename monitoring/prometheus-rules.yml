@@ -57,12 +57,6 @@ groups:
         annotations:
           summary: "database {{ $labels.datname }} cannot read its source"
           description: "SELECT * FROM outbox.bridge_status there shows the last error."
-      - alert: OutboxSourceTrimmed
-        expr: outbox_health_reason_active{reason="source_trimmed"}
-        labels: {severity: critical}
-        annotations:
-          summary: "the source of database {{ $labels.datname }} may have removed events that were not read"
-          description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxSourceRewound
         expr: outbox_health_reason_active{reason="source_rewound"}
         labels: {severity: warning}

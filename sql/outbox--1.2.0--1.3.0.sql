@@ -2230,14 +2230,209 @@ CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.sub
               'outbox.discard_parked().');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
 
+-- ---- sql/install/bridge/configuration.sql
+
+CREATE TABLE outbox.bridge_saved (
+    configured_at timestamptz PRIMARY KEY,  -- by the source's clock
+    configuration jsonb       NOT NULL
+);
+COMMENT ON TABLE outbox.bridge_saved IS 'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_saved', '');
+CREATE FUNCTION outbox.from_hex(hex text) RETURNS text LANGUAGE sql STABLE
+RETURN pg_catalog.convert_from(pg_catalog.decode(hex, 'hex'), 'UTF8');
+COMMENT ON FUNCTION outbox.from_hex IS 'decodes a text that a source keeps as UTF-8 in hex, whatever its own encoding';
+CREATE FUNCTION outbox.restart_workers() RETURNS void LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_restart_workers'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'restart_workers' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.restart_workers() IS 'ends this database''s workers; new ones start after the transaction';
+CREATE FUNCTION outbox.event_source() RETURNS text
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(nullif(current_setting('outbox.cloudevents_source', true), ''),
+                    (SELECT s.configuration->>'source' FROM outbox.bridge_saved s), '')
+$$;
+COMMENT ON FUNCTION outbox.event_source() IS
+'outbox.cloudevents_source, or else the ce-source that the source of the bridge has saved, or else an empty text';
+CREATE FUNCTION outbox.bridge_configuration() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
+BEGIN
+    RETURN (SELECT jsonb_object_agg(c.key, c.value) FROM (
+        SELECT e.key, e.value FROM outbox.bridge_saved s, jsonb_each(s.configuration) e
+        WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
+        UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
+        UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
+        UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
+                  FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
+        UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
+            SELECT current_setting('outbox.stream', true)
+            UNION ALL SELECT unnest(r.streams) FROM outbox.routes r
+            UNION ALL SELECT m.stream FROM outbox.stream_mark m
+            UNION ALL SELECT j.target_stream FROM outbox.replay_job j WHERE j.target_url IS NULL) streams (s)
+        WHERE s <> '') c);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_configuration() IS 'the configuration as this database has it';
+CREATE FUNCTION outbox.bridge_configure(request jsonb, answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    base jsonb := (SELECT s.configuration FROM outbox.bridge_saved s);
+    loaded jsonb := outbox.from_hex(answer->>'configuration');
+    source text := outbox.event_source();
+    changed text;
+BEGIN
+    IF loaded IS NULL AND base IS NOT NULL THEN
+        RETURN;
+    END IF;
+    loaded := coalesce(loaded, jsonb_build_object('source', '/outbox/' || outbox.percent_encoded(
+        coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
+    base := CASE WHEN answer->'configuration' = request->'configuration' THEN loaded ELSE coalesce(base, '{}') END;
+    DELETE FROM outbox.bridge_saved;
+    INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
+    IF source <> outbox.event_source() THEN
+        PERFORM outbox.restart_workers();
+    END IF;
+    FOR changed IN
+        SELECT k FROM outbox.bridge_configuration() own, jsonb_object_keys(base || loaded) k
+        WHERE loaded->k IS DISTINCT FROM base->k AND own->k IS NOT DISTINCT FROM base->k
+    LOOP
+        DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
+        DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
+        IF changed ^@ 'route ' AND loaded ? changed THEN
+            INSERT INTO outbox.routing SELECT * FROM jsonb_populate_record(NULL::outbox.routing, loaded->changed);
+            PERFORM outbox.check_route(jsonb_populate_record(NULL::outbox.routing, loaded->changed));
+        ELSIF changed ^@ 'pause ' AND loaded ? changed THEN
+            INSERT INTO outbox.pauses SELECT * FROM jsonb_populate_record(NULL::outbox.pauses, loaded->changed);
+        END IF;
+        PERFORM outbox.tell_relays();
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_configure IS 'for the bridge''s worker: takes over the source''s routes and pauses';
+INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL',
+    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure}'::name[]), '1.3.0';
+
+-- ---- sql/install/bridge/outcomes.sql
+
+CREATE TABLE outbox.bridge_event (
+    receipt  bigint  NOT NULL,
+    n        bigint  NOT NULL,
+    position bigint  NOT NULL,  -- 0: the source has discarded or erased it
+    is_dead  boolean NOT NULL,  -- the source knows it as a dead letter
+    PRIMARY KEY (receipt, n)
+) WITH (vacuum_truncate = off);
+COMMENT ON TABLE outbox.bridge_event IS 'the events of the log that the source does not know to be finished';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_event', '');
+CREATE FUNCTION outbox.bridge_outcomes()
+RETURNS TABLE (receipt bigint, n bigint, "position" bigint, is_dead boolean, outcome text) LANGUAGE sql STABLE
+BEGIN ATOMIC
+    SELECT b.receipt, b.n, b.position, b.is_dead, CASE
+        WHEN d.state = 'd' OR d.state IS NULL AND outbox.settled_at(b.position) IS NOT NULL THEN 'published'
+        WHEN d.state = 'x' OR b.position IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
+            THEN 'discarded'
+        WHEN d.state IN ('f', 'b', 'p') THEN 'dead'
+        WHEN d.state = 'r' THEN 'pending'
+        WHEN b.position <= (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
+            AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = b.position OFFSET 0) THEN 'removed'
+        WHEN b.is_dead THEN 'dead' ELSE 'pending' END
+    FROM outbox.bridge_event b LEFT JOIN outbox.delivery d ON d.position = b.position;
+END;
+COMMENT ON FUNCTION outbox.bridge_outcomes() IS 'what has become of the events of outbox.bridge_event';
+CREATE FUNCTION outbox.bridge_drop(has_protocol_1 boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    -- Version 1.2.0 kept no list. Each event of its bridge has a given id, and a time or a refusal.
+    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position, false FROM outbox.log l
+    WHERE has_protocol_1 AND l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+      AND (outbox.settled_at(l.position) IS NULL OR l.position IN (SELECT d.position FROM outbox.delivery d));
+    IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome IN ('pending', 'dead')) THEN
+        PERFORM outbox.restart_workers();
+        WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome IN ('pending', 'dead')),
+             requests AS (DELETE FROM outbox.request q WHERE q.position IN (TABLE dropped)),
+             attempts AS (DELETE FROM outbox.delivery d WHERE d.position IN (TABLE dropped))
+        DELETE FROM outbox.log l WHERE l.position IN (TABLE dropped);
+    END IF;
+    DELETE FROM outbox.bridge_event;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_drop IS 'for the bridge''s worker: removes the source''s unfinished events from the log';
+CREATE FUNCTION outbox.bridge_is_saved() RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox.bridge_saved s, outbox.bridge_source b
+                   WHERE s.configuration = outbox.bridge_configuration() AND NOT b.progress ? 'rereads'
+                     AND s.configured_at = (b.progress->>'source_configured_at')::timestamptz)
+        AND NOT EXISTS (SELECT FROM outbox.erasures e WHERE NOT e.at_source)
+        AND NOT EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'discarded');
+END $$;
+COMMENT ON FUNCTION outbox.bridge_is_saved() IS 'the column saved of outbox.bridge_status';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop}'::name[]), '1.3.0';
+
 -- ---- sql/install/bridge/bridge.sql
 
+COMMENT ON TABLE outbox.bridge_source IS
+'the source of outbox.bridge() and its last receipt, which commits with the events; see outbox.bridge_status';
+CREATE OR REPLACE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- This comes first, because any other error would put a password into the server's log with the statement.
+    PERFORM outbox.check_conninfo(conninfo);
+    IF conninfo IS NULL OR keep IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'conninfo and keep must not be null';
+    ELSIF keep NOT BETWEEN '0' AND '100 years' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must be between 0 and 100 years';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE feature_not_supported USING MESSAGE = 'a sidecar''s database must have the encoding UTF8',
+            DETAIL = 'No other encoding can hold the events of every source.',
+            HINT = 'Create a database with ENCODING UTF8 for the bridge.';
+    END IF;
+    PERFORM outbox.tell_consumers(true), outbox.tell_relays();
+    IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
+            DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
+            HINT = 'Raise outbox.retention, or give a shorter keep.';
+    END IF;
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep) VALUES (conninfo, keep)
+    ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
+        last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
+END $$;
+COMMENT ON FUNCTION outbox.bridge(text, interval) IS
+'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
+`conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
+A second call changes these two.
+Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
+CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.tell_relays();
+    WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION outbox.unbridge() IS
+'stops reading the source. Events that were read are still published, without a lease. Returns false if there is no bridge';
+COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
+'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
+CREATE OR REPLACE VIEW outbox.bridge_status AS
+SELECT b.conninfo, b.keep,
+       CASE WHEN outbox.not_armed_because() IS NOT NULL THEN 'not armed'
+            WHEN NOT b.last_error OPERATOR(pg_catalog.^@) 'another sidecar '
+              OR greatest(coalesce(b.last_contact_at, b.bridged_at), pg_catalog.pg_postmaster_start_time())
+                 < pg_catalog.clock_timestamp() - interval '30 s' THEN 'unreachable'
+            WHEN (b.last_contact_at > pg_catalog.pg_postmaster_start_time()) IS NOT TRUE THEN 'starting'
+            WHEN b.last_error IS NOT NULL THEN 'waiting'
+            ELSE 'active' END AS state,
+       b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at,
+       outbox.bridge_is_saved() AS saved
+FROM outbox.bridge_source b;
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS
 'starting, active, waiting (another sidecar works), unreachable (an error, or no answer for 30 seconds), or not armed';
 COMMENT ON COLUMN outbox.bridge_status.last_contact_at IS
-'when the source last gave a cursor, which a quiet source does every 10 seconds';
+'when the source last gave an answer, which a quiet source does at least every 10 seconds';
 COMMENT ON COLUMN outbox.bridge_status.lag IS 'how far the reading was behind at that time; 0 if nothing waited';
 COMMENT ON COLUMN outbox.bridge_status.trim_lag IS
 'how far the removal of old events on the source is behind; events that must stay do not count';
@@ -2245,15 +2440,34 @@ COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge ha
 COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
 COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
-'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
+'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+COMMENT ON COLUMN outbox.bridge_status.saved IS
+'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
+CREATE OR REPLACE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT f.reason, f.detail, NULL::text FROM outbox.bridge_status b, LATERAL (VALUES
+            ('source_unreachable', b.state = 'unreachable',
+             format('the source has not been read %s: %s', coalesce('since ' || b.last_contact_at, 'yet'),
+                    coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
+            ('sidecar_spare', b.state = 'waiting', b.last_error),
+            ('source_rewound', b.rewound_at IS NOT NULL,
+             format('at %s, the source had been set back, so its unfinished events were read again', b.rewound_at)),
+            ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
+            -- A sweep may begin only once an hour.
+            ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))
+        ) f (reason, applies, detail)
+        WHERE f.applies;
+END $$;
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
-CALL outbox.declare_reason('source_trimmed', 'critical', found_by => 'outbox.bridge_findings',
-    section => 'Source trimmed', meaning => 'the source removed events that this sidecar has not read',
-    remedy => 'Check that the stream has these events, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
+    remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
@@ -2269,10 +2483,131 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
+        FROM outbox.bridge_source b;
+END $$;
+CREATE FUNCTION outbox.bridge_sidecar(directory text) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, directory, coalesce(
+            pg_read_file('/proc/sys/kernel/random/boot_id', 0, 36, true), pg_postmaster_start_time()::text))::bytea),
+            1, 16), 'hex'),
+        'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system))
+    FROM outbox.identity i
+$$;
+COMMENT ON FUNCTION outbox.bridge_sidecar IS 'for the bridge''s worker: how the source tells this sidecar from others';
+CREATE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+    outcomes jsonb;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    SELECT jsonb_agg(g), coalesce(sum(g.count), 0) < most INTO outcomes, is_whole FROM (
+        SELECT c.receipt, c.outcome, range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o
+              WHERE o.outcome <> CASE WHEN o.is_dead THEN 'dead' ELSE 'pending' END LIMIT most) c
+        GROUP BY 1, 2) g;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'claim', (SELECT CASE WHEN bool_and(s.state = 'not connected' AND s.since < clock_timestamp() - interval '5 s')
+                              THEN 1 ELSE 2 END
+                  FROM outbox.status() s WHERE s.database = current_database())));
+END $$;
+COMMENT ON FUNCTION outbox.bridge_report IS 'for the bridge''s worker: what the source has yet to learn';
+CREATE FUNCTION outbox.bridge_other_id(
+    event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_type text, aggregate_id text,
+    event_type text, payload bytea)
+RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.event_id = event_id AND (l.payload = payload OR l.refusal = 'erased')
+          AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type)
+              IS NOT DISTINCT FROM (occurred_at, aggregate_type, aggregate_id, event_type)) THEN
+        RETURN NULL;
+    END IF;
+    RETURN outbox.substitute_id(event_id, created_at);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_other_id IS
+'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    o record;
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'rereads', nullif(answer @> '{"more": true}' AND (NOT is_valid OR b.progress ? 'rereads'), false),
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN answer->'events' <> '[]'
+                              THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+    END IF;
+    FOR o IN SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+    LOOP
+        IF o.outcome IN ('dead', 'pending') THEN
+            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead' WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        ELSE
+            DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        END IF;
+    END LOOP;
+    INSERT INTO outbox.bridge_event
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
+           (e->2)::boolean
+    FROM jsonb_array_elements(answer->'events') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(request, answer), outbox.bridge_erased(answer);
+    END IF;
+    RETURN '{}';
+END $$;
+COMMENT ON FUNCTION outbox.bridge_advance IS
+'for the bridge''s worker: stores an answer and its receipt. Returns null if the bridge has changed since the request';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_request, bridge_answer, bridge_identity, substitute_id, bridge_repeated,
-             bridge_finished, bridge_advance}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
 
 -- ---- sql/install/erase/erasures.sql
 
@@ -2283,7 +2618,7 @@ COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
-COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+COMMENT ON COLUMN outbox.erasures.source_cut IS 'the ids of the events that the source has yet to erase';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');
@@ -2362,54 +2697,111 @@ SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
 
 -- ---- sql/install/erase/database.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase_step(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
+    PERFORM outbox.erase_record(step);
+    IF step ? 'data' THEN
+        RETURN outbox.erase_data(step);
+    END IF;
+    -- The source may not have the ids of an earlier call yet.
+    UPDATE outbox.erasures e
+    SET call = (step->>'call')::uuid, at_source = false,
+        source_cut = jsonb_build_object('ids', coalesce(e.source_cut->'ids', '{}') || coalesce(step->'ids', '{}'))
+    WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
+    RETURN '{}';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';
 
 -- ---- sql/install/erase/bridge.sql
 
+CREATE FUNCTION outbox.ask_source(conninfo text, request text) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_ask_source'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'ask_source' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.ask_source IS 'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
+CREATE FUNCTION outbox.erase_ask_source(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    b record;
+    locks boolean;
+    ids jsonb;
+    trouble text;
+BEGIN
+    SELECT s.conninfo, s.state, s.last_error INTO b FROM outbox.bridge_status s;
+    IF b.state IS DISTINCT FROM 'active' THEN
+        RETURN jsonb_strip_nulls(jsonb_build_object('trouble', coalesce(b.last_error, 'the bridge is ' || b.state)));
+    END IF;
+    FOREACH locks IN ARRAY ARRAY[step @> '{"dry_run": false}', false] LOOP
+        BEGIN
+            ids := outbox.ask_source(b.conninfo, jsonb_build_object('protocol', 2, 'aggregate', jsonb_build_object(
+                'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
+                'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
+        EXCEPTION WHEN connection_exception THEN
+            trouble := CASE WHEN locks THEN 'a transaction that has enqueued may still be open: ' ELSE '' END || SQLERRM;
+        END;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
+END $$;
+COMMENT ON FUNCTION outbox.erase_ask_source IS
+'part of outbox.erase(): the ids of the aggregate''s events on the source, and why some may be missing';
+CREATE OR REPLACE FUNCTION outbox.bridge_erasures() RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_agg(jsonb_build_object(
+            'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
+            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
+            'position', e.position,
+            'ids', (SELECT coalesce(e.source_cut->'ids', '{}') || coalesce(jsonb_object_agg(v.event_id, true), '{}')
+                    FROM outbox.erase_events(to_jsonb(e)) v)))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 10) e (type, id));
+END $$;
 CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
+    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer @> '{"rewound": true}';
+    -- Some of the events may have arrived during the call. From now on none can.
     FOR e IN
-        -- convert_from() gives the collation "C", with which the primary key is of no use.
-        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
-               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
-               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position,
-               (SELECT outbox.has_own_source()) AS own_source
-        FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND answer->'erased' ? r.call::text
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
     LOOP
-        IF e.is_offer THEN
-            -- CUT: if the caller still waits, the source has made its offer during the call. The erasure includes
-            -- the events that have arrived meanwhile. No more arrive until the source has confirmed it.
-            CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
-            PERFORM outbox.erase_record(to_jsonb(e));
-            e.cut := e.cut || jsonb_build_object('arrived', clock_timestamp());
-        ELSIF NOT EXISTS (SELECT FROM outbox.erasures r
-                          WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at >= e.at) THEN
-            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
-                                             WHERE v.created_at > greatest(e.at, (e.cut->>'arrived')::timestamptz)));
-            PERFORM outbox.erase_record(to_jsonb(e));
-            UPDATE outbox.erasures r SET at_source = false, call = e.call
-            WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.at_source;
-        END IF;
-        -- The answer to one call does not confirm another.
-        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, source_cut = e.cut
-        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.call = e.call AND NOT r.at_source
-        RETURNING r.position INTO e.position;
-        -- A caller removes the data itself, and counts the events.
-        IF FOUND AND NOT outbox.erase_is_awaited(e.type, e.id)
-            AND EXISTS (SELECT FROM outbox.erase_events(to_jsonb(e)) v WHERE v.has_data) THEN
-            PERFORM outbox.erase_data(to_jsonb(e));
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)),
+                    outbox.erase_data(to_jsonb(e) || jsonb_build_object('own_source', outbox.has_own_source()));
         END IF;
     END LOOP;
 END $$;
+COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS
+'for the bridge''s worker: takes the erasures that the source confirms, and those of other sidecars';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';
 
 -- ---- sql/update/1.3.0/erase_stream.sql
 
@@ -2440,6 +2832,61 @@ BEGIN
         'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
 COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
+CREATE OR REPLACE FUNCTION outbox.erase_streams(step jsonb) RETURNS SETOF text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s FROM (
+        SELECT c.value FROM jsonb_each_text(outbox.bridge_configuration()) c WHERE c.key ^@ 'stream '
+        UNION SELECT outbox.stream_of(e.position) FROM outbox.erase_events($1) e) streams (s)
+    WHERE s <> '' ORDER BY s COLLATE "C"
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_elsewhere(step jsonb) RETURNS TABLE (place text, detail text)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT k.place, concat('what was written before or during the call is not changed',
+                           '; it has positions ' || min(a.first_position) || ' to ' || max(a.last_position))
+    FROM (VALUES ('f', 'archive files', 'outbox.archive_directory'), ('u', 'ClickHouse', 'outbox.archive_url'))
+        k (kind, place, setting)
+    LEFT JOIN outbox.archives a ON a.kind::text = k.kind AND a.events > 0
+    WHERE a.id IS NOT NULL OR current_setting(k.setting) <> '' GROUP BY k.place
+    UNION ALL
+    SELECT 'other NATS servers', 'replays that had a target_url, see outbox.replays: ' || count(*)
+    FROM jsonb_each(outbox.bridge_configuration()) c
+    WHERE c.key ^@ 'replay ' AND (c.value->>0 <> $1->>'type' OR c.value->>1 <> $1->>'id') IS NOT TRUE
+    HAVING count(*) > 0
+    UNION ALL
+    SELECT 'other brokers', 'events that no known stream has acknowledged, as with an outside relay: ' || count(*)
+    FROM outbox.erase_events($1) e
+    WHERE outbox.settled_at(e.position) IS NOT NULL AND outbox.stream_of(e.position) IS NULL
+    HAVING count(*) > 0
+    ORDER BY 1
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_stop_senders(INOUT step jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    replays bigint;
+BEGIN
+    step := step || jsonb_build_object('writers', ARRAY(SELECT w.transaction FROM outbox.log_writers() w));
+    step := step - 'writers' || jsonb_build_object('open', outbox.erase_wait(
+        'SELECT count(*) FROM outbox.log_writers() w WHERE $1->''writers'' ? w.transaction', step, '5 s'));
+    PERFORM outbox.erase_commit(step);
+    IF step ? 'ids' AND 0 < outbox.erase_wait(
+        'SELECT count(*) FROM outbox.erasures e
+         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s') THEN
+        step := step || '{"trouble": "it has not answered"}';
+    END IF;
+    step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
+                     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id');
+    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.erase_events($1) e WHERE e.is_open', step, '10 s');
+    -- A replay reads the record when it writes its progress. The second round is for what it had in flight.
+    FOR round IN 1..2 LOOP
+        replays := outbox.erase_wait(
+            'SELECT count(*) FROM outbox.replay_job j
+             WHERE j.state = ''running'' AND j.updated_at <= ($1->>0)::timestamptz',
+            jsonb_build_array(clock_timestamp()), '10 s');
+        EXIT WHEN replays > 0;
+    END LOOP;
+    step := step || jsonb_build_object('replays', replays, 'unfinished',
+                                       (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.is_open));
+END $$;
 CREATE OR REPLACE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS jsonb
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -2470,11 +2917,16 @@ DECLARE
     late jsonb := '{"events": 0, "parked": 0}';
     unproven bigint;
     is_bridged boolean;
+    doubt text;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
+    -- A bridge tries again at least every 10 seconds.
+    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')',
+                              NULL, '15 s') WHERE NOT dry_run;
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
+    step := step || outbox.erase_ask_source(step);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;
@@ -2485,9 +2937,12 @@ BEGIN
         step := outbox.erase_stop_senders(step) || '{"data": true}';
         done := outbox.erase_commit(step);
     END IF;
+    -- What the source still has may yet reach every other place.
+    doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
     RETURN QUERY
         WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
-        SELECT 'stream ' || s.name, s.erased, s.remaining, s.detail FROM streams s
+        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
+        FROM streams s
         UNION ALL
         SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
                                       'remain in the files of these streams: ' || string_agg(s.name, ', ')
@@ -2507,7 +2962,8 @@ BEGIN
     END IF;
     is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
     RETURN QUERY
-        SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
+        SELECT r.place, r.erased, CASE WHEN doubt IS NULL THEN r.remaining END,
+               CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail ELSE doubt END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
              (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
              'they were committed during the call' || again),
@@ -2524,10 +2980,10 @@ BEGIN
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
             ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
-             CASE WHEN step->'at_source' = 'true' THEN 0 END,
+             CASE WHEN step ? 'ids' AND doubt IS NULL AND NOT dry_run THEN 0 END,
              CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
-                  WHEN dry_run THEN 'a dry run does not ask the source'
-                  ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
+                  WHEN dry_run THEN 'a dry run does not count the source''s events'
+                  ELSE step->>'trouble' || again || ' on the active sidecar' END)
         ) r (place, applies, erased, remaining, detail)
         WHERE r.applies
         UNION ALL
@@ -2542,7 +2998,7 @@ to erase. `remaining` is null if it is unknown, and `detail` says why it is not 
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
-The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+On a sidecar it waits as long for the source''s transactions that have enqueued for the aggregate.
 
 A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
 recognizes them by `created_at`, or else by `occurred_at`.
@@ -2737,6 +3193,20 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 -- ---- sql/install/monitor/report_sections.sql
 
+CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
+    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason IN ('stream_lost_events')) THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
+                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
+                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
+                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
+                            FROM h r WHERE r.reason IS NOT NULL),
+                           '<p>No relay, stream, aggregate or transaction is in the way of anything.</p>'))
+    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
+END;
 CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     s record;
@@ -2860,12 +3330,20 @@ DECLARE
 BEGIN
     -- The update runs this again.
     FOREACH head IN ARRAY ARRAY[
+        'bridge_answer(answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean,
+                       OUT trims boolean) RETURNS record',
+        'bridge_finished(offer jsonb) RETURNS jsonb',
+        'bridge_identity() RETURNS jsonb',
+        'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
+                         aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
         'deferred_handler(internal) RETURNS void',
+        'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
+        'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -37,7 +37,8 @@ BEGIN
         event_id          uuid        NOT NULL UNIQUE,
         created_at        timestamptz NOT NULL,
         priority          smallint    NOT NULL,
-        payload_kind      "char"      NOT NULL,  -- j: jsonb, as UTF-8; t: text, in the database's encoding; x: bytea
+        payload_kind      "char"      NOT NULL,  -- j: jsonb, as UTF-8; t: text, in the database's encoding; x: bytea;
+                                                 -- e: discarded or erased
         id_given          boolean     NOT NULL,
         occurred_at       timestamptz,           -- NULL: as created_at
         not_before        timestamptz,
@@ -60,7 +61,8 @@ BEGIN
     CREATE TABLE outbox.source_lock (agg_hash bigint PRIMARY KEY);
 END $$;
 -- A dump without data brings the tables without these rows.
-INSERT INTO outbox.source_version SELECT 1 WHERE NOT EXISTS (SELECT FROM outbox.source_version);
+INSERT INTO outbox.source_version SELECT 2 WHERE NOT EXISTS (SELECT FROM outbox.source_version);
+UPDATE outbox.source_version SET protocol = 2;
 INSERT INTO outbox.source_settings SELECT 1000000 WHERE NOT EXISTS (SELECT FROM outbox.source_settings);
 COMMENT ON TABLE outbox.source_version IS 'one row: the protocol that a sidecar must speak, and the version of the kit';
 COMMENT ON TABLE outbox.source_settings IS 'one row: the size in bytes of the largest event that may be enqueued';

@@ -1,40 +1,6 @@
 -- --------------------------------------------------------------- reading
 -- What a sidecar calls. The rules in capitals are explained in src/bridge/README.md.
 
-DO $$
-BEGIN
-    IF to_regclass('outbox.source_receipt') IS NOT NULL THEN
-        RETURN;
-    END IF;
-
-    -- Rows are never updated, so a held snapshot does not slow reading down. Each row's id follows the last one's,
-    -- so of two calls at once only one can commit.
-    CREATE TABLE outbox.source_receipt (
-        id       bigint      PRIMARY KEY,
-        xid      xid8        NOT NULL,
-        at       timestamptz NOT NULL,
-        sidecar  uuid        NOT NULL,
-        started  timestamptz NOT NULL,  -- when the sidecar's server started
-        reserved bigint      NOT NULL,  -- no sidecar has given an event a higher position
-        trimmed  xid8        NOT NULL,  -- the highest xid of a removed event
-        oldest   bigint      NOT NULL,  -- receipts with a lower id were removed
-        after    bigint,
-        last     bigint,
-        seen     pg_snapshot,           -- the sidecar has all events that this snapshot shows,
-        upto     pg_snapshot,           -- and those up to number "after" of this one, which end at number "last"
-        name     text        NOT NULL
-    );
-
-    CREATE TABLE outbox.source_erasure (
-        n       bigint PRIMARY KEY,
-        call    uuid   NOT NULL UNIQUE,
-        erasure jsonb  NOT NULL  -- as the sidecar has first sent it, with its cut
-    );
-END $$;
-COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for a new or restored one';
-COMMENT ON TABLE outbox.source_receipt IS
-'one row for each cursor that a sidecar was given. The row with the highest id says which sidecar works';
-
 -- It is STABLE, so that pg_current_snapshot() is the snapshot of the caller's statement.
 CREATE OR REPLACE FUNCTION outbox.source_unseen(seen pg_snapshot) RETURNS SETOF bigint LANGUAGE sql STABLE AS $$
     SELECT e.n FROM outbox.source_event e
@@ -48,338 +14,271 @@ $$;
 COMMENT ON FUNCTION outbox.source_unseen(pg_snapshot) IS
 'the numbers of the events that have committed since a snapshot';
 
-CREATE OR REPLACE FUNCTION outbox.source_waiting(most integer, OUT events bigint, OUT oldest timestamptz)
+CREATE OR REPLACE FUNCTION outbox.source_waiting(
+    most integer, OUT events bigint, OUT unread bigint, OUT oldest timestamptz)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     c outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
 BEGIN
-    SELECT count(*), min(w.created_at) INTO events, oldest FROM (
-        (SELECT e.created_at FROM outbox.source_event e
-         WHERE e.n > coalesce(c.after, 0) AND (c.id IS NULL OR pg_visible_in_snapshot(e.xid, c.upto))
-           AND pg_visible_in_snapshot(e.xid, c.seen) IS NOT TRUE AND (c.id IS NULL OR c.upto IS NOT NULL)
-         ORDER BY e.n LIMIT most)
+    SELECT count(*), min(e.created_at) INTO unread, oldest FROM outbox.source_event e WHERE e.n = ANY (ARRAY(
+        (SELECT u.n FROM outbox.source_event u
+         WHERE u.n > least(c.after, coalesce(c.top, 0)) AND NOT outbox.source_was_read(c, u.n, u.xid)
+         ORDER BY u.n LIMIT most)
         UNION ALL
-        SELECT (SELECT e.created_at FROM outbox.source_event e WHERE e.n = u)
-        FROM outbox.source_unseen(coalesce(c.upto, c.seen)) u
-        LIMIT most) w;
+        SELECT u FROM outbox.source_unseen(coalesce(c.upto, c.seen)) u WHERE u > c.restored
+        LIMIT most));
+    SELECT least(unread + coalesce(sum(upper(o.u) - lower(o.u)), 0), most) INTO events
+    FROM (SELECT unnest(r.open) FROM outbox.source_receipt r LIMIT most) o (u);
 END $$;
-COMMENT ON FUNCTION outbox.source_waiting(integer) IS 'counts the events that no sidecar has read, up to a limit';
+COMMENT ON FUNCTION outbox.source_waiting(integer) IS
+'counts the unfinished events up to a limit, and the unread ones among them, with the time of the oldest of those';
 
--- The latest receipt, unless the caller may not read now.
-CREATE OR REPLACE FUNCTION outbox.source_admit(request jsonb) RETURNS outbox.source_receipt LANGUAGE plpgsql AS $$
-DECLARE
-    latest outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
-BEGIN
-    IF pg_is_in_recovery() THEN
-        RAISE read_only_sql_transaction USING MESSAGE = 'the source is a standby', HINT = 'Connect to its primary.';
-    END IF;
-    IF NOT EXISTS (SELECT FROM outbox.source_version v WHERE v.protocol = (request->>'protocol')::integer) THEN
-        RAISE feature_not_supported USING MESSAGE = 'the kit and the sidecar have different protocols',
-            HINT = 'Run the outbox-source.sql of the sidecar''s version on the source.';
-    END IF;
-    -- A copy of a sidecar's files has its id. The later start wins, so that a restart need not wait.
-    IF (latest.sidecar <> (request->>'sidecar')::uuid OR latest.started > (request->>'started')::timestamptz)
-        AND clock_timestamp() BETWEEN latest.at - interval '30 s' AND latest.at + interval '30 s' THEN
-        RAISE object_in_use USING MESSAGE = format('another sidecar reads this source: %s', latest.name),
-            HINT = 'This one takes over when the other has been silent for 30 seconds.';
-    END IF;
-    RETURN latest;
-END $$;
-COMMENT ON FUNCTION outbox.source_admit(jsonb) IS 'part of outbox.source_read(): lets one sidecar work at a time';
-
--- A cursor before all events.
-CREATE OR REPLACE FUNCTION outbox.source_rewind(INOUT c outbox.source_receipt) LANGUAGE plpgsql AS $$
-BEGIN
-    -- A row that is visible, although its xid is not, came with a dump.
-    UPDATE outbox.source_event e SET xid = '3'
-    WHERE e.xid >= pg_snapshot_xmin(pg_current_snapshot()) AND NOT pg_visible_in_snapshot(e.xid, pg_current_snapshot());
-    IF NOT pg_visible_in_snapshot(c.trimmed, pg_current_snapshot()) THEN
-        c.trimmed := '3';
-    END IF;
-    c.seen := NULL;
-    c.after := 0;
-    SELECT pg_current_snapshot(), coalesce(max(e.n), 0) INTO c.upto, c.last FROM outbox.source_event e;
-END $$;
-COMMENT ON FUNCTION outbox.source_rewind(outbox.source_receipt) IS
-'part of outbox.source_read(): begins to read all events again';
-
--- Within one snapshot, the order of the numbers is each aggregate's commit order (TURN).
-CREATE OR REPLACE FUNCTION outbox.source_page(
-    c outbox.source_receipt, max_rows integer, max_bytes integer,
-    OUT next outbox.source_receipt, OUT numbers bigint[]) LANGUAGE plpgsql AS $$
-DECLARE
-    wanted bigint[];
-BEGIN
-    next := c;
-    IF c.upto IS NULL THEN
-        SELECT pg_current_snapshot(), ARRAY(SELECT u FROM outbox.source_unseen(c.seen) u LIMIT max_rows + 1)
-        INTO next.upto, wanted;
-        next.last := (SELECT max(w) FROM unnest(wanted) w);
-        IF cardinality(wanted) > max_rows THEN
-            SELECT pg_current_snapshot(), min(u) - 1, max(u) INTO next.upto, next.after, next.last
-            FROM outbox.source_unseen(c.seen) u;
-            wanted := NULL;
-        END IF;
-    END IF;
-    IF wanted IS NULL THEN
-        wanted := ARRAY(
-            SELECT e.n FROM outbox.source_event e
-            WHERE e.n > next.after AND e.n <= next.last AND pg_visible_in_snapshot(e.xid, next.upto)
-              AND pg_visible_in_snapshot(e.xid, c.seen) IS NOT TRUE
-            ORDER BY e.n LIMIT max_rows);
-    END IF;
-    -- The first event always fits.
-    numbers := ARRAY(
-        SELECT s.n FROM (
-            SELECT e.n, sum(octet_length(e.payload) + coalesce(octet_length(e.headers::text), 0))
-                            OVER (ORDER BY e.n ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
-            FROM outbox.source_event e WHERE e.n = ANY (wanted)) s
-        WHERE coalesce(s.before, 0) < max_bytes ORDER BY s.n);
-    next.after := numbers[cardinality(numbers)];
-    IF next.after = next.last OR cardinality(numbers) = cardinality(wanted) AND cardinality(wanted) < max_rows THEN
-        SELECT next.upto, NULL, NULL, NULL INTO next.seen, next.upto, next.after, next.last;
-    END IF;
-END $$;
-COMMENT ON FUNCTION outbox.source_page(outbox.source_receipt, integer, integer) IS
-'part of outbox.source_read(): the numbers of the next events, and the cursor after them';
-
--- The sweep moves through the table and leaves behind what must stay. It begins again after "keep", or after an hour.
-CREATE OR REPLACE FUNCTION outbox.source_offer(
-    seen pg_snapshot, keep interval, INOUT sweep jsonb, OUT offer jsonb, OUT overdue interval)
-LANGUAGE plpgsql AS $$
+-- RESTORE: the old cursor still tells which events up to "top" are unread. All later ones are unread too, but a
+-- snapshot of this cluster must show them.
+CREATE OR REPLACE FUNCTION outbox.source_mend(INOUT c outbox.source_receipt) LANGUAGE plpgsql AS $$
 DECLARE
     most CONSTANT integer := 2000;
-    moment timestamptz := clock_timestamp();
-    reached bigint;
-    is_full boolean;
 BEGIN
-    IF sweep IS NULL OR NOT (sweep->>'full')::boolean AND moment - (sweep->>'began')::timestamptz
-        NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '1 h') THEN
-        sweep := jsonb_build_object('began', moment, 'event', 0, 'pruned', sweep->'pruned');
+    WITH page AS (
+        SELECT e.n, e.xid FROM outbox.source_event e WHERE e.n > c.mended ORDER BY e.n LIMIT most
+    ), changed AS (
+        UPDATE outbox.source_event e SET xid = '3' WHERE e.n = ANY (ARRAY(
+            SELECT p.n FROM page p WHERE p.n > c.top AND NOT pg_visible_in_snapshot(p.xid, pg_current_snapshot()))))
+    SELECT range_agg(int8range(p.n, p.n + 1)) FILTER (WHERE p.n <= c.top AND NOT outbox.source_was_read(c, p.n, p.xid)),
+           CASE WHEN count(*) = most THEN max(p.n) END
+    INTO c.open, c.mended FROM page p;
+    c.restored := least(c.mended, c.top);
+    IF c.mended IS NULL THEN
+        SELECT NULL, pg_current_snapshot(), c.top, coalesce(max(e.n), 0) INTO c.seen, c.upto, c.after, c.last
+        FROM outbox.source_event e;
     END IF;
-    -- Old events may be those that had to stay, so they make the sweep no later than it is old itself.
-    SELECT coalesce(jsonb_agg(jsonb_build_array(e.n, e.event_id, e.created_at))
-                        FILTER (WHERE e.is_old AND e.is_read), '[]'),
-           max(e.n) FILTER (WHERE e.is_read), count(*) FILTER (WHERE e.is_read) >= most / 2,
-           greatest(moment - keep - min(e.created_at) FILTER (WHERE e.is_old AND e.is_read IS NOT TRUE),
-                    CASE WHEN count(*) FILTER (WHERE e.is_old) = most THEN least(
-                        moment - keep - max(e.created_at) FILTER (WHERE e.is_old),
-                        moment - (sweep->>'began')::timestamptz) END)
-    INTO offer, reached, is_full, overdue
-    FROM (SELECT e.n, e.event_id, e.created_at, e.xid < pg_snapshot_xmin(seen) AS is_read,
-                 e.created_at < moment - keep AND isfinite(e.created_at) AS is_old
-          FROM outbox.source_event e WHERE e.n > (sweep->>'event')::bigint ORDER BY e.n LIMIT most) e
-    -- The sweep waits at young events, but passes those from a clock that was far ahead.
-    WHERE e.created_at NOT BETWEEN moment - keep AND moment + interval '1 h';
-    sweep := sweep || jsonb_strip_nulls(jsonb_build_object('event', reached, 'full', is_full, 'at', moment));
 END $$;
-COMMENT ON FUNCTION outbox.source_offer(pg_snapshot, interval, jsonb) IS
-'part of outbox.source_read(): old events that may be removed if the sidecar has published or discarded them';
+COMMENT ON FUNCTION outbox.source_mend IS
+'part of outbox.source_read(): one step from the transaction ids of a dump to those of this cluster';
 
-CREATE OR REPLACE FUNCTION outbox.source_trim(
-    c outbox.source_receipt, keep interval, finished bigint[], INOUT sweep jsonb, OUT next outbox.source_receipt)
+-- Within one snapshot, the order of the numbers is each aggregate's commit order (TURN).
+CREATE OR REPLACE FUNCTION outbox.source_advance(INOUT c outbox.source_receipt, most integer) LANGUAGE plpgsql AS $$
+DECLARE
+    numbers bigint[];
+BEGIN
+    IF c.upto IS NULL THEN
+        SELECT pg_current_snapshot(), ARRAY(SELECT u FROM outbox.source_unseen(c.seen) u WHERE u > c.restored LIMIT most)
+        INTO c.upto, numbers;
+        IF cardinality(numbers) = most THEN
+            SELECT pg_current_snapshot(), min(u) - 1, max(u), NULL INTO c.upto, c.after, c.last, numbers
+            FROM outbox.source_unseen(c.seen) u WHERE u > c.restored;
+        END IF;
+    END IF;
+    IF numbers IS NULL THEN
+        numbers := ARRAY(
+            SELECT e.n FROM outbox.source_event e
+            WHERE e.n > c.after AND e.n <= c.last AND pg_visible_in_snapshot(e.xid, c.upto)
+              AND pg_visible_in_snapshot(e.xid, c.seen) IS NOT TRUE
+            ORDER BY e.n LIMIT most);
+    END IF;
+    SELECT range_agg(int8range(n, n + 1)), max(n), greatest(c.top, max(n)) INTO c.open, c.after, c.top
+    FROM unnest(numbers) n;
+    IF c.after = c.last OR cardinality(numbers) < most THEN
+        SELECT c.upto, NULL, NULL, NULL INTO c.seen, c.upto, c.after, c.last;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_advance IS
+'part of outbox.source_read(): moves the cursor past the next events, and notes them as unfinished';
+
+-- A sidecar names the configuration and the last erasure that it has.
+CREATE OR REPLACE FUNCTION outbox.source_news(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_build_object(
+            'configured_at', s.configured_at,
+            'configuration', CASE WHEN s.configured_at > coalesce((request->>'configured_at')::timestamptz, '-infinity')
+                                  THEN encode(s.configuration, 'hex') END,
+            'database', CASE WHEN NOT s.had_protocol_1 THEN encode(convert_to(current_database(), 'UTF8'), 'hex') END,
+            'erasures', (SELECT jsonb_agg(e.erasure ORDER BY e.n) FROM (
+                SELECT * FROM outbox.source_erasure r
+                WHERE r.n > coalesce((SELECT k.n FROM outbox.source_erasure k
+                                      WHERE k.call = (request->>'last_erasure')::uuid), 0)
+                ORDER BY r.n LIMIT 2000) e))
+        FROM outbox.source_state s);
+END $$;
+COMMENT ON FUNCTION outbox.source_news IS 'part of outbox.source_read(): what other sidecars have saved';
+
+-- The time of a configuration rises even if the clock does not.
+CREATE OR REPLACE FUNCTION outbox.source_save(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM outbox.source_finish(request->'outcomes');
+    UPDATE outbox.source_state s
+    SET configuration = decode(request->>'configuration', 'hex'), configured_at = interval '1 us'
+        + greatest(clock_timestamp(), s.configured_at, (request->>'configured_at')::timestamptz)
+    WHERE request->'configuration' IS NOT NULL;
+    UPDATE outbox.source_state s SET finding = request->'finding' WHERE coalesce(s.finding, '{}') <> request->'finding';
+    RETURN jsonb_build_object('erased', (
+        SELECT jsonb_agg(e->'call') FROM jsonb_array_elements(request->'erase') e WHERE outbox.source_erase(e)));
+END $$;
+COMMENT ON FUNCTION outbox.source_save IS 'part of outbox.source_read(): takes the report of the sidecar that works';
+
+-- "c" is the latest receipt, and becomes the next one. A call that trims or erases returns no events, so that it holds
+-- no lock that writers need while a slow sidecar receives a page.
+CREATE OR REPLACE FUNCTION outbox.source_work(request jsonb, INOUT c outbox.source_receipt, OUT said jsonb)
 LANGUAGE plpgsql AS $$
 DECLARE
-    most CONSTANT integer := 5000;
-    cutoff timestamptz := clock_timestamp() - keep;
-    locks bigint;
-    reached bigint;
+    keep interval := make_interval(secs => (request->>'keep')::float8);
+    sweep jsonb := request->'sweep';
+    max_rows integer := (request->>'rows')::integer;
+    given bigint[] := coalesce(request->>'given', '{0,0}');
+    repeats boolean;
 BEGIN
-    next := c;
-    WITH gone AS (
-        DELETE FROM outbox.source_event e
-        WHERE e.n = ANY (finished) AND e.created_at < cutoff AND (e.xid < pg_snapshot_xmin(c.seen)) IS TRUE
-        RETURNING e.xid)
-    SELECT greatest(c.trimmed, max(g.xid)) INTO next.trimmed FROM gone g;
-    -- The sidecar has flushed this cursor, so a crash cannot take it back to an earlier one.
-    WITH gone AS (
-        DELETE FROM outbox.source_receipt r
-        WHERE r.id >= c.oldest AND r.id < least(c.id, c.oldest + most) AND r.at < cutoff RETURNING r.id)
-    SELECT coalesce(max(g.id) + 1, c.oldest) INTO next.oldest FROM gone g;
-    WITH gone AS (
-        DELETE FROM outbox.source_lock l WHERE l.agg_hash = ANY (ARRAY(
-            SELECT f.agg_hash FROM outbox.source_lock f
-            WHERE f.agg_hash >= coalesce((sweep->>'lock')::bigint, -9223372036854775808)
-            ORDER BY f.agg_hash LIMIT most FOR UPDATE SKIP LOCKED))
-        RETURNING l.agg_hash)
-    SELECT count(*), max(g.agg_hash) INTO locks, reached FROM gone g;
-    sweep := sweep || jsonb_build_object('lock', CASE WHEN locks = most THEN reached ELSE 9223372036854775807 END,
-                                         'full', (sweep->>'full')::boolean OR locks = most);
-    -- The inbox has no other cleaner here. A step reads up to 8 MB, so most calls take none.
-    IF (clock_timestamp() - (sweep->>'pruned')::timestamptz BETWEEN '0' AND '10 s') IS NOT TRUE THEN
-        sweep := sweep || jsonb_build_object('pruned', clock_timestamp());
-        BEGIN
-            PERFORM outbox.inbox_prune();
-        EXCEPTION WHEN lock_not_available THEN
-            NULL;  -- Events must not wait for whoever has locked the inbox.
-        END;
+    said := CASE WHEN request->'claim' IS NULL THEN '{}' ELSE outbox.source_save(request) END;
+    IF c.mended IS NOT NULL THEN
+        c := outbox.source_mend(c);
+    ELSIF (clock_timestamp() - (sweep->>'at')::timestamptz NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s')
+           OR (sweep->>'full')::boolean) IS NOT FALSE AND (sweep->>'receipt')::bigint IS DISTINCT FROM c.id - 1 THEN
+        sweep := outbox.source_trim(c, keep, sweep);
+    ELSIF max_rows > 0 AND request->'erase' IS NULL THEN
+        repeats := EXISTS (
+            SELECT FROM outbox.source_receipt r
+            WHERE r.id >= given[1] AND ARRAY[r.id, upper(r.open) - 1] > given AND r.open IS NOT NULL);
+        IF NOT repeats THEN
+            c := outbox.source_advance(c, max_rows);
+        END IF;
     END IF;
+    said := said || jsonb_build_object(
+        'sweep', sweep, 'has_page', repeats OR NOT repeats AND c.open IS NOT NULL,
+        'more', (repeats OR c.upto IS NOT NULL OR (sweep->>'full')::boolean) IS NOT FALSE,
+        'lag', extract(epoch FROM clock_timestamp()) - CASE
+            WHEN max_rows = 0
+                THEN (SELECT extract(epoch FROM w.oldest) FROM outbox.source_waiting(1) w WHERE isfinite(w.oldest))
+            ELSE (SELECT extract(epoch FROM e.created_at) FROM outbox.source_event e
+                  WHERE e.n = c.after AND e.n > c.restored AND isfinite(e.created_at)) END);
 END $$;
-COMMENT ON FUNCTION outbox.source_trim(outbox.source_receipt, interval, bigint[], jsonb) IS
-'part of outbox.source_read(): removes finished events, old receipts, unused locks and expired entries of the inbox';
+COMMENT ON FUNCTION outbox.source_work IS 'part of outbox.source_read(): serves a sidecar whose receipt is valid';
 
--- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
--- A cut is the last number and time to erase, both of this database. A restored copy needs both, because it draws
--- the numbers again. CUT: a request without one gets an offer and changes nothing, for its caller may be gone by now.
-CREATE OR REPLACE FUNCTION outbox.source_erase(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+-- Returns null if nothing is new.
+CREATE OR REPLACE FUNCTION outbox.source_answer(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    recorded jsonb := (SELECT s.erasure FROM outbox.source_erasure s WHERE s.call = (request->>'call')::uuid);
-    last_n bigint := coalesce((request->'cut'->>'n')::bigint, (SELECT s.last_value FROM outbox.source_number s));
-    last_at timestamptz := request->'cut'->>'at';
-    of_type text;
-    of_id text;
+    latest outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
+    c outbox.source_receipt := latest;
+    shown timestamptz := request->'receipt'->>'at';
+    age interval := clock_timestamp() - latest.at;
+    is_own boolean := latest.sidecar = (request->>'sidecar')::uuid
+                      OR latest.claim IS NULL AND latest.name = request->>'name';
+    -- RESTORE: a dump gives the receipt another xmin.
+    is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
+    above bigint := request->>'position';
+    said jsonb;
+    step record;
 BEGIN
-    IF recorded IS NOT NULL THEN
-        RETURN recorded;
+    c.claim := coalesce((request->>'claim')::smallint, latest.claim);
+    -- LEASE
+    IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= coalesce(latest.claim, 2) THEN
+        RETURN outbox.source_news(request) || jsonb_build_object('holder', latest.name);
     END IF;
-    BEGIN
-        of_type := convert_from(decode(request->>'type', 'hex'), 'UTF8');
-        of_id := convert_from(decode(request->>'id', 'hex'), 'UTF8');
-    EXCEPTION WHEN untranslatable_character THEN
-        NULL;  -- No event has that name.
-    END;
-    IF last_at IS NULL THEN
-        SELECT greatest(max(e.created_at), clock_timestamp()) INTO last_at FROM outbox.source_event e
-        WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
-          AND e.aggregate_type = of_type AND e.aggregate_id = of_id;
-        RETURN request || jsonb_build_object('is_offer', true, 'cut', jsonb_build_object('n', last_n, 'at', last_at));
+    -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
+    IF is_own AND is_native AND shown = latest.at AND c.claim = latest.claim AND NOT request @> '{"more": true}'
+        AND (latest.open IS NULL OR (request->>'given')::bigint[] = ARRAY[latest.id, upper(latest.open) - 1])
+        AND extract(epoch FROM age) BETWEEN 0 AND (CASE WHEN request->'outcomes' IS NOT NULL THEN 1
+                                                        ELSE least(greatest((request->>'keep')::numeric, 1), 10) END)
+    THEN
+        IF NOT EXISTS (SELECT FROM outbox.source_unseen(latest.seen)) THEN
+            RETURN NULL;
+        END IF;
     END IF;
-    DELETE FROM outbox.source_event e
-    WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id COLLATE "C")
-      AND e.aggregate_type = of_type AND e.aggregate_id = of_id AND e.n <= last_n AND e.created_at <= last_at;
-    recorded := jsonb_set(request, '{cut, n}', to_jsonb(last_n));
-    INSERT INTO outbox.source_erasure
-    SELECT coalesce(max(s.n), 0) + 1, (request->>'call')::uuid, recorded FROM outbox.source_erasure s;
-    RETURN recorded;
-END $$;
-COMMENT ON FUNCTION outbox.source_erase(jsonb) IS
-'part of outbox.source_read(): offers a cut, or removes an aggregate''s events up to one, once for each call';
-
--- ERASE: the answer has the request's erasures, or else those on record that the sidecar has not seen.
-CREATE OR REPLACE FUNCTION outbox.source_erasures(request jsonb, is_valid boolean)
-RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    seen bigint := CASE WHEN is_valid THEN coalesce((request->>'erased')::bigint, 0) ELSE 0 END;
-    erasures jsonb;
-BEGIN
-    IF NOT is_valid AND request->'erase' IS NOT NULL THEN
-        RETURN '{"erase_again": true}';
-    ELSIF request->'erase' <> '[]' THEN
-        SELECT jsonb_agg(outbox.source_erase(e)) INTO erasures FROM jsonb_array_elements(request->'erase') e;
+    LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
+    IF latest::text IS DISTINCT FROM (SELECT r::text FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1) THEN
+        RETURN NULL;  -- Another call came first.
+    END IF;
+    SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar', request->>'name',
+           NULL, NULL, NULL
+    INTO c.id, c.xid, c.at, c.sidecar, c.name, c.open, c.dead, c.follows;
+    -- The receipt before the latest is valid too, because an answer can get lost.
+    IF is_native AND (shown = latest.at OR is_own AND shown = latest.follows) THEN
+        c.follows := shown;
+        step := outbox.source_work(request, c);
+        c := step.c;
+        said := step.said || '{"valid": true}';
     ELSE
-        SELECT jsonb_agg(s.erasure), coalesce(max(s.n), seen) INTO erasures, seen
-        FROM (SELECT * FROM outbox.source_erasure r WHERE r.n > seen ORDER BY r.n LIMIT 100) s;
+        UPDATE outbox.source_state SET finding = NULL WHERE NOT is_own;
+        said := jsonb_build_object(
+            'more', true, 'is_first', latest.claim IS NULL AND is_own IS NOT FALSE,
+            'rewound', shown IS NOT NULL AND (NOT is_native OR (request->'receipt'->>'id')::bigint >= latest.id));
     END IF;
-    RETURN jsonb_strip_nulls(jsonb_build_object('erasures', erasures, 'erased', nullif(seen, 0)));
+    IF NOT is_native THEN
+        -- If the sequence was not restored, the numbers tell nothing.
+        c.top := (SELECT CASE WHEN s.last_value >= c.top THEN c.top ELSE 0 END FROM outbox.source_number s);
+        c.mended := least(coalesce(c.restored, 0), c.top);
+    END IF;
+    -- RESERVE: another call may have used all reserved positions. And a late request must not end the lease.
+    IF shown IS DISTINCT FROM latest.at THEN
+        above := greatest(above, latest.reserved);
+        c.claim := greatest(c.claim, CASE WHEN is_own THEN latest.claim END);
+    END IF;
+    -- The margin is for events that are enqueued on the sidecar itself meanwhile.
+    c.reserved := greatest(latest.reserved, above + CASE WHEN said @> '{"has_page": true}'
+                                                         THEN (request->>'rows')::integer + 1000 ELSE 0 END);
+    DELETE FROM outbox.source_receipt r WHERE r.id = latest.id AND r.open IS NULL;
+    INSERT INTO outbox.source_receipt SELECT c.*;
+    -- FLUSH: this commit makes the events' commits durable, on synchronous standbys too.
+    PERFORM set_config('synchronous_commit', 'on', true);
+    RETURN said || outbox.source_news(request) || jsonb_build_object(
+        'receipt', jsonb_build_object('id', c.id, 'at', c.at), 'above', above, 'reserved', c.reserved);
 END $$;
-COMMENT ON FUNCTION outbox.source_erasures(jsonb, boolean) IS
-'part of outbox.source_read(): exchanges erasures with the sidecar';
+COMMENT ON FUNCTION outbox.source_answer IS
+'part of outbox.source_read(): lets one sidecar work at a time, and gives it the next receipt';
 
--- The settings keep the plans independent of the statistics. A call that trims returns no events, so that it holds
--- no lock that writers need while a slow sidecar receives a page.
+-- The settings keep the plans independent of the statistics. "given" is the receipt and the number of the last event
+-- that the sidecar has. The order of the receipts is each aggregate's commit order too.
 CREATE OR REPLACE FUNCTION outbox.source_read(request jsonb)
 RETURNS TABLE (
     answer text, event_id uuid, created_at timestamptz, occurred_at timestamptz, not_before timestamptz,
     aggregate_version bigint, priority bigint, payload_kind "char", aggregate_type text, aggregate_id text,
     event_type text, subject text, content_type text, dataschema text, headers text, payload bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
-SET enable_bitmapscan = off SET jit = off SET max_parallel_workers_per_gather = 0
+SET enable_bitmapscan = off SET enable_sort = off SET jit = off SET max_parallel_workers_per_gather = 0
 SET plan_cache_mode = force_generic_plan SET work_mem = '16MB' SET lock_timeout = '5s' AS $$
 DECLARE
-    latest outbox.source_receipt;
-    given outbox.source_receipt := jsonb_populate_record(NULL::outbox.source_receipt, request->'cursor');
-    c outbox.source_receipt := given;
-    keep interval := make_interval(secs => (request->>'keep')::float8);
-    sweep jsonb := request->'sweep';
-    max_rows integer := (request->>'rows')::integer;
-    is_valid boolean;
-    numbers bigint[] := '{}';
-    above bigint := (request->>'position')::bigint;
-    said jsonb := '{}';
-    step record;
+    given bigint[] := coalesce(request->>'given', '{0,0}');
+    max_rows integer := request->>'rows';
+    max_bytes integer := request->>'bytes';
+    said jsonb;
 BEGIN
-    latest := outbox.source_admit(request);
-    -- REWIND: a failover loses the receipt, and a dump gives it another xmin.
-    is_valid := EXISTS (SELECT FROM outbox.source_receipt r
-                        WHERE r.id = given.id AND r.xid = given.xid AND r.at = given.at AND r.xmin = r.xid::xid);
-    -- A quiet source still renews the cursor, or each call would pass all rolled-back rows since the last event.
-    IF is_valid AND given.id = latest.id AND given.upto IS NULL
-        AND coalesce(request->'finished', request->'insists', request->'erase'->0) IS NULL
-        AND max_rows > 0 AND (sweep->>'full')::boolean IS NOT TRUE
-        AND clock_timestamp() - given.at BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s') THEN
-        IF NOT EXISTS (SELECT FROM outbox.source_unseen(given.seen)) THEN
-            RETURN;
-        END IF;
-    END IF;
-
-    c.trimmed := coalesce(latest.trimmed, '0');
-    c.oldest := coalesce(latest.oldest, 1);
-    -- TRIMMED: somebody has removed events that this cursor may not have passed.
-    IF c.trimmed > given.trimmed AND c.trimmed >= coalesce(pg_snapshot_xmin(given.seen), '0') THEN
-        said := '{"trimmed": true}';
-    END IF;
-    IF NOT is_valid THEN
-        said := said || jsonb_build_object('rewound', given.id >= c.oldest);
-        c := outbox.source_rewind(c);
-        sweep := NULL;
-    END IF;
-    said := said || jsonb_build_object('rereads', c.seen IS NULL) || outbox.source_erasures(request, is_valid);
-    -- No event is read until both sides have the same erasures.
-    IF coalesce(said->'erasures', said->'erase_again') IS NOT NULL THEN
-        max_rows := 0;
-    END IF;
-
-    IF is_valid AND request->'finished' IS NOT NULL THEN
-        step := outbox.source_trim(c, keep, ARRAY(SELECT jsonb_array_elements(request->'finished')::bigint), sweep);
-        c := step.next;
-        sweep := step.sweep;
+    IF pg_is_in_recovery() THEN
+        RAISE read_only_sql_transaction USING MESSAGE = 'the source is a standby', HINT = 'Connect to its primary.';
+    ELSIF NOT EXISTS (SELECT FROM outbox.source_version v, outbox.source_state
+                      WHERE v.protocol = (request->>'protocol')::integer) THEN
+        RAISE feature_not_supported USING MESSAGE = 'the kit and the sidecar have different protocols',
+            HINT = CASE request->>'protocol' WHEN '1' THEN 'Update the sidecar to the version of the kit.'
+                   ELSE 'Run the outbox-source.sql of the sidecar''s version on the source.' END;
+    ELSIF request->'aggregate' IS NOT NULL THEN
+        said := (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM outbox.source_ids(request->'aggregate') i);
     ELSE
-        IF ((sweep->>'full')::boolean OR clock_timestamp() - (sweep->>'at')::timestamptz NOT BETWEEN '0' AND '1 s')
-            IS NOT FALSE THEN
-            SELECT o.sweep, said || jsonb_build_object('offer', o.offer, 'trim_lag', extract(epoch FROM o.overdue))
-            INTO sweep, said FROM outbox.source_offer(c.seen, keep, sweep) o;
-        END IF;
-        IF max_rows > 0 THEN
-            SELECT p.next, p.numbers INTO step FROM outbox.source_page(c, max_rows, (request->>'bytes')::integer) p;
-            c := step.next;
-            numbers := step.numbers;
-        END IF;
-        said := said || jsonb_build_object('lag', CASE
-            WHEN max_rows = 0 THEN extract(epoch FROM clock_timestamp())
-                - (SELECT extract(epoch FROM w.oldest) FROM outbox.source_waiting(1) w WHERE isfinite(w.oldest))
-            WHEN c.upto IS NOT NULL THEN extract(epoch FROM clock_timestamp())
-                - (SELECT extract(epoch FROM e.created_at) FROM outbox.source_event e
-                   WHERE e.n = c.after AND isfinite(e.created_at)) END);
+        said := outbox.source_answer(request);
     END IF;
-
-    -- RESERVE: if there has been a call since this cursor, its caller may have used all reserved positions.
-    IF NOT is_valid OR given.id <> latest.id THEN
-        above := greatest(above, latest.reserved);
+    IF said IS NULL THEN
+        RETURN;
     END IF;
-    -- The margin is for events that are enqueued on the sidecar itself meanwhile.
-    c.reserved := greatest(latest.reserved,
-                           above + CASE WHEN numbers = '{}' THEN 0 ELSE cardinality(numbers) + 1000 END);
-    SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar',
-           request->>'started', request->>'name'
-    INTO c.id, c.xid, c.at, c.sidecar, c.started, c.name;
-    INSERT INTO outbox.source_receipt SELECT c.*;
-    -- FLUSH: this commit makes the events' commits durable, on synchronous standbys too.
-    PERFORM set_config('synchronous_commit', 'on', true);
     -- The commit follows the page. A sidecar that stops receiving would hold back VACUUM, and block its successor.
     PERFORM set_config('tcp_user_timeout', '10s', true);
-
-    answer := said || jsonb_strip_nulls(jsonb_build_object('cursor', c, 'sweep', sweep, 'above', above));
+    answer := jsonb_strip_nulls(said);
     RETURN NEXT;
-    -- No sidecar takes a larger payload, so it gets a malformed event instead.
+    -- An event that somebody has deleted counts as discarded. No sidecar takes a payload above 64 MB, so it gets
+    -- a malformed event instead.
     RETURN QUERY
-        SELECT NULL::text, e.event_id, e.created_at, e.occurred_at, e.not_before, e.aggregate_version,
-               e.priority::bigint, e.payload_kind, e.aggregate_type, e.aggregate_id, e.event_type, e.subject,
-               e.content_type, e.dataschema, e.headers::text,
-               CASE WHEN octet_length(e.payload) <= 67108864 THEN e.payload END
-        FROM outbox.source_event e WHERE e.n = ANY (numbers) ORDER BY e.n;
+        SELECT concat(p.id, ',', p.number, ',', p.is_dead::text), p.event_id, p.created_at, p.occurred_at, p.not_before,
+               p.aggregate_version, p.priority::bigint, coalesce(p.payload_kind, 'e'), p.aggregate_type, p.aggregate_id,
+               p.event_type, p.subject, p.content_type, p.dataschema, p.headers::text,
+               CASE WHEN octet_length(p.payload) <= 67108864 THEN p.payload END
+        FROM (SELECT *, sum(octet_length(e.payload) + coalesce(octet_length(e.headers::text), 0))
+                         OVER (ORDER BY o.id, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
+              FROM (SELECT r.id, number, (number <@ r.dead) IS TRUE AS is_dead
+                    FROM outbox.source_receipt r, unnest(r.open) u, generate_series(lower(u), upper(u) - 1) number
+                    WHERE r.id >= given[1] AND (r.id, number) > (given[1], given[2])
+                    ORDER BY r.id, number LIMIT max_rows) o
+              LEFT JOIN LATERAL (SELECT * FROM outbox.source_event s WHERE s.n = o.number OFFSET 0) e ON true) p
+        -- The first event always fits.
+        WHERE said @> '{"has_page": true}' AND coalesce(p.before, 0) < max_bytes ORDER BY p.id, p.number;
 END $$;
 COMMENT ON FUNCTION outbox.source_read(jsonb) IS
-'for a sidecar: returns a row with the next cursor, and then a page of events; or no row if nothing is new.
+'for a sidecar: returns a row with the next receipt, and then a page of events; or no row if nothing is new.
 The result counts only once the call has committed';
 
 INSERT INTO outbox.privileges VALUES ('bridge', 'EXECUTE', 'source_read');

@@ -10,36 +10,45 @@ DECLARE
     latest record;
     waiting record;
     backlog text;
+    finding jsonb;
 BEGIN
     IF pg_is_in_recovery() THEN
         RETURN QUERY VALUES ('warning', 'standby', 'no sidecar reads this server', 'Connect to the primary.');
         RETURN;
     END IF;
-    SELECT r.at, r.name INTO latest FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1;
+    SELECT r.at, r.name, r.claim INTO latest FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1;
     SELECT * INTO waiting FROM outbox.source_waiting(most);
-    backlog := format('unread events: %s', waiting.events)
-        || CASE WHEN waiting.events = most THEN ' or more' ELSE '' END || coalesce(', since ' || waiting.oldest, '');
+    SELECT s.finding INTO finding FROM outbox.source_state s;
+    backlog := format('unpublished events: %s%s; unread events: %s%s', waiting.events,
+                      CASE WHEN waiting.events = most THEN ' or more' END, waiting.unread, ', since ' || waiting.oldest);
 
     IF latest.at IS NULL AND waiting.events = 0 THEN
         RETURN QUERY VALUES ('warning', 'no_sidecar', 'no sidecar has read yet; ' || backlog,
             'Start a sidecar. See docs/managed.md.');
+    ELSIF latest.at IS NOT NULL AND latest.claim IS NULL THEN
+        RETURN QUERY VALUES ('critical', 'sidecar_silent', 'no sidecar has read since the kit was updated; ' || backlog,
+            'Update the sidecar to the version of the kit. See docs/upgrading.md.');
     ELSIF (latest.at BETWEEN clock_timestamp() - patience AND clock_timestamp() + patience) IS NOT TRUE THEN
         RETURN QUERY VALUES ('critical', 'sidecar_silent',
             format('no sidecar has read %s; %s',
                    coalesce('since ' || latest.at || ' (' || latest.name || ')', 'yet'), backlog),
             'Start the sidecar, or read last_error in its outbox.bridge_status. See docs/managed.md.');
+    ELSIF finding->>'verdict' <> 'ok' THEN
+        RETURN QUERY VALUES (finding->>'verdict', finding->>'reason',
+            format('the sidecar (%s) says: %s; %s', latest.name, finding->>'detail', backlog),
+            'On the sidecar: ' || (finding->>'remedy'));
     ELSIF waiting.oldest < clock_timestamp() - patience THEN
         RETURN QUERY VALUES ('warning', 'source_late', format('the sidecar (%s) is behind; %s', latest.name, backlog),
             'Call outbox.health() on the sidecar. See docs/managed.md.');
     ELSE
-        RETURN QUERY VALUES ('ok', NULL, NULL, NULL);
+        RETURN QUERY VALUES ('ok', NULL, CASE WHEN waiting.events > 0 THEN backlog END, NULL);
     END IF;
 EXCEPTION WHEN lock_not_available THEN
     RETURN QUERY VALUES ('critical', 'tables_locked', 'a table of the kit is locked, so no sidecar can read',
         'Find the session in pg_locks, and end its transaction.');
 END $$;
 COMMENT ON FUNCTION outbox.health() IS
-'reports whether a sidecar reads this database''s events, in one row with the verdict ok, warning or critical.
-Only the sidecar''s outbox.health() knows whether they are published';
+'reports whether this database''s events are published, in one row with the verdict ok, warning or critical.
+It passes on the worst finding of the sidecar''s outbox.health()';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');

@@ -3,10 +3,12 @@
  *	  The worker that fetches a source's events into the log.
  *
  * It passes a request from outbox.bridge_request() to the source, and commits
- * the page together with its cursor. No transaction is open while it waits for
- * the network, and it begins none while the source has nothing new.
+ * the page together with its receipt. Each receipt renews the lease under which
+ * relays send. No transaction is open while it waits for the network.
  */
 #include "bridge/page.h"
+
+#include <sys/stat.h>
 
 #include "access/xact.h"
 #include "catalog/pg_type.h"
@@ -28,12 +30,20 @@
 #include "runtime/clock.h"
 #include "runtime/consumers.h"
 #include "runtime/lock_waits.h"
+#include "runtime/relays.h"
+#include "runtime/replayers.h"
 #include "runtime/worker.h"
 
 #define MIN_NAP_MS 2
 #define MAX_NAP_MS 200
 #define MAX_RETRY_MS 10000
-#define MAX_ARGUMENTS 5
+#define MAX_ARGUMENTS 6
+#define REPORT_US INT64CONST(100000)
+#define HEALTH_US INT64CONST(5000000)
+#define RELAYS_LEAVE_MS 500
+
+/* The source waits 10 seconds longer, for messages that are on their way. */
+#define LEASE_US INT64CONST(20000000)
 
 typedef struct Statement
 {
@@ -41,11 +51,25 @@ typedef struct Statement
 	SPIPlanPtr plan;
 } Statement;
 
+/* A sidecar takes the source from one with a lower claim at once. */
+typedef enum Claim
+{
+	CLAIM_STOPPED,
+	CLAIM_NO_NATS,
+	CLAIM_PUBLISHES
+} Claim;
+
 extern PGDLLEXPORT void OutboxBridgeMain(Datum main_arg);
 
 static OutboxDatabase *database;
 static Oid sequence;
 static uint32 leave_calls;
+static uint32 subscription_changes;
+static volatile sig_atomic_t is_holder; /* the last answer had a receipt */
+static bool is_leaving; /* the server shuts down, and no relay sends any more */
+static Claim claim = CLAIM_PUBLISHES;
+static int64 report_at;
+static uint32 requests_reported; /* OutboxRelays.requests before the last whole report */
 
 /* These live in request_context. Without a request, the next round makes one. */
 static MemoryContext request_context;
@@ -57,7 +81,7 @@ static bool is_full; /* outbox.max_pending is reached, so the request asks for n
 static bool
 run(Statement *statement, const char *const *arguments)
 {
-	Oid types[MAX_ARGUMENTS] = {TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID};
+	Oid types[MAX_ARGUMENTS] = {TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID};
 	Datum values[MAX_ARGUMENTS];
 	int count = 0;
 
@@ -95,57 +119,114 @@ commit(void)
 	outbox_transaction_commit(false);
 }
 
+/* 0 ends the lease. */
 static void
-make_request(const char *more)
+set_lease(int64 until)
 {
-	static Statement identify = {"SELECT outbox.bridge_identity()"};
-	static Statement ask = {"SELECT conninfo, request || $1::jsonb || $2::jsonb, request @> '{\"rows\": 0}'"
-							" FROM outbox.bridge_request($3::integer, $4::integer)"};
-	static const char *identity = NULL;
+	bool was_allowed = outbox_shmem_bridge_allows(database);
 
-	if (identity == NULL && run(&identify, (const char *[]) {NULL}))
+	pg_atomic_write_u64(&database->relays->bridge_lease, until);
+	pg_atomic_write_u32(&database->relays->requests_saved, requests_reported);
+	if (!was_allowed && until != 0)
+	{
+		outbox_shmem_wake_relays(database);
+		outbox_shmem_wake_replayers(database);
+	}
+}
+
+/* Only an answer can end an error, or let the relays go on. */
+static bool
+needs_answer(void)
+{
+	return !is_holder || is_leaving || (claim == CLAIM_PUBLISHES && !outbox_shmem_bridge_allows(database));
+}
+
+/* A report reads all unfinished events, so it takes no more than a tenth of the time. */
+static const char *
+make_report(void)
+{
+	static Statement report = {"SELECT report || CASE WHEN is_whole THEN $2::jsonb ELSE '{}' END, is_whole FROM outbox.bridge_report($1::boolean)"};
+	static int64 health_at = 0;
+	uint32 requests = pg_atomic_read_u32(&database->relays->requests);
+	int64 began = outbox_clock_now();
+	bool with_health = is_holder && !is_leaving && began >= health_at;
+
+	(void) run(&report, (const char *[]) {with_health ? "t" : "f", is_leaving ? "{\"claim\": 0, \"rows\": 0}" : "{}", NULL});
+	/* The first events of a new holder go before its health. */
+	if (with_health || !is_holder)
+		health_at = began + (is_holder ? HEALTH_US : HEALTH_US / 5);
+	if (outbox_spi_text(0, 2)[0] == 't')
+	{
+		requests_reported = requests;
+		report_at = began + Max(REPORT_US, with_health ? 0 : 10 * (outbox_clock_now() - began));
+	}
+	return outbox_spi_text(0, 1);
+}
+
+static void
+make_request(void)
+{
+	static Statement identify = {"SELECT outbox.bridge_sidecar($1)"};
+	static Statement ask = {"SELECT conninfo, request || $1::jsonb || $2::jsonb || $3::jsonb, request @> '{\"rows\": 0}', $2::jsonb->>'claim'"
+							" FROM outbox.bridge_request($4::integer, $5::integer)"};
+	static const char *identity = NULL;
+	bool insists = needs_answer();
+	const char *report = insists || outbox_clock_now() >= report_at ? make_report() : "{}";
+	struct stat directory;
+
+	if (identity == NULL && stat(DataDir, &directory) == 0 &&
+		run(&identify, (const char *[]) {psprintf(UINT64_FORMAT " " UINT64_FORMAT, (uint64) directory.st_dev, (uint64) directory.st_ino), NULL}))
 		identity = MemoryContextStrdup(TopMemoryContext, outbox_spi_text(0, 1));
-	if (!run(&ask, (const char *[]) {identity, more, psprintf("%d", OUTBOX_PAGE_ROWS), psprintf("%d", OUTBOX_PAGE_BYTES), NULL}))
+	if (identity == NULL ||
+		!run(&ask, (const char *[]) {identity, report, insists ? "{\"more\": true}" : "{}", psprintf("%d", OUTBOX_PAGE_ROWS), psprintf("%d", OUTBOX_PAGE_BYTES), NULL}))
 		give_up();
 	MemoryContextReset(request_context);
 	conninfo = MemoryContextStrdup(request_context, outbox_spi_text(0, 1));
 	request = MemoryContextStrdup(request_context, outbox_spi_text(0, 2));
 	is_full = outbox_spi_text(0, 3)[0] == 't';
+	if (outbox_spi_text(0, 4) != NULL)
+		claim = (Claim) pg_strtoint32(outbox_spi_text(0, 4));
+	if (claim != CLAIM_PUBLISHES)
+		set_lease(0);
 }
 
-/* Commits the page and its cursor. Returns whether the next request should follow at once. */
+/* Commits the page and its receipt. Returns whether the next request should follow at once. */
 static bool
-store_page(const char *answer)
+store_page(const char *answer, int64 asked_at)
 {
-	static Statement parse = {"SELECT * FROM outbox.bridge_answer($1::jsonb)"};
-	static Statement advance = {"SELECT outbox.bridge_advance($1, $2::jsonb, $3::jsonb, $4::bigint, $5::bigint)"};
+	/* Positions must stay below 2^53, so a bound that no sidecar can have reached is ignored. */
+	static Statement parse = {"SELECT CASE WHEN above < 5e15 THEN above ELSE 0 END, greatest(reserved, 0), reserved IS NOT NULL,"
+							  " valid IS TRUE AND erasures IS NULL, more IS TRUE OR erasures IS NOT NULL"
+							  " FROM jsonb_to_record($1::jsonb) a (above bigint, reserved bigint, valid boolean, more boolean, erasures jsonb)"};
+	static Statement advance = {"SELECT outbox.bridge_advance($1, $2::jsonb, jsonb_set($3::jsonb, '{events}', $4::jsonb), $5::bigint, $6::bigint)"};
 
 	begin();
 	(void) run(&parse, (const char *[]) {answer, NULL});
+	is_holder = outbox_spi_text(0, 3)[0] == 't';
 
 	int64 above = pg_strtoint64(outbox_spi_text(0, 1));
 	int64 reserved = pg_strtoint64(outbox_spi_text(0, 2));
-	bool rereads = outbox_spi_text(0, 3)[0] == 't';
-	bool has_more = outbox_spi_text(0, 4)[0] == 't';
+	bool may_send = outbox_spi_text(0, 4)[0] == 't' && claim == CLAIM_PUBLISHES;
+	bool has_more = outbox_spi_text(0, 5)[0] == 't';
 
-	/* The source trims on the evidence of this transaction's snapshot, so no crash may undo what that has seen. */
-	if (outbox_spi_text(0, 5)[0] == 't')
-		ForceSyncCommit();
+	if (!may_send)
+		set_lease(0);
 	if (above > (int64) pg_atomic_read_u64(&database->max_assigned))
 		(void) outbox_position_check_origin(database, sequence, above);
 
-	OutboxPageOutcome page = outbox_page_append(rereads);
+	OutboxPageOutcome page = outbox_page_append();
 
-	(void) run(&advance, (const char *[]) {conninfo, request, answer, psprintf(INT64_FORMAT, page.added), psprintf(INT64_FORMAT, page.refused), NULL});
+	(void) run(&advance, (const char *[]) {conninfo, request, answer, page.events, psprintf(INT64_FORMAT, page.added), psprintf(INT64_FORMAT, page.refused), NULL});
+	request = NULL;
 	/* If the positions have jumped, the next request reserves the new ones. */
 	if (outbox_spi_text(0, 1) == NULL || page.last_position > reserved)
 	{
 		AbortCurrentTransaction();
-		request = NULL;
 		return false;
 	}
-	make_request(outbox_spi_text(0, 1));
 	commit();
+	if (may_send)
+		set_lease(asked_at + LEASE_US);
 	return has_more && !is_full;
 }
 
@@ -155,6 +236,8 @@ note_error(const char *error)
 {
 	static Statement note = {"UPDATE outbox.bridge_source SET last_error = $1 WHERE last_error IS DISTINCT FROM $1"};
 
+	set_lease(0);
+	is_holder = false;
 	begin();
 	if (run(&note, (const char *[]) {error, NULL}))
 		ereport(LOG,
@@ -171,28 +254,51 @@ work(void)
 	static int64 active_at = 0;
 	static long retry_ms = 0;
 	MemoryContext context = CurrentMemoryContext;
+	int64 now = outbox_clock_now();
 	const char *error;
 
-	if (request == NULL)
+	if (request == NULL || needs_answer() || now >= report_at)
 	{
 		begin();
-		/* After an error only an answer can show that all is well again, so this request insists on one. */
-		make_request("{\"insists\": true}");
+		make_request();
 		commit();
 		MemoryContextSwitchTo(context);
 	}
 	if ((error = outbox_source_read(conninfo, request)) != NULL)
 	{
 		note_error(error);
-		/* Each attempt may cost the source a connection and an error in its log, and a spare sidecar tries for ever. */
+		/* Each attempt may cost the source a connection and an error in its log. */
 		return retry_ms = Min(Max(retry_ms + retry_ms / 4, MAX_NAP_MS), MAX_RETRY_MS);
 	}
 	retry_ms = 0;
 	if (outbox_source_rows() > 1)
 		active_at = outbox_clock_now();
-	if (outbox_source_rows() > 0 && store_page(outbox_source_value(0, SOURCE_ANSWER)))
+	if (outbox_source_rows() > 0 && store_page(outbox_source_value(0, SOURCE_ANSWER), now))
 		return 0;
-	return is_full ? MAX_NAP_MS : Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), MAX_NAP_MS);
+	return is_full || !is_holder ? MAX_NAP_MS : Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), MAX_NAP_MS);
+}
+
+/* At a shutdown, the worker goes on for a moment. After a change of the bridge or the database, it ends at once. */
+static void
+terminate(SIGNAL_ARGS)
+{
+	if (!is_holder || pg_atomic_read_u32(&database->leave_calls) != leave_calls ||
+		pg_atomic_read_u32(&database->consumers->subscription_changes) != subscription_changes)
+		die(postgres_signal_arg);
+	else
+		SignalHandlerForShutdownRequest(postgres_signal_arg);
+}
+
+/* Reports the last outcomes, and gives the lease back. */
+static void
+hand_over(void)
+{
+	set_lease(0);
+	for (int ms = 0; ms < RELAYS_LEAVE_MS && outbox_shmem_has_relays(database); ms += MIN_NAP_MS)
+		outbox_worker_pause(MIN_NAP_MS, PG_WAIT_EXTENSION);
+	is_leaving = true;
+	while (is_holder && claim != CLAIM_STOPPED)
+		(void) work();
 }
 
 static void
@@ -200,7 +306,7 @@ work_until_told(void)
 {
 	MemoryContext context = AllocSetContextCreate(TopMemoryContext, "outbox bridge", ALLOCSET_DEFAULT_SIZES);
 
-	while (pg_atomic_read_u32(&database->leave_calls) == leave_calls)
+	while (pg_atomic_read_u32(&database->leave_calls) == leave_calls && !ShutdownRequestPending)
 	{
 		MemoryContextSwitchTo(context);
 		MemoryContextReset(context);
@@ -211,12 +317,15 @@ work_until_told(void)
 		}
 		outbox_worker_pause(work(), PG_WAIT_EXTENSION);
 	}
+	if (ShutdownRequestPending)
+		hand_over();
 }
 
 /* before_shmem_exit */
 static void
 leave(int code, Datum arg)
 {
+	set_lease(0);
 	pg_atomic_write_u32(&database->consumers->bridge_failed, code != 0 && !outbox_lock_waits_timed_out());
 	pg_atomic_write_u32(&database->consumers->bridge_pid, 0);
 }
@@ -226,7 +335,7 @@ OutboxBridgeMain(Datum main_arg)
 {
 	uint32 none = 0;
 
-	pqsignal(SIGTERM, die);
+	pqsignal(SIGTERM, terminate);
 	pqsignal(SIGHUP, SignalHandlerForConfigReload);
 	outbox_worker_connect(DatumGetObjectId(main_arg), InvalidOid);
 	database = outbox_database_begin_attach(&sequence);
@@ -236,6 +345,7 @@ OutboxBridgeMain(Datum main_arg)
 		proc_exit(0);
 	before_shmem_exit(leave, (Datum) 0);
 	leave_calls = pg_atomic_read_u32(&database->leave_calls);
+	subscription_changes = pg_atomic_read_u32(&database->consumers->subscription_changes);
 	if (outbox_give_way_is_due(MyDatabaseId))
 		proc_exit(0);
 	outbox_database_end_attach();

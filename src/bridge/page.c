@@ -21,6 +21,9 @@
 #include "runtime/settings.h"
 #include "wire/encode.h"
 
+/* Sent by itself, such an event would follow its aggregate's later ones. */
+static const char was_dead[] = "it was a dead letter before this sidecar read it";
+
 /* Returns false for null. */
 static bool
 read_fixed(int row, OutboxSourceColumn column, void *to, int size)
@@ -156,61 +159,85 @@ read_or_refuse(int row, OutboxNewEvent *event)
 	event->event_id_given = read_fixed(row, SOURCE_EVENT_ID, event->event_id.data, UUID_LEN);
 	if (event->refusal == NULL && outbox_event_size(event) > (Size) outbox_max_payload)
 		event->refusal = psprintf("event is too large: it has %zu bytes, and outbox.max_payload is %d", outbox_event_size(event), outbox_max_payload);
+	if (event->refusal == NULL && strstr(outbox_source_value(row, SOURCE_ANSWER), "true") != NULL)
+		event->refusal = was_dead;
 }
 
 /* For an event whose id is in the log: returns false if it is that event, and otherwise refuses it under another id. */
 static bool
-substitute_id(int row, OutboxNewEvent *event, bool rereads)
+substitute_id(int row, OutboxNewEvent *event)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid types[] = {BOOLOID, UUIDOID, TIMESTAMPTZOID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID, BYTEAOID};
-	Datum values[] = {BoolGetDatum(rereads), UUIDPGetDatum(&event->event_id), 0, TimestampTzGetDatum(event->occurred_at),
+	Oid types[] = {UUIDOID, TIMESTAMPTZOID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID, BYTEAOID};
+	Datum values[] = {UUIDPGetDatum(&event->event_id), 0, TimestampTzGetDatum(event->occurred_at),
 					  CStringGetTextDatum(event->aggregate_type), CStringGetTextDatum(event->aggregate_id),
 					  CStringGetTextDatum(event->event_type), PointerGetDatum(event->payload)};
-	const char nulls[lengthof(types)] = {' ', ' ', ' ', event->occurred_at_given ? ' ' : 'n', ' ', ' ', ' ', ' '};
+	const char nulls[lengthof(types)] = {' ', ' ', event->occurred_at_given ? ' ' : 'n', ' ', ' ', ' ', ' '};
 	TimestampTz created_at;
 	Datum id;
 	bool is_known;
 
 	(void) read_int64(row, SOURCE_CREATED_AT, &created_at);
-	values[2] = TimestampTzGetDatum(created_at);
+	values[1] = TimestampTzGetDatum(created_at);
 	if (plan == NULL)
-		SPI_keepplan(plan = SPI_prepare("SELECT outbox.bridge_repeated($1, $2, $3, $4, $5, $6, $7, $8)", lengthof(types), types));
+		SPI_keepplan(plan = SPI_prepare("SELECT outbox.bridge_other_id($1, $2, $3, $4, $5, $6, $7)", lengthof(types), types));
 	if (SPI_execute_plan(plan, values, nulls, false, 1) != SPI_OK_SELECT)
-		elog(ERROR, "could not call outbox.bridge_repeated()");
+		elog(ERROR, "could not call outbox.bridge_other_id()");
 	id = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &is_known);
 	if (is_known)
 		return false;
-	if (event->refusal == NULL)
+	if (event->refusal == NULL || event->refusal == was_dead)
 		event->refusal = psprintf("event_id \"%s\" was used before, so this event has another one",
-								  DatumGetCString(DirectFunctionCall1(uuid_out, values[1])));
+								  DatumGetCString(DirectFunctionCall1(uuid_out, values[0])));
 	event->event_id = *DatumGetUUIDP(id);
 	return true;
 }
 
-OutboxPageOutcome
-outbox_page_append(bool rereads)
+/* A discarded or erased event does not enter the log. */
+static bool
+is_wanted(int row)
 {
-	int count = outbox_source_rows() - 1;
-	OutboxPageOutcome outcome = {0};
-	OutboxNewEvent *events;
-	OutboxAppend *append;
+	char kind = 0;
 
-	if (count == 0)
-		return outcome;
-	events = palloc0(count * sizeof(OutboxNewEvent));
-	for (int i = 0; i < count; i++)
-		read_or_refuse(i + 1, &events[i]);
-	append = outbox_append_begin(count, outbox_append_name_of, events, OUTBOX_CONFLICT_RETURN);
-	for (int i = 0; i < count; i++)
+	(void) read_fixed(row, SOURCE_PAYLOAD_KIND, &kind, 1);
+	return kind != 'e';
+}
+
+/* Returns JSON: the event's position, or the id under which the log had it already. */
+static const char *
+append_event(OutboxAppend *append, int row, OutboxNewEvent *event, OutboxPageOutcome *outcome)
+{
+	outbox_append_event(append, event);
+	if (event->position == 0 && substitute_id(row, event))
+		outbox_append_event(append, event);
+	if (event->position == 0)
+		return psprintf("\"%s\"", DatumGetCString(DirectFunctionCall1(uuid_out, UUIDPGetDatum(&event->event_id))));
+	outcome->added++;
+	outcome->refused += event->refusal != NULL;
+	outcome->last_position = event->position;
+	return psprintf(INT64_FORMAT, event->position);
+}
+
+OutboxPageOutcome
+outbox_page_append(void)
+{
+	OutboxNewEvent *events = palloc0(outbox_source_rows() * sizeof(OutboxNewEvent));
+	OutboxPageOutcome outcome = {0};
+	StringInfo list = makeStringInfo();
+	OutboxAppend *append;
+	int count = 0;
+
+	for (int row = 1; row < outbox_source_rows(); row++)
 	{
-		outbox_append_event(append, &events[i]);
-		if (events[i].position == 0 && substitute_id(i + 1, &events[i], rereads))
-			outbox_append_event(append, &events[i]);
-		outcome.added += events[i].position != 0;
-		outcome.refused += events[i].position != 0 && events[i].refusal != NULL;
-		outcome.last_position = Max(outcome.last_position, events[i].position);
+		if (is_wanted(row))
+			read_or_refuse(row, &events[count++]);
 	}
-	outbox_append_end(append);
+	append = count == 0 ? NULL : outbox_append_begin(count, outbox_append_name_of, events, OUTBOX_CONFLICT_RETURN);
+	for (int row = 1; row < outbox_source_rows(); row++)
+		appendStringInfo(list, "%s[%s,%s]", row > 1 ? "," : "", outbox_source_value(row, SOURCE_ANSWER),
+						 is_wanted(row) ? append_event(append, row, events++, &outcome) : "0");
+	if (append != NULL)
+		outbox_append_end(append);
+	outcome.events = psprintf("[%s]", list->data);
 	return outcome;
 }

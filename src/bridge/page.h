@@ -12,9 +12,10 @@ typedef struct OutboxPageOutcome
 	int64 added;
 	int64 refused; /* these are among the added ones */
 	int64 last_position;
+	const char *events; /* a JSON array, for outbox.bridge_advance() */
 } OutboxPageOutcome;
 
-/* The caller is connected to SPI. With rereads, the page may have events that are in the log already. */
-extern OutboxPageOutcome outbox_page_append(bool rereads);
+/* The caller is connected to SPI. The page may have events that are in the log already. */
+extern OutboxPageOutcome outbox_page_append(void);
 
 #endif /* OUTBOX_PAGE_H */

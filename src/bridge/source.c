@@ -4,7 +4,7 @@
  *
  * Each read is one statement that leaves nothing in the session, so a pooler may
  * give it to any backend. Values come in binary format and unconverted, so no
- * setting on either side changes them. Every wait ends at SIGTERM.
+ * setting on either side changes them. Every wait can be interrupted.
  */
 #include "bridge/source.h"
 
@@ -12,14 +12,19 @@
 #include "libpq-fe.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
+#include "postmaster/interrupt.h"
+#include "storage/ipc.h"
 #include "storage/latch.h"
 #include "utils/builtins.h"
 #include "utils/wait_event.h"
 
+#include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/worker.h"
 
 #define CONNECT_US INT64CONST(20000000)
+#define NEXT_HOST_US INT64CONST(5000000)
+#define SHUTDOWN_US INT64CONST(3000000)
 #define MIN_READ_US INT64CONST(20000000)
 #define MAX_READ_US INT64CONST(1200000000)
 
@@ -27,6 +32,7 @@
 #define MAX_RESULT_BYTES (4 * OUTBOX_PAGE_BYTES + 64 * 1024 * 1024)
 
 PG_FUNCTION_INFO_V1(outbox_check_conninfo);
+PG_FUNCTION_INFO_V1(outbox_ask_source);
 
 static PGconn *connection = NULL;
 static PGresult *rows[1 + OUTBOX_PAGE_ROWS];
@@ -49,9 +55,24 @@ may_hold_secret(const PQconninfoOption *option)
 Datum
 outbox_check_conninfo(PG_FUNCTION_ARGS)
 {
-	PQconninfoOption *options = PQconninfoParse(text_to_cstring(PG_GETARG_TEXT_PP(0)), NULL);
+	const char *conninfo = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	const char *query = strchr(conninfo, '?');
+	char *error = NULL;
+	PQconninfoOption *options = PQconninfoParse(conninfo, &error);
 	bool is_refused = options == NULL;
+	char unknown[NAMEDATALEN] = "";
 
+	/* A parameter is named only if it cannot be a part of a password. */
+	if (error != NULL && query != NULL && strchr(query, '@') == NULL && strstr(query, "password") == NULL)
+		(void) sscanf(error, "invalid URI query parameter: \"%63[A-Za-z0-9_-]", unknown);
+	PQfreemem(error);
+	if (unknown[0] != '\0')
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("the source's URL has the unknown parameter \"%s\"", unknown),
+				 errdetail("The bridge connects with libpq, which does not know the parameters of other drivers."),
+				 errhint("Remove the parameter from the URL."),
+				 errhidestmt(true), errhidecontext(true)));
 	for (const PQconninfoOption *option = options; !is_refused && option->keyword != NULL; option++)
 		is_refused = may_hold_secret(option);
 	PQconninfoFree(options);
@@ -74,13 +95,20 @@ outbox_check_conninfo(PG_FUNCTION_ARGS)
 static bool
 await_socket(int event, int64 deadline)
 {
+	static int64 exit_at = PG_INT64_MAX;
 	int ready = 0;
 
 	while ((ready & event) == 0)
 	{
-		int64 left = deadline - outbox_clock_now();
+		int64 now = outbox_clock_now();
+		int64 left;
 
+		if (ShutdownRequestPending)
+			exit_at = Min(exit_at, now + SHUTDOWN_US);
+		if (now >= exit_at)
+			proc_exit(0);
 		outbox_worker_check(0);
+		left = Min(deadline, exit_at) - now;
 		if (left <= 0)
 			return false;
 		ready = WaitLatchOrSocket(MyLatch, event | WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PQsocket(connection), left / 1000 + 1,
@@ -95,21 +123,47 @@ ignore_notice(void *arg, const PGresult *notice)
 {
 }
 
-/* The connection string overrides the keywords before it. */
+/* Returns a list of the connection with its first element moved to the end, or NULL if it has only one. */
 static const char *
-connect_to(const char *conninfo)
+rotated(const char *keyword)
 {
-	const char *keywords[] = {"fallback_application_name", "keepalives_idle", "tcp_user_timeout", "dbname", "client_encoding", NULL};
-	const char *values[] = {"outbox bridge", "10", "10000", conninfo, "SQL_ASCII", NULL};
-	int64 deadline = outbox_clock_now() + CONNECT_US;
-	PostgresPollingStatusType status = PGRES_POLLING_WRITING;
+	PQconninfoOption *options = PQconninfo(connection);
+	const char *list = NULL;
 
+	for (const PQconninfoOption *option = options; option != NULL && option->keyword != NULL; option++)
+	{
+		const char *comma = option->val == NULL ? NULL : strchr(option->val, ',');
+
+		if (comma != NULL && strcmp(option->keyword, keyword) == 0)
+			list = psprintf("%s,%.*s", comma + 1, (int) (comma - option->val), option->val);
+	}
+	PQconninfoFree(options);
+	return list;
+}
+
+/*
+ * The connection string overrides the keywords before it. When it does not block, libpq never gives up a host that
+ * hangs. So each further attempt begins with the next host.
+ */
+static const char *
+connect_to(const char *conninfo, const char *host, const char *hostaddr, const char *port, int64 deadline)
+{
+	const char *keywords[] = {"fallback_application_name", "keepalives_idle", "tcp_user_timeout", "target_session_attrs", "dbname",
+							  "client_encoding", "host", "hostaddr", "port", NULL};
+	const char *values[] = {"outbox bridge", "10", "10000", "primary", conninfo, "SQL_ASCII", host, hostaddr, port, NULL};
+	PostgresPollingStatusType status = PGRES_POLLING_WRITING;
+	int64 until;
+
+	PQfinish(connection);
 	connection = PQconnectStartParams(keywords, values, true);
 	PQsetNoticeReceiver(connection, ignore_notice, NULL);
+	host = rotated("host");
+	hostaddr = rotated("hostaddr");
+	until = host == NULL && hostaddr == NULL ? deadline : outbox_clock_now() + NEXT_HOST_US;
 	while (PQstatus(connection) != CONNECTION_BAD && status != PGRES_POLLING_OK && status != PGRES_POLLING_FAILED)
 	{
-		if (!await_socket(status == PGRES_POLLING_READING ? WL_SOCKET_READABLE : WL_SOCKET_WRITEABLE, deadline))
-			return "the source did not accept the connection in time";
+		if (!await_socket(status == PGRES_POLLING_READING ? WL_SOCKET_READABLE : WL_SOCKET_WRITEABLE, until))
+			return until < deadline ? connect_to(conninfo, host, hostaddr, rotated("port"), deadline) : "the source did not accept the connection in time";
 		status = PQconnectPoll(connection);
 	}
 	return status == PGRES_POLLING_OK && PQsetnonblocking(connection, true) == 0 ? NULL : pchomp(PQerrorMessage(connection));
@@ -141,9 +195,15 @@ describe_error(const PGresult *result)
 {
 	const char *message = PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY);
 	const char *hint = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
+	const char *code = PQresultErrorField(result, PG_DIAG_SQLSTATE);
 
-	if (message == NULL)
+	if (message == NULL || code == NULL)
 		return pchomp(PQerrorMessage(connection));
+	/* These mean a missing schema or function, and a missing privilege. */
+	if (strcmp(code, "3F000") == 0 || strcmp(code, "42883") == 0)
+		hint = "Run outbox-source.sql in this database of the source.";
+	else if (strcmp(code, "42501") == 0)
+		hint = psprintf("As the owner of the source, run SELECT outbox.grant_bridge(%s);", quote_literal_cstr(PQuser(connection)));
 	return psprintf("%.500s%s%.500s", message, hint == NULL ? "" : ". ", hint == NULL ? "" : hint);
 }
 
@@ -162,7 +222,7 @@ receive_page(void)
 		if (PQresultStatus(result) != PGRES_SINGLE_TUPLE)
 			error = PQresultStatus(result) == PGRES_TUPLES_OK ? NULL : describe_error(result);
 		else if (PQnfields(result) != SOURCE_COLUMNS || row_count == lengthof(rows) ||
-				 (row_count == 0 && PQgetisnull(result, 0, SOURCE_ANSWER)) || bytes > MAX_RESULT_BYTES)
+				 PQgetisnull(result, 0, SOURCE_ANSWER) || bytes > MAX_RESULT_BYTES)
 			error = "the source's answer is too large, or has other columns than the kit returns";
 		else
 		{
@@ -183,7 +243,7 @@ receive_page(void)
 const char *
 outbox_source_read(const char *conninfo, const char *request)
 {
-	const char *error = connection == NULL ? connect_to(conninfo) : NULL;
+	const char *error = connection == NULL ? connect_to(conninfo, NULL, NULL, NULL, outbox_clock_now() + CONNECT_US) : NULL;
 
 	while (row_count > 0)
 		PQclear(rows[--row_count]);
@@ -198,6 +258,29 @@ outbox_source_read(const char *conninfo, const char *request)
 		connection = NULL;
 	}
 	return error;
+}
+
+/* outbox.ask_source(conninfo text, request text) */
+Datum
+outbox_ask_source(PG_FUNCTION_ARGS)
+{
+	(void) outbox_check_conninfo(fcinfo);
+	PG_TRY();
+	{
+		const char *error = outbox_source_read(text_to_cstring(PG_GETARG_TEXT_PP(0)), text_to_cstring(PG_GETARG_TEXT_PP(1)));
+
+		if (error != NULL || row_count == 0)
+			ereport(ERROR,
+					(errcode(ERRCODE_CONNECTION_EXCEPTION),
+					 errmsg("%s", error == NULL ? "the source gave no answer" : TextDatumGetCString(outbox_text_datum(error)))));
+	}
+	PG_FINALLY();
+	{
+		PQfinish(connection);
+		connection = NULL;
+	}
+	PG_END_TRY();
+	PG_RETURN_DATUM(outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER)));
 }
 
 int

@@ -10,7 +10,10 @@
 #define OUTBOX_PAGE_ROWS 1000
 #define OUTBOX_PAGE_BYTES (4 * 1024 * 1024)
 
-/* The columns of outbox.source_read(). Row 0 has only the answer, and each further row is an event. */
+/*
+ * The columns of outbox.source_read(). Row 0 has only the answer. Each further row is an event, whose first column has
+ * its receipt, its number, and whether it is a dead letter.
+ */
 typedef enum OutboxSourceColumn
 {
 	SOURCE_ANSWER,

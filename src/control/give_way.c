@@ -264,6 +264,17 @@ outbox_give_way_until_commit(void)
 	outbox_give_way_end();
 }
 
+PG_FUNCTION_INFO_V1(outbox_restart_workers);
+
+/* outbox.restart_workers(). It locks nothing, so readers of the log do not hold it up. */
+Datum
+outbox_restart_workers(PG_FUNCTION_ARGS)
+{
+	outbox_shmem_require();
+	send_away(MyDatabaseId);
+	PG_RETURN_VOID();
+}
+
 /* ---------------------------------------------------------------- settings */
 
 /* The current transaction has changed settings of ours for one_altered, or, if that is invalid, for several. */

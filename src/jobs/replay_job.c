@@ -27,6 +27,7 @@
 #include "log/standing.h"
 #include "log/text.h"
 #include "jobs/replay_job.h"
+#include "runtime/relays.h"
 #include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 
@@ -278,11 +279,15 @@ read_word(const OutboxReplayJob *job)
 	Oid			types[1] = {UUIDOID};
 	Datum		values[1] = {UUIDPGetDatum(&job->batch_id)};
 
-	outbox_spi_run("SELECT EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL)"
+	outbox_spi_run("SELECT EXISTS (SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL),"
+				   " (SELECT EXISTS (SELECT FROM outbox.bridge_saved s WHERE s.configuration = outbox.bridge_configuration()) FROM outbox.bridge_source)"
 				   " FROM outbox.replay_job j WHERE j.batch_id = $1 AND j.state = 'running'",
 				   1, types, values);
 	if (SPI_processed == 0)
 		return OUTBOX_REPLAY_CEASE;
+	/* A sidecar needs its lease, and its source must know the replay's target. */
+	if (outbox_spi_text(0, 2) != NULL && !(DatumGetBool(outbox_spi_value(0, 2)) && outbox_shmem_bridge_allows(outbox_shmem_find(MyDatabaseId))))
+		return OUTBOX_REPLAY_WAIT;
 	return DatumGetBool(outbox_spi_value(0, 1)) ? OUTBOX_REPLAY_WAIT : OUTBOX_REPLAY_GO_ON;
 }
 

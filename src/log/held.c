@@ -11,6 +11,7 @@
 
 #include "log/held.h"
 #include "log/log.h"
+#include "log/catalog.h"
 #include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/settings.h"
@@ -19,6 +20,23 @@
 /* What event_source() has made last, and of which setting. Kept for good: an envelope may be older than a change. */
 static char *source = NULL;
 static char *setting = NULL;
+
+/* The ce-source that a sidecar has from its source. */
+static const char *saved_source = "";
+
+/* Reads that, and returns whether the database has a bridge. Inside SPI. */
+bool
+outbox_held_load_bridge(void)
+{
+	outbox_spi_read("SELECT coalesce(min(configuration->>'source'), ''), EXISTS (SELECT FROM outbox.bridge_source) FROM outbox.bridge_saved",
+					0, NULL, NULL);
+	if (strcmp(saved_source, outbox_spi_text(0, 1)) != 0)
+	{
+		saved_source = MemoryContextStrdup(TopMemoryContext, outbox_spi_text(0, 1));
+		source = NULL;
+	}
+	return DatumGetBool(outbox_spi_value(0, 2));
+}
 
 static bool
 knows_source(void)
@@ -35,6 +53,8 @@ event_source(void)
 
 	if (knows_source())
 		return source;
+	if (made[0] == '\0')
+		made = saved_source;
 	if (made[0] == '\0')
 	{
 		char	   *name = get_database_name(MyDatabaseId);

@@ -56,6 +56,7 @@ typedef struct OutboxAddress
 } OutboxAddress;
 
 extern bool outbox_held_needs_transaction(void);
+extern bool outbox_held_load_bridge(void);
 extern void outbox_held_envelope(OutboxEnvelope *envelope);
 extern OutboxEvent *outbox_held_build(OutboxLogRow *row, const OutboxAddress *address);
 extern OutboxEvent *outbox_held_broken(int home, int64 position, uint64 agg_hash, const char *why);

@@ -123,7 +123,7 @@ give(OutboxRelay *relay, ReturnSetInfo *result, int max)
 	int			count = 0;
 
 	while (count < max && !relay->pauses.all && !relay->rerouted && !outbox_relay_has_requests(relay) &&
-		   relay->failure_count < OUTBOX_FAILURE_BATCH)
+		   !outbox_relay_lacks_lease(relay) && relay->failure_count < OUTBOX_FAILURE_BATCH)
 	{
 		OutboxEvent *event = (OutboxEvent *) outbox_schedule_next(relay->destinations[0].schedule, unread);
 		int pause;

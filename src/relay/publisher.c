@@ -176,7 +176,7 @@ static bool
 may_send(const OutboxRelay *relay, const OutboxDestination *destination, int in_flight, int64 now)
 {
 	return outbox_flow_may_send(&destination->flow, in_flight, now) && free_places(relay, in_flight) > 0 &&
-		(in_flight == 0 || destination->in_flight_bytes < byte_budget(relay));
+		(in_flight == 0 || destination->in_flight_bytes < byte_budget(relay)) && !outbox_relay_lacks_lease(relay);
 }
 
 /*

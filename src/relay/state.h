@@ -226,6 +226,7 @@ typedef struct OutboxRelay
 	int			request_count;
 	int64		requests_at;	/* some had to wait: look again then; PG_INT64_MAX: none */
 	OutboxPauseList pauses;
+	bool is_bridged; /* it sends only under the bridge's lease */
 
 	/* Publishing. */
 	int64		send_tried_at;	/* when the publisher last sent all that it could */
@@ -281,6 +282,14 @@ static inline bool
 outbox_relay_has_requests(OutboxRelay *relay)
 {
 	return pg_atomic_read_u32(&relay->database->relays->requests) != relay->requests_seen;
+}
+
+/* A relay that was told to leave may hold events that the bridge has dropped. */
+static inline bool
+outbox_relay_lacks_lease(const OutboxRelay *relay)
+{
+	return relay->is_bridged &&
+		(!outbox_shmem_bridge_allows(relay->database) || pg_atomic_read_u32(&relay->database->leave_calls) != relay->leave_calls);
 }
 
 OUTBOX_NORETURN extern void outbox_relay_leave(OutboxRelay *relay, const char *reason);

@@ -125,6 +125,7 @@ outbox_store_load_pauses(OutboxRelay *relay)
 	outbox_destinations_resume(relay, ended_pauses(&relay->pauses, &list));
 	free_pauses(&relay->pauses);
 	relay->pauses = list;
+	relay->is_bridged = outbox_held_load_bridge();
 }
 
 /* -------------------------------------------------------------- requests */

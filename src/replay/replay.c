@@ -293,6 +293,7 @@ outbox_replay_prepare(OutboxJobWorker *worker)
 	start_figures(&worker->job);
 	(void) outbox_live_traffic(&replay.live, worker->database, outbox_clock_now());
 	outbox_replay_begin();
+	(void) outbox_held_load_bridge();
 	outbox_held_envelope(&replay.envelope);
 	replay.envelope.routes = outbox_routes_load(TopMemoryContext);
 	outbox_replay_end();

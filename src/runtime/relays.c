@@ -61,6 +61,8 @@ outbox_relays_shmem_init(OutboxDatabase *database, void *memory)
 	LWLockInitialize(&database->relays->slots_lock, outbox_shared->tranche);
 	outbox_slots_reset(&database->relays->slots);
 	pg_atomic_init_u32(&database->relays->requests, 0);
+	pg_atomic_init_u64(&database->relays->bridge_lease, 0);
+	pg_atomic_init_u32(&database->relays->requests_saved, 0);
 	pg_atomic_init_u64(&database->relays->flush_calls, 0);
 	pg_atomic_init_u32(&database->relays->careful, 0);
 	pg_atomic_init_u64(&database->relays->due_at, 0);
@@ -158,6 +160,14 @@ bool
 outbox_shmem_is_barred(OutboxDatabase *database)
 {
 	return pg_atomic_read_u64(&database->relays->barred) == (uint64) pg_atomic_read_u32(&database->leave_calls) + 1;
+}
+
+/* Whether a sidecar may send: it has the lease, and its source knows what operators have asked for. */
+bool
+outbox_shmem_bridge_allows(OutboxDatabase *database)
+{
+	return outbox_clock_now() < (int64) pg_atomic_read_u64(&database->relays->bridge_lease) &&
+		pg_atomic_read_u32(&database->relays->requests_saved) == pg_atomic_read_u32(&database->relays->requests);
 }
 
 static void

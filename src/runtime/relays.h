@@ -90,6 +90,8 @@ typedef struct OutboxRelays
 	pg_atomic_uint64 watermark;	/* highest one known to be in the table */
 	pg_atomic_uint64 audited[OUTBOX_SLOTS]; /* each event of the slot up to here has a record, see audit.c */
 	pg_atomic_uint32 requests;	/* raised when operators have asked for something: store_requests.c */
+	pg_atomic_uint64 bridge_lease; /* a sidecar may send until then, by outbox_clock_now(): bridge/bridge.c */
+	pg_atomic_uint32 requests_saved; /* the value of requests at the last report that its source has taken */
 	pg_atomic_uint64 flush_calls; /* calls of outbox.flush() */
 	pg_atomic_uint32 careful;	/* the next relay builds each event in a subtransaction: one can't be read */
 	pg_atomic_uint64 due_at;	/* the last relay gave its worker back, and the next is needed then: relay/turn.c; 0: none did */
@@ -132,6 +134,7 @@ extern void outbox_shmem_wake_relays(OutboxDatabase *database);
 extern void outbox_shmem_rouse_relays(OutboxDatabase *database);
 extern void outbox_shmem_call_relay(OutboxDatabase *database);
 extern void outbox_shmem_leave_until(OutboxDatabase *database, int64 due);
+extern bool outbox_shmem_bridge_allows(OutboxDatabase *database);
 extern bool outbox_shmem_is_barred(OutboxDatabase *database);
 extern int64 outbox_shmem_begin_lease(OutboxDatabase *database, int place);
 

@@ -195,5 +195,5 @@ OutboxVerifyMain(Datum main_arg)
 
 	outbox_job_worker_connect(DatumGetObjectId(main_arg));
 	current = attach();
-	outbox_job_worker_run(current->order->erasure[0] == '\0' ? &kind : &erasing);
+	outbox_job_worker_run(current->order->step[0] == '\0' ? &kind : &erasing);
 }

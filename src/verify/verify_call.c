@@ -25,16 +25,17 @@ PG_FUNCTION_INFO_V1(outbox_verify_in_worker);
 PG_FUNCTION_INFO_V1(outbox_erase_in_worker);
 
 static VerifyOrder *
-create_order(const char *function, dsm_segment **segment)
+create_order(const char *function, const char *step, dsm_segment **segment)
 {
 	VerifyOrder *order;
 
 	outbox_call_require(function);
 	outbox_database_require_committed(function);
 	outbox_config_require(OUTBOX_WORK_PUBLISH);
-	*segment = dsm_create(sizeof(VerifyOrder), 0);
+	*segment = dsm_create(sizeof(VerifyOrder) + strlen(step) + 1, 0);
 	order = dsm_segment_address(*segment);
 	memset(order, 0, sizeof(*order));
+	memcpy(order->step, step, strlen(step) + 1);
 	if (!pg_strong_random(order->batch_id.data, UUID_LEN))
 		ereport(ERROR,
 				(errcode(ERRCODE_INTERNAL_ERROR),
@@ -101,7 +102,7 @@ outbox_verify_in_worker(PG_FUNCTION_ARGS)
 {
 	pg_uuid_t *batch_id = palloc(sizeof(pg_uuid_t));
 	dsm_segment *segment;
-	VerifyOrder *order = create_order("outbox.verify()", &segment);
+	VerifyOrder *order = create_order("outbox.verify()", "", &segment);
 
 	write_order(order, fcinfo);
 	if (order->repair)
@@ -118,11 +119,10 @@ Datum
 outbox_erase_in_worker(PG_FUNCTION_ARGS)
 {
 	dsm_segment *segment;
-	VerifyOrder *order = create_order("outbox.erase()", &segment);
+	/* The space keeps an empty step from starting a verify. */
+	VerifyOrder *order = create_order("outbox.erase()", psprintf(" %s", text_to_cstring(PG_GETARG_TEXT_PP(0))), &segment);
 	Datum result;
 
-	/* The space keeps an empty step from starting a verify. */
-	snprintf(order->erasure, sizeof(order->erasure), " %s", text_to_cstring(PG_GETARG_TEXT_PP(0)));
 	text_to_cstring_buffer(PG_GETARG_TEXT_PP(1), order->stream, sizeof(order->stream));
 	run_worker("outbox.erase()", dsm_segment_handle(segment), &order->answer);
 	require_done("outbox.erase()", order);

@@ -30,7 +30,7 @@ static void
 run(const OutboxVerify *verify, const char *query, const char *argument)
 {
 	Oid types[] = {TEXTOID, TEXTOID, TEXTOID};
-	Datum values[] = {CStringGetTextDatum(verify->order->erasure), CStringGetTextDatum(verify->order->stream), CStringGetTextDatum(argument)};
+	Datum values[] = {CStringGetTextDatum(verify->order->step), CStringGetTextDatum(verify->order->stream), CStringGetTextDatum(argument)};
 
 	if (SPI_execute_with_args(query, lengthof(types), types, values, NULL, false, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not run \"%s\"", query);

@@ -34,7 +34,8 @@ typedef struct VerifyOrder
 
 	bool begun;
 	OutboxAnswer answer;
-	char erasure[8192]; /* a step of outbox.erase() as JSON, and then its result; "": this is a verify */
+	char erasure[8192]; /* the result of the step */
+	char step[FLEXIBLE_ARRAY_MEMBER]; /* of outbox.erase(), as JSON; "": this is a verify */
 } VerifyOrder;
 
 /* In the order of the columns of outbox.verify_runs. */

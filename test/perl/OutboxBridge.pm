@@ -64,10 +64,9 @@ sub end_lease
 	return source_sql(
 		$source, 'owner', q{
 		BEGIN;
-		LOCK outbox.source_receipt;
-		INSERT INTO outbox.source_receipt
-		SELECT (jsonb_populate_record(r, jsonb_build_object('id', id + 1, 'at', now() - interval '1 min'))).*
-		FROM outbox.source_receipt r ORDER BY id DESC LIMIT 1;
+		LOCK outbox.source_version;
+		UPDATE outbox.source_receipt SET claim = 0, xid = pg_current_xact_id()
+		WHERE id = (SELECT max(id) FROM outbox.source_receipt) AND xmin = xid::xid;
 		COMMIT});
 }
 

@@ -10,12 +10,20 @@ DECLARE
 BEGIN
     -- The update runs this again.
     FOREACH head IN ARRAY ARRAY[
+        'bridge_answer(answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean,
+                       OUT trims boolean) RETURNS record',
+        'bridge_finished(offer jsonb) RETURNS jsonb',
+        'bridge_identity() RETURNS jsonb',
+        'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
+                         aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
         'deferred_handler(internal) RETURNS void',
+        'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
+        'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -6,7 +6,7 @@ CREATE TABLE outbox.bridge_source (
     conninfo        text        NOT NULL,
     keep            interval    NOT NULL,
     bridged_at      timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
-    progress        jsonb       NOT NULL DEFAULT '{}',  -- what the source wants back: its cursor and its sweep
+    progress        jsonb       NOT NULL DEFAULT '{}',  -- what the source wants back: its receipt and its sweep
     last_contact_at timestamptz,
     lag             interval,
     trim_lag        interval,
@@ -17,12 +17,12 @@ CREATE TABLE outbox.bridge_source (
     trimmed_at      timestamptz
 ) WITH (fillfactor = 10, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500, vacuum_truncate = off);
 COMMENT ON TABLE outbox.bridge_source IS
-'the source of outbox.bridge() and the cursor there, which commits with the events; see outbox.bridge_status';
+'the source of outbox.bridge() and its last receipt, which commits with the events; see outbox.bridge_status';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_source', '');
 
 CREATE TABLE outbox.removed_bridge (
     removed_at timestamptz NOT NULL,
-    cursor_at  timestamptz  -- by the source's clock
+    cursor_at  timestamptz  -- unused
 );
 COMMENT ON TABLE outbox.removed_bridge IS 'the calls of outbox.unbridge(), which tell outbox.erase() of a source';
 SELECT pg_catalog.pg_extension_config_dump('outbox.removed_bridge', '');
@@ -60,7 +60,7 @@ BEGIN
             DETAIL = 'No other encoding can hold the events of every source.',
             HINT = 'Create a database with ENCODING UTF8 for the bridge.';
     END IF;
-    PERFORM outbox.tell_consumers(true);
+    PERFORM outbox.tell_consumers(true), outbox.tell_relays();
     IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
         RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
             DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
@@ -74,17 +74,18 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge(text, interval) IS
 'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
 `conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
-A second call changes these two, and keeps the cursor.
-Give another source a new sidecar, because the calls of outbox.erase() that this one has recorded would apply to it too';
+A second call changes these two.
+Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
 
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    WITH removed AS (DELETE FROM outbox.bridge_source b RETURNING b.progress)
-    INSERT INTO outbox.removed_bridge SELECT clock_timestamp(), (r.progress->'cursor'->>'at')::timestamptz FROM removed r;
+    PERFORM outbox.tell_relays();
+    WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
-'stops reading the source, and forgets the cursor. Events that were read are still published. Returns false if there is no bridge';
+'stops reading the source. Events that were read are still published, without a lease. Returns false if there is no bridge';
 
 CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -93,19 +94,20 @@ BEGIN
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
-'ends the reasons source_rewound and source_trimmed of outbox.health(). Returns false if there was neither';
+'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
 
 -- A source answers at least every 10 seconds.
 CREATE VIEW outbox.bridge_status AS
 SELECT b.conninfo, b.keep,
        CASE WHEN outbox.not_armed_because() IS NOT NULL THEN 'not armed'
-            WHEN b.last_error OPERATOR(pg_catalog.^@) 'another sidecar ' THEN 'waiting'
-            WHEN b.last_error IS NOT NULL
-              OR coalesce(b.last_contact_at, b.bridged_at) < pg_catalog.clock_timestamp() - interval '30 s'
-                THEN 'unreachable'
-            WHEN b.last_contact_at IS NULL THEN 'starting'
+            WHEN NOT b.last_error OPERATOR(pg_catalog.^@) 'another sidecar '
+              OR greatest(coalesce(b.last_contact_at, b.bridged_at), pg_catalog.pg_postmaster_start_time())
+                 < pg_catalog.clock_timestamp() - interval '30 s' THEN 'unreachable'
+            WHEN (b.last_contact_at > pg_catalog.pg_postmaster_start_time()) IS NOT TRUE THEN 'starting'
+            WHEN b.last_error IS NOT NULL THEN 'waiting'
             ELSE 'active' END AS state,
-       b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at
+       b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at,
+       outbox.bridge_is_saved() AS saved
 FROM outbox.bridge_source b;
 COMMENT ON VIEW outbox.bridge_status IS 'one row if this database is a sidecar: its source, and how the reading goes';
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
@@ -113,7 +115,7 @@ COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an eve
 COMMENT ON COLUMN outbox.bridge_status.state IS
 'starting, active, waiting (another sidecar works), unreachable (an error, or no answer for 30 seconds), or not armed';
 COMMENT ON COLUMN outbox.bridge_status.last_contact_at IS
-'when the source last gave a cursor, which a quiet source does every 10 seconds';
+'when the source last gave an answer, which a quiet source does at least every 10 seconds';
 COMMENT ON COLUMN outbox.bridge_status.lag IS 'how far the reading was behind at that time; 0 if nothing waited';
 COMMENT ON COLUMN outbox.bridge_status.trim_lag IS
 'how far the removal of old events on the source is behind; events that must stay do not count';
@@ -121,22 +123,23 @@ COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge ha
 COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
 COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
-'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
+'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+COMMENT ON COLUMN outbox.bridge_status.saved IS
+'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 
 CREATE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
         SELECT f.reason, f.detail, NULL::text FROM outbox.bridge_status b, LATERAL (VALUES
-            ('source_unreachable', b.state IN ('unreachable', 'waiting'),
+            ('source_unreachable', b.state = 'unreachable',
              format('the source has not been read %s: %s', coalesce('since ' || b.last_contact_at, 'yet'),
                     coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
-            ('source_trimmed', b.trimmed_at IS NOT NULL,
-             format('at %s, the source had removed events that this sidecar may not have read', b.trimmed_at)),
+            ('sidecar_spare', b.state = 'waiting', b.last_error),
             ('source_rewound', b.rewound_at IS NOT NULL,
-             format('at %s, the source did not know the cursor, so all its events were read again', b.rewound_at)),
+             format('at %s, the source had been set back, so its unfinished events were read again', b.rewound_at)),
             ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
             -- A sweep may begin only once an hour.
             ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))
@@ -147,9 +150,9 @@ COMMENT ON FUNCTION outbox.bridge_findings() IS 'what is wrong with the source, 
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
-CALL outbox.declare_reason('source_trimmed', 'critical', found_by => 'outbox.bridge_findings',
-    section => 'Source trimmed', meaning => 'the source removed events that this sidecar has not read',
-    remedy => 'Check that the stream has these events, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
+    remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');

@@ -1,6 +1,5 @@
 -- ----------------------------------------------------- for the worker
 
--- A database that was armed after a restore, or a server that was promoted, is another sidecar.
 CREATE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -13,36 +12,56 @@ BEGIN
                      WHERE s.database = current_database());
     END IF;
     RETURN QUERY
-        SELECT b.conninfo, b.progress || outbox.bridge_erasures() || jsonb_build_object(
-                   'protocol', 1, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
-                   'started', pg_postmaster_start_time())
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_request(integer, integer) IS 'for the bridge''s worker: what to ask the source next';
 
--- The name is ASCII, which every source can store.
-CREATE FUNCTION outbox.bridge_identity() RETURNS jsonb LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+-- Two servers cannot run in one directory, so a restart need not wait for its own lease. A copy of the files is another
+-- sidecar. The name is ASCII, which every source can store.
+CREATE FUNCTION outbox.bridge_sidecar(directory text) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
-        'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, extract(epoch FROM i.armed_at),
-                                                  outbox.current_origin())::bytea), 1, 16), 'hex'),
+        'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, directory, coalesce(
+            pg_read_file('/proc/sys/kernel/random/boot_id', 0, 36, true), pg_postmaster_start_time()::text))::bytea),
+            1, 16), 'hex'),
         'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system))
     FROM outbox.identity i
 $$;
-COMMENT ON FUNCTION outbox.bridge_identity() IS 'for the bridge''s worker: how the source tells this sidecar from others';
+COMMENT ON FUNCTION outbox.bridge_sidecar IS 'for the bridge''s worker: how the source tells this sidecar from others';
 
--- Positions must stay below 2^53, so a bound that no sidecar can have reached is ignored.
-CREATE FUNCTION outbox.bridge_answer(
-    answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean, OUT trims boolean)
-LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+-- With "more" a request insists on an answer. A source that was restored gets the newer configuration again.
+CREATE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+    outcomes jsonb;
 BEGIN
-    above := CASE WHEN (answer->>'above')::bigint < 5e15 THEN answer->>'above' ELSE '0' END;
-    reserved := greatest((answer->'cursor'->>'reserved')::bigint, 0);
-    rereads := answer @> '{"rereads": true}';
-    trims := answer ? 'offer';
-    has_more := trims OR answer ? 'erasures' OR (answer->'cursor' ? 'upto') IS TRUE;
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    SELECT jsonb_agg(g), coalesce(sum(g.count), 0) < most INTO outcomes, is_whole FROM (
+        SELECT c.receipt, c.outcome, range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o
+              WHERE o.outcome <> CASE WHEN o.is_dead THEN 'dead' ELSE 'pending' END LIMIT most) c
+        GROUP BY 1, 2) g;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'claim', (SELECT CASE WHEN bool_and(s.state = 'not connected' AND s.since < clock_timestamp() - interval '5 s')
+                              THEN 1 ELSE 2 END
+                  FROM outbox.status() s WHERE s.database = current_database())));
 END $$;
-COMMENT ON FUNCTION outbox.bridge_answer(jsonb) IS 'for the bridge''s worker: what it must know of a source''s answer';
+COMMENT ON FUNCTION outbox.bridge_report IS 'for the bridge''s worker: what the source has yet to learn';
 
 -- It is the same in each reread, so that the event is not logged twice.
 CREATE FUNCTION outbox.substitute_id(event_id uuid, created_at timestamptz) RETURNS uuid LANGUAGE sql IMMUTABLE
@@ -51,15 +70,14 @@ RETURN pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(
 COMMENT ON FUNCTION outbox.substitute_id(uuid, timestamptz) IS
 'the id under which the log has a source''s event whose own id was used before';
 
--- A prepared transaction that a failover has reopened commits again after the reread. A time that the source has
--- chosen still identifies its events. A malformed event has no time.
-CREATE FUNCTION outbox.bridge_repeated(
-    rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_type text,
-    aggregate_id text, event_type text, payload bytea)
+-- A malformed event has no time.
+CREATE FUNCTION outbox.bridge_other_id(
+    event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_type text, aggregate_id text,
+    event_type text, payload bytea)
 RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
-    IF (rereads OR occurred_at = created_at) AND EXISTS (
+    IF EXISTS (
         SELECT FROM outbox.log l
         WHERE l.event_id = event_id AND (l.payload = payload OR l.refusal = 'erased')
           AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type)
@@ -68,63 +86,60 @@ BEGIN
     END IF;
     RETURN outbox.substitute_id(event_id, created_at);
 END $$;
-COMMENT ON FUNCTION outbox.bridge_repeated IS
+COMMENT ON FUNCTION outbox.bridge_other_id IS
 'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
 
--- The source offers only what the cursor has passed. If the log lacks such an event, retention or outbox.reset() has
--- removed it.
-CREATE FUNCTION outbox.bridge_finished(offer jsonb) RETURNS jsonb
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-DECLARE
-    ids uuid[] := ARRAY(SELECT unnest(ARRAY[(o->>1)::uuid, outbox.substitute_id((o->>1)::uuid, (o->>2)::timestamptz)])
-                        FROM jsonb_array_elements(offer) o);
-BEGIN
-    -- The snapshot must be taken after the locks, or it could miss an event that retention carries over.
-    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    RETURN (
-        SELECT coalesce(jsonb_agg(offer->f.i->0), '[]') FROM (
-            SELECT generate_series(0, jsonb_array_length(offer) - 1)
-            EXCEPT
-            SELECT (u.i::integer - 1) / 2 FROM unnest(ids) WITH ORDINALITY u (id, i)
-            WHERE u.id IN (
-                SELECT l.event_id FROM outbox.log l WHERE l.event_id = ANY (ids)
-                  AND NOT coalesce((SELECT d.state IN ('d', 'x') FROM outbox.delivery d WHERE d.position = l.position),
-                                   outbox.settled_at(l.position) IS NOT NULL))) f (i));
-END $$;
-COMMENT ON FUNCTION outbox.bridge_finished(jsonb) IS
-'the numbers of those events of a source''s offer that are published or discarded';
-
--- It returns what the next request has beyond outbox.bridge_request().
+-- Each of the answer's events is an array: its receipt, its number, whether it is dead, and its position or else its id.
 CREATE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
-RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    o record;
 BEGIN
     UPDATE outbox.bridge_source b
     SET progress = jsonb_strip_nulls(jsonb_build_object(
-            'cursor', answer->'cursor', 'sweep', answer->'sweep', 'erased', answer->'erased')),
-        last_contact_at = clock_timestamp(), last_error = NULL,
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'rereads', nullif(answer @> '{"more": true}' AND (NOT is_valid OR b.progress ? 'rereads'), false),
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN answer->'events' <> '[]'
+                              THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
         events_read = least(b.events_read::numeric + added, 9e18),
         events_refused = least(b.events_refused::numeric + refused, 9e18),
-        lag = CASE WHEN answer ? 'lag'
-            THEN make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)) ELSE b.lag END,
-        trim_lag = CASE WHEN answer ? 'trim_lag'
-            THEN make_interval(secs => least(greatest((answer->>'trim_lag')::numeric, 0), 1e10)) ELSE b.trim_lag END,
-        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END,
-        trimmed_at = CASE WHEN answer @> '{"trimmed": true}' THEN clock_timestamp() ELSE b.trimmed_at END
-    WHERE b.conninfo = conninfo AND b.progress->'cursor' IS NOT DISTINCT FROM request->'cursor';
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
     IF NOT FOUND THEN
         RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
     END IF;
-    IF answer ?| '{erasures, erase_again}' THEN
-        PERFORM outbox.bridge_erased(answer);
+    FOR o IN SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+    LOOP
+        IF o.outcome IN ('dead', 'pending') THEN
+            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead' WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        ELSE
+            DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        END IF;
+    END LOOP;
+    INSERT INTO outbox.bridge_event
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
+           (e->2)::boolean
+    FROM jsonb_array_elements(answer->'events') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(request, answer), outbox.bridge_erased(answer);
     END IF;
-    RETURN CASE WHEN answer ? 'offer' THEN jsonb_build_object('finished', outbox.bridge_finished(answer->'offer'))
-                ELSE '{}' END;
+    RETURN '{}';
 END $$;
 COMMENT ON FUNCTION outbox.bridge_advance IS
-'for the bridge''s worker: stores the cursor of an answer. Returns null if the bridge has changed since the request';
+'for the bridge''s worker: stores an answer and its receipt. Returns null if the bridge has changed since the request';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_request, bridge_answer, bridge_identity, substitute_id, bridge_repeated,
-             bridge_finished, bridge_advance}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';

@@ -1,83 +1,93 @@
 -- ------------------------------------------------------------- the bridge
 
-CREATE FUNCTION outbox.erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT hashtextextended(ARRAY['outbox.erase', $1, $2]::text COLLATE "C", 0)
-$$;
-COMMENT ON FUNCTION outbox.erase_lock_key(text, text) IS
-'the advisory lock that a call of outbox.erase() shares while it waits for the source';
+CREATE FUNCTION outbox.ask_source(conninfo text, request text) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_ask_source';
+COMMENT ON FUNCTION outbox.ask_source IS 'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
 
-CREATE FUNCTION outbox.erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN pg_try_advisory_lock(k) THEN NOT pg_advisory_unlock(k) ELSE true END
-    FROM outbox.erase_lock_key($1, $2) k
-$$;
-COMMENT ON FUNCTION outbox.erase_is_awaited(text, text) IS 'whether a call of outbox.erase() waits for the source';
+-- The caller asks, and not the bridge: the lock may take seconds, and no later event may be among the ids.
+-- The lock has a call of its own, because under REPEATABLE READ the ids would be from before the wait.
+CREATE FUNCTION outbox.erase_ask_source(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    b record;
+    locks boolean;
+    ids jsonb;
+    trouble text;
+BEGIN
+    SELECT s.conninfo, s.state, s.last_error INTO b FROM outbox.bridge_status s;
+    IF b.state IS DISTINCT FROM 'active' THEN
+        RETURN jsonb_strip_nulls(jsonb_build_object('trouble', coalesce(b.last_error, 'the bridge is ' || b.state)));
+    END IF;
+    FOREACH locks IN ARRAY ARRAY[step @> '{"dry_run": false}', false] LOOP
+        BEGIN
+            ids := outbox.ask_source(b.conninfo, jsonb_build_object('protocol', 2, 'aggregate', jsonb_build_object(
+                'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
+                'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
+        EXCEPTION WHEN connection_exception THEN
+            trouble := CASE WHEN locks THEN 'a transaction that has enqueued may still be open: ' ELSE '' END || SQLERRM;
+        END;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
+END $$;
+COMMENT ON FUNCTION outbox.erase_ask_source IS
+'part of outbox.erase(): the ids of the aggregate''s events on the source, and why some may be missing';
 
--- An empty list still tells the source that this sidecar has erasures.
--- CUT: an awaited erasure names no cut at first, and so asks for an offer.
 CREATE FUNCTION outbox.bridge_erasures() RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM outbox.erasures) THEN
-        RETURN '{}';
-    END IF;
-    RETURN jsonb_build_object('erase', ARRAY(
-        SELECT jsonb_build_object(
-            'type', encode(convert_to(e.aggregate_type, 'UTF8'), 'hex'),
-            'id', encode(convert_to(e.aggregate_id, 'UTF8'), 'hex'),
+    RETURN (
+        SELECT jsonb_agg(jsonb_build_object(
+            'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
             'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
-            'cut', CASE WHEN e.source_cut ? 'n' OR NOT outbox.erase_is_awaited(e.aggregate_type, e.aggregate_id)
-                        THEN e.source_cut END)
-        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 100) e));
+            'position', e.position,
+            'ids', (SELECT coalesce(e.source_cut->'ids', '{}') || coalesce(jsonb_object_agg(v.event_id, true), '{}')
+                    FROM outbox.erase_events(to_jsonb(e)) v)))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 10) e (type, id));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
 'for the bridge''s worker: the erasures that the source has not confirmed';
 
--- An erasure is new if another sidecar has made it, or this one before it was restored. Positions mean nothing then,
--- so it takes the events that had arrived by the time of its offer.
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
+    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer @> '{"rewound": true}';
+    -- Some of the events may have arrived during the call. From now on none can.
     FOR e IN
-        -- convert_from() gives the collation "C", with which the primary key is of no use.
-        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
-               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
-               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position,
-               (SELECT outbox.has_own_source()) AS own_source
-        FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND answer->'erased' ? r.call::text
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
     LOOP
-        IF e.is_offer THEN
-            -- CUT: if the caller still waits, the source has made its offer during the call. The erasure includes
-            -- the events that have arrived meanwhile. No more arrive until the source has confirmed it.
-            CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
-            PERFORM outbox.erase_record(to_jsonb(e));
-            e.cut := e.cut || jsonb_build_object('arrived', clock_timestamp());
-        ELSIF NOT EXISTS (SELECT FROM outbox.erasures r
-                          WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at >= e.at) THEN
-            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
-                                             WHERE v.created_at > greatest(e.at, (e.cut->>'arrived')::timestamptz)));
-            PERFORM outbox.erase_record(to_jsonb(e));
-            UPDATE outbox.erasures r SET at_source = false, call = e.call
-            WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.at_source;
-        END IF;
-        -- The answer to one call does not confirm another.
-        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, source_cut = e.cut
-        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.call = e.call AND NOT r.at_source
-        RETURNING r.position INTO e.position;
-        -- A caller removes the data itself, and counts the events.
-        IF FOUND AND NOT outbox.erase_is_awaited(e.type, e.id)
-            AND EXISTS (SELECT FROM outbox.erase_events(to_jsonb(e)) v WHERE v.has_data) THEN
-            PERFORM outbox.erase_data(to_jsonb(e));
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)),
+                    outbox.erase_data(to_jsonb(e) || jsonb_build_object('own_source', outbox.has_own_source()));
         END IF;
     END LOOP;
 END $$;
-COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS 'for the bridge''s worker: takes the erasures of a source''s answer';
+COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS
+'for the bridge''s worker: takes the erasures that the source confirms, and those of other sidecars';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';

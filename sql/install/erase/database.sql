@@ -65,13 +65,10 @@ BEGIN
     IF step ? 'data' THEN
         RETURN outbox.erase_data(step);
     END IF;
-    -- CUT: until the source offers a better one, it is a time that its clock has shown before the call.
-    -- An earlier call's cut still holds.
+    -- The source may not have the ids of an earlier call yet.
     UPDATE outbox.erasures e
-    SET call = (step->>'call')::uuid, at_source = false, source_cut = jsonb_build_object('at', greatest(coalesce(
-        (SELECT (b.progress->'cursor'->>'at')::timestamptz FROM outbox.bridge_source b),
-        (SELECT r.cursor_at FROM outbox.removed_bridge r WHERE r.cursor_at IS NOT NULL ORDER BY r.removed_at DESC LIMIT 1),
-        '-infinity'), (e.source_cut->>'at')::timestamptz))
+    SET call = (step->>'call')::uuid, at_source = false,
+        source_cut = jsonb_build_object('ids', coalesce(e.source_cut->'ids', '{}') || coalesce(step->'ids', '{}'))
     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
     RETURN '{}';
 END $$;

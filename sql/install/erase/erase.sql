@@ -106,11 +106,8 @@ COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one 
 CREATE FUNCTION outbox.erase_streams(step jsonb) RETURNS SETOF text
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT s FROM (
-        SELECT current_setting('outbox.stream')
-        UNION SELECT p.stream FROM outbox.route_partitions p
-        UNION SELECT m.stream FROM outbox.stream_mark m
-        UNION SELECT outbox.stream_of(e.position) FROM outbox.erase_events($1) e
-        UNION SELECT j.target_stream FROM outbox.replay_job j WHERE j.target_url IS NULL) streams (s)
+        SELECT c.value FROM jsonb_each_text(outbox.bridge_configuration()) c WHERE c.key ^@ 'stream '
+        UNION SELECT outbox.stream_of(e.position) FROM outbox.erase_events($1) e) streams (s)
     WHERE s <> '' ORDER BY s COLLATE "C"
 $$;
 COMMENT ON FUNCTION outbox.erase_streams(jsonb) IS 'part of outbox.erase(): the streams that this database knows of';
@@ -127,8 +124,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     WHERE a.id IS NOT NULL OR current_setting(k.setting) <> '' GROUP BY k.place
     UNION ALL
     SELECT 'other NATS servers', 'replays that had a target_url, see outbox.replays: ' || count(*)
-    FROM outbox.replay_job j
-    WHERE j.target_url IS NOT NULL AND (j.aggregate_type <> $1->>'type' OR j.aggregate_id <> $1->>'id') IS NOT TRUE
+    FROM jsonb_each(outbox.bridge_configuration()) c
+    WHERE c.key ^@ 'replay ' AND (c.value->>0 <> $1->>'type' OR c.value->>1 <> $1->>'id') IS NOT TRUE
     HAVING count(*) > 0
     UNION ALL
     SELECT 'other brokers', 'events that no known stream has acknowledged, as with an outside relay: ' || count(*)
@@ -148,20 +145,12 @@ BEGIN
     step := step || jsonb_build_object('writers', ARRAY(SELECT w.transaction FROM outbox.log_writers() w));
     step := step - 'writers' || jsonb_build_object('open', outbox.erase_wait(
         'SELECT count(*) FROM outbox.log_writers() w WHERE $1->''writers'' ? w.transaction', step, '5 s'));
-    BEGIN
-        PERFORM pg_advisory_xact_lock_shared(outbox.erase_lock_key(step->>'type', step->>'id'));
-        PERFORM outbox.erase_commit(step);
-        -- A quiet bridge makes a new request every 10 seconds.
-        IF EXISTS (SELECT FROM outbox.bridge_source) THEN
-            step := step || jsonb_build_object('at_source', 0 = outbox.erase_wait(
-                'SELECT count(*) FROM outbox.erasures e
-                 WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
-                step, '30 s'));
-        END IF;
-        RAISE SQLSTATE 'OBXUL';
-    EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
-        NULL;  -- The rollback releases the lock, as that of a cancel does.
-    END;
+    PERFORM outbox.erase_commit(step);
+    IF step ? 'ids' AND 0 < outbox.erase_wait(
+        'SELECT count(*) FROM outbox.erasures e
+         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s') THEN
+        step := step || '{"trouble": "it has not answered"}';
+    END IF;
     step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
                      WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id');
     PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.erase_events($1) e WHERE e.is_open', step, '10 s');
@@ -211,11 +200,16 @@ DECLARE
     late jsonb := '{"events": 0, "parked": 0}';
     unproven bigint;
     is_bridged boolean;
+    doubt text;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
+    -- A bridge tries again at least every 10 seconds.
+    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')',
+                              NULL, '15 s') WHERE NOT dry_run;
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
+    step := step || outbox.erase_ask_source(step);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;
@@ -226,9 +220,12 @@ BEGIN
         step := outbox.erase_stop_senders(step) || '{"data": true}';
         done := outbox.erase_commit(step);
     END IF;
+    -- What the source still has may yet reach every other place.
+    doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
     RETURN QUERY
         WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
-        SELECT 'stream ' || s.name, s.erased, s.remaining, s.detail FROM streams s
+        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
+        FROM streams s
         UNION ALL
         SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
                                       'remain in the files of these streams: ' || string_agg(s.name, ', ')
@@ -248,7 +245,8 @@ BEGIN
     END IF;
     is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
     RETURN QUERY
-        SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
+        SELECT r.place, r.erased, CASE WHEN doubt IS NULL THEN r.remaining END,
+               CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail ELSE doubt END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
              (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
              'they were committed during the call' || again),
@@ -265,10 +263,10 @@ BEGIN
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
             ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
-             CASE WHEN step->'at_source' = 'true' THEN 0 END,
+             CASE WHEN step ? 'ids' AND doubt IS NULL AND NOT dry_run THEN 0 END,
              CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
-                  WHEN dry_run THEN 'a dry run does not ask the source'
-                  ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
+                  WHEN dry_run THEN 'a dry run does not count the source''s events'
+                  ELSE step->>'trouble' || again || ' on the active sidecar' END)
         ) r (place, applies, erased, remaining, detail)
         WHERE r.applies
         UNION ALL
@@ -283,7 +281,7 @@ to erase. `remaining` is null if it is unknown, and `detail` says why it is not 
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
-The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+On a sidecar it waits as long for the source''s transactions that have enqueued for the aggregate.
 
 A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
 recognizes them by `created_at`, or else by `occurred_at`.

@@ -1,0 +1,146 @@
+-- ------------------------------------------------------------ the record
+-- All that must outlast a sidecar. The rules in capitals are explained in src/bridge/README.md.
+
+DO $$
+DECLARE
+    earlier jsonb;
+BEGIN
+    IF to_regclass('outbox.source_state') IS NOT NULL THEN
+        RETURN;
+    ELSIF to_regclass('outbox.source_receipt') IS NOT NULL THEN
+        -- The receipts of protocol 1 do not tell what is finished, so all events count as unread.
+        LOCK TABLE outbox.source_receipt;
+        earlier := (SELECT to_jsonb(r) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
+        DROP FUNCTION IF EXISTS outbox.source_admit, outbox.source_rewind, outbox.source_page, outbox.source_offer,
+            outbox.source_trim, outbox.source_erase, outbox.source_erasures, outbox.source_waiting;
+        DROP TABLE outbox.source_receipt;
+    END IF;
+
+    -- Each call adds a row and does not update one, so that a held snapshot does not slow reading down.
+    CREATE TABLE outbox.source_receipt (
+        id       bigint      PRIMARY KEY,
+        xid      xid8        NOT NULL,
+        at       timestamptz NOT NULL,
+        follows  timestamptz,           -- the time of the receipt that the caller has shown, if that was valid
+        sidecar  uuid        NOT NULL,
+        reserved bigint      NOT NULL,  -- no sidecar has given an event a higher position
+        top      bigint,                -- no event with a higher number was read
+        restored bigint,                -- all events up to this number were read, and their xids mean nothing
+        mended   bigint,                -- after a restore: the number that outbox.source_mend() has reached
+        after    bigint,
+        last     bigint,
+        seen     pg_snapshot,           -- all events that this snapshot shows were read,
+        upto     pg_snapshot,           -- and those up to number "after" of this one, which end at number "last"
+        open     int8multirange,        -- the unfinished events among those that this call has read
+        dead     int8multirange,        -- which of those are dead letters
+        name     text        NOT NULL,
+        claim    smallint               -- 2: it publishes, 1: it has no NATS, 0: it has stopped; NULL: protocol 1
+    );
+    INSERT INTO outbox.source_receipt (id, xid, at, sidecar, reserved, name)
+    SELECT r.id, r.xid, r.at, r.sidecar, r.reserved, r.name
+    FROM jsonb_populate_record(NULL::outbox.source_receipt, earlier) r WHERE r.id IS NOT NULL;
+
+    CREATE TABLE outbox.source_state (
+        had_protocol_1 boolean PRIMARY KEY,  -- consumers know a ce-source with the name of a sidecar's database
+        configured_at  timestamptz,
+        configuration  bytea,                -- JSON in UTF-8, which this database's encoding may be unable to hold
+        finding        jsonb                 -- the worst row of the sidecar's outbox.health()
+    );
+    ALTER TABLE outbox.source_state ALTER finding SET STATISTICS 0;
+END $$;
+INSERT INTO outbox.source_state SELECT EXISTS (SELECT FROM outbox.source_receipt r WHERE r.claim IS NULL)
+WHERE NOT EXISTS (SELECT FROM outbox.source_state);
+COMMENT ON TABLE outbox.source_state IS 'one row: the routes, pauses, streams and health that sidecars have saved';
+COMMENT ON TABLE outbox.source_receipt IS
+'the reads that have unfinished events. The row with the highest id has the cursor, and says which sidecar works';
+
+CREATE OR REPLACE FUNCTION outbox.source_was_read(c outbox.source_receipt, n bigint, xid xid8) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT (n <= c.top AND (n <= c.restored OR pg_visible_in_snapshot(xid, c.seen)
+                            OR n <= c.after AND pg_visible_in_snapshot(xid, c.upto))) IS TRUE
+$$;
+COMMENT ON FUNCTION outbox.source_was_read IS 'whether a cursor has passed an event';
+
+-- A discarded event is marked, so that outbox.source_resend() leaves it out.
+CREATE OR REPLACE FUNCTION outbox.source_finish(outcomes jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    o record;
+BEGIN
+    FOR o IN SELECT * FROM jsonb_to_recordset(outcomes) x (receipt bigint, outcome text, numbers int8multirange) LOOP
+        IF o.outcome IN ('dead', 'pending') THEN
+            UPDATE outbox.source_receipt r
+            SET dead = CASE o.outcome WHEN 'dead' THEN coalesce(r.dead, '{}') + o.numbers ELSE r.dead - o.numbers END
+            WHERE r.id = o.receipt;
+            CONTINUE;
+        ELSIF o.outcome = 'discarded' THEN
+            UPDATE outbox.source_event e SET payload_kind = 'e'
+            WHERE e.n = ANY (ARRAY(SELECT generate_series(lower(u), upper(u) - 1) FROM unnest(o.numbers) u));
+        END IF;
+        DELETE FROM outbox.source_receipt r WHERE r.id = o.receipt AND r.open <@ o.numbers;
+        UPDATE outbox.source_receipt r SET open = r.open - o.numbers WHERE r.id = o.receipt;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.source_finish IS 'part of outbox.source_read(): records what has become of events';
+
+-- The row gets another xmin, so the next call takes it for a restored one.
+CREATE OR REPLACE FUNCTION outbox.source_resend() RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
+    DELETE FROM outbox.source_receipt r WHERE r.id < (SELECT max(l.id) FROM outbox.source_receipt l);
+    UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL;
+$$;
+COMMENT ON FUNCTION outbox.source_resend IS
+'lets a new sidecar publish all kept events again, except discarded and erased ones';
+
+-- The sweep moves through the table and leaves behind what must stay. It begins again after "keep", or after an hour.
+CREATE OR REPLACE FUNCTION outbox.source_trim(c outbox.source_receipt, keep interval, INOUT sweep jsonb)
+LANGUAGE plpgsql AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+    moment timestamptz := clock_timestamp();
+    events record;
+    locks record;
+BEGIN
+    IF sweep IS NULL OR NOT (sweep->>'full')::boolean AND moment - (sweep->>'began')::timestamptz
+        NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '1 h') THEN
+        sweep := jsonb_build_object('began', moment, 'event', 0, 'pruned', sweep->'pruned');
+    END IF;
+    WITH passed AS (
+        SELECT * FROM (SELECT e.n, e.xid, e.created_at FROM outbox.source_event e
+                       WHERE e.n > (sweep->>'event')::bigint AND e.n <= c.top ORDER BY e.n LIMIT most) e
+        -- The sweep waits at young events, but passes those from a clock that was far ahead.
+        WHERE e.created_at NOT BETWEEN moment - keep AND moment + interval '1 h'
+    ), gone AS (
+        DELETE FROM outbox.source_event e WHERE e.n = ANY (ARRAY(
+            SELECT p.n FROM passed p
+            WHERE p.created_at < moment - keep AND outbox.source_was_read(c, p.n, p.xid)
+              AND NOT p.n <@ (SELECT coalesce(range_agg(r.open), '{}') FROM outbox.source_receipt r
+                              WHERE r.open && (SELECT int8range(min(a.n), max(a.n), '[]') FROM passed a))))
+        RETURNING e.created_at)
+    SELECT count(*), max(p.n), (SELECT max(g.created_at) FROM gone g WHERE isfinite(g.created_at)) AS newest
+    INTO events FROM passed p;
+    WITH gone AS (
+        DELETE FROM outbox.source_lock l WHERE l.agg_hash = ANY (ARRAY(
+            SELECT f.agg_hash FROM outbox.source_lock f
+            WHERE f.agg_hash >= coalesce((sweep->>'lock')::bigint, -9223372036854775808)
+            ORDER BY f.agg_hash LIMIT most FOR UPDATE SKIP LOCKED))
+        RETURNING l.agg_hash)
+    SELECT count(*), max(g.agg_hash) INTO locks FROM gone g;
+    sweep := sweep || jsonb_strip_nulls(jsonb_build_object(
+        'at', moment, 'receipt', c.id, 'event', events.max, 'full', events.count >= most / 2 OR locks.count = most,
+        'lock', CASE WHEN locks.count = most THEN locks.max ELSE 9223372036854775807 END,
+        -- Old events may be those that had to stay, so they make the sweep no later than it is old itself.
+        'lag', CASE WHEN events.count < most THEN 0
+                    ELSE extract(epoch FROM moment - greatest(events.newest + keep, (sweep->>'began')::timestamptz))
+               END));
+    -- The inbox has no other cleaner here. A step reads up to 8 MB, so most calls take none.
+    IF (moment - (sweep->>'pruned')::timestamptz BETWEEN '0' AND '10 s') IS NOT TRUE THEN
+        sweep := sweep || jsonb_build_object('pruned', moment);
+        BEGIN
+            PERFORM outbox.inbox_prune();
+        EXCEPTION WHEN lock_not_available THEN
+            NULL;  -- Events must not wait for whoever has locked the inbox.
+        END;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_trim IS
+'part of outbox.source_read(): removes old finished events, unused locks and expired entries of the inbox';

@@ -1,0 +1,49 @@
+-- --------------------------------------------------------------- erasure
+
+CREATE TABLE IF NOT EXISTS outbox.source_erasure (
+    n       bigint PRIMARY KEY,
+    call    uuid   NOT NULL UNIQUE,
+    erasure jsonb  NOT NULL
+);
+COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for the logs of the others';
+
+-- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
+CREATE OR REPLACE FUNCTION outbox.source_ids(aggregate jsonb) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text COLLATE "C";
+    of_id text COLLATE "C";
+BEGIN
+    of_type := convert_from(decode(aggregate->>'type', 'hex'), 'UTF8');
+    of_id := convert_from(decode(aggregate->>'id', 'hex'), 'UTF8');
+    IF aggregate @> '{"lock": true}' THEN
+        INSERT INTO outbox.source_lock VALUES (hashtextextended(of_id, hashtextextended(of_type, 0)))
+        ON CONFLICT (agg_hash) DO UPDATE SET agg_hash = 0 WHERE false;
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT e.event_id FROM outbox.source_event e
+        WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id)
+          AND e.aggregate_type = of_type AND e.aggregate_id = of_id;
+EXCEPTION WHEN untranslatable_character THEN
+    RETURN;  -- No event has that name.
+END $$;
+COMMENT ON FUNCTION outbox.source_ids IS
+'part of outbox.source_read(): waits for an aggregate''s lock, or returns the ids of its events';
+
+CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    most CONSTANT integer := 2000;
+    named jsonb := erasure->'ids';
+    numbers bigint[] := ARRAY(
+        SELECT e.n FROM outbox.source_event e
+        WHERE e.event_id = ANY (ARRAY(SELECT i FROM outbox.source_ids(erasure) i WHERE jsonb_exists(named, i::text)))
+          AND (e.payload_kind <> 'e' OR e.payload <> '' OR e.headers IS NOT NULL) LIMIT most);
+BEGIN
+    UPDATE outbox.source_event e SET payload = '', payload_kind = 'e', headers = NULL WHERE e.n = ANY (numbers);
+    INSERT INTO outbox.source_erasure
+    SELECT coalesce(max(s.n), 0) + 1, ($1->>'call')::uuid, $1 - 'ids' FROM outbox.source_erasure s
+    ON CONFLICT DO NOTHING;
+    RETURN cardinality(numbers) < most;
+END $$;
+COMMENT ON FUNCTION outbox.source_erase IS
+'part of outbox.source_read(): empties the events with the given ids. Returns false if it must be called again';
