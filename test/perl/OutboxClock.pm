@@ -17,28 +17,40 @@ use Exporter 'import';
 use File::Basename qw(dirname);
 use PostgreSQL::Test::Utils;
 
-our @EXPORT = qw(new_clock set_clock);
+our @EXPORT = qw(new_clock set_clock pass_time);
 
 my $preload = abs_path(dirname(__FILE__) . '/..') . '/tools/build/clockshift.so';
-my $clock;
+my @clocks;
+my $passed = 0;
 
 # Makes a clock that shows the true time. Returns the values for CLOCKSHIFT_FILE and LD_PRELOAD.
 sub new_clock
 {
 	die "$preload is missing: make -C test/tools" unless -e $preload;
-	$clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
-	append_to_file($clock, pack('q', 0));
-	return ($clock, $preload);
+	push @clocks, PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
+	append_to_file($clocks[-1], pack('q2', 0, $passed * 1_000_000));
+	return ($clocks[-1], $preload);
 }
 
-# Puts the clock so many seconds ahead of the true time, also for the programs that already run.
-sub set_clock
+sub _write
 {
-	my ($seconds) = @_;
+	my ($clock, $offset, $seconds) = @_;
 
 	open(my $handle, '+<', $clock) or die "could not open $clock: $!";
+	sysseek($handle, $offset, 0);
 	syswrite($handle, pack('q', $seconds * 1_000_000)) == 8 or die "could not write $clock: $!";
 	close($handle);
+	return;
+}
+
+# Puts the newest clock so many seconds ahead of the true time, also for the programs that already run.
+sub set_clock { return _write($clocks[-1], 0, $_[0]) }
+
+# Lets time pass at once on all clocks, also for timeouts and leases. A sleep that has begun keeps its length.
+sub pass_time
+{
+	$passed += $_[0];
+	_write($_, 8, $passed) foreach @clocks;
 	return;
 }
 

@@ -17,13 +17,23 @@ use OutboxTest;
 use POSIX qw(WNOHANG);
 use PostgreSQL::Test::Utils;
 
-our @EXPORT = qw(sidecar_sql sidecar_check);
+our @EXPORT = qw(sidecar_sql sidecar_check nameless_user);
 
 my $started = 0;
 
+# What runs a command as a user without an entry in /etc/passwd, or undef where namespaces are not allowed.
+sub nameless_user
+{
+	my @command = ('unshare', '--map-user=54321');
+
+	return run_log([ @command, 'true' ]) ? \@command : undef;
+}
+
+# The first argument may be the result of nameless_user().
 sub start
 {
 	my ($class, @arguments) = @_;
+	my @user = ref($arguments[0]) ? @{ shift @arguments } : ();
 	my $log = "$PostgreSQL::Test::Utils::log_path/sidecar_${$}_" . ++$started . '.log';
 
 	append_to_file($log, '');
@@ -36,7 +46,7 @@ sub start
 		local $SIG{HUP} = 'DEFAULT';
 		open(STDIN, '<', '/dev/null') or POSIX::_exit(127);
 		open(STDERR, '>>', $log) or POSIX::_exit(127);
-		exec('outbox-sidecar', @arguments) or POSIX::_exit(127);
+		exec(@user, 'outbox-sidecar', @arguments) or POSIX::_exit(127);
 	}
 	return bless { pid => $pid, log => $log }, $class;
 }

@@ -4,7 +4,8 @@
  *
  * The file named by CLOCKSHIFT_FILE holds a number of microseconds, 64 bits in
  * the machine's order, that is added to the time of day; it may change at any
- * moment. Clocks that nobody can set (CLOCK_MONOTONIC, CLOCK_BOOTTIME) are not touched.
+ * moment. A second number may follow. It is time that has passed, and so is also
+ * added to the clocks that nobody can set (CLOCK_MONOTONIC, CLOCK_BOOTTIME).
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -25,7 +26,7 @@ start(void)
 {
 	const char *path = getenv("CLOCKSHIFT_FILE");
 	int			fd = path == NULL ? -1 : open(path, O_RDONLY | O_CLOEXEC);
-	void	   *map = fd < 0 ? MAP_FAILED : mmap(NULL, sizeof(*shift), PROT_READ, MAP_SHARED, fd, 0);
+	void	   *map = fd < 0 ? MAP_FAILED : mmap(NULL, 2 * sizeof(*shift), PROT_READ, MAP_SHARED, fd, 0);
 
 	if (fd >= 0)
 		close(fd);
@@ -34,21 +35,34 @@ start(void)
 	real_clock_gettime = (int (*) (clockid_t, struct timespec *)) dlsym(RTLD_NEXT, "clock_gettime");
 }
 
+static void
+add(struct timespec *time, int64_t more_us)
+{
+	int64_t		us = (int64_t) time->tv_sec * 1000000 + time->tv_nsec / 1000 + more_us;
+
+	time->tv_sec = us / 1000000;
+	time->tv_nsec = us % 1000000 * 1000 + time->tv_nsec % 1000;
+}
+
+static int64_t
+shift_of(clockid_t clock)
+{
+	if (shift == NULL)
+		return 0;
+	if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)
+		return shift[0] + shift[1];
+	return clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME ? shift[1] : 0;
+}
+
 int
 clock_gettime(clockid_t clock, struct timespec *time)
 {
-	int64_t		us;
-
 	/* Before the constructor ran, by another library's. */
 	if (real_clock_gettime == NULL)
 		start();
 	if (real_clock_gettime(clock, time) != 0)
 		return -1;
-	if (shift == NULL || (clock != CLOCK_REALTIME && clock != CLOCK_REALTIME_COARSE))
-		return 0;
-	us = time->tv_nsec / 1000 + *shift % 1000000;
-	time->tv_sec += *shift / 1000000 + (us < 0 ? -1 : us / 1000000);
-	time->tv_nsec = (us < 0 ? us + 1000000 : us % 1000000) * 1000 + time->tv_nsec % 1000;
+	add(time, shift_of(clock));
 	return 0;
 }
 
@@ -78,22 +92,15 @@ time(time_t *result)
 }
 
 /*
- * The kernel doesn't know of the shift, so a deadline by the time of day must be taken
+ * The kernel doesn't know of the shift, so a deadline must be taken
  * back to the real one. One that is less than 30 years is by the machine's uptime.
  */
 int
 pthread_cond_timedwait(pthread_cond_t *restrict cond, pthread_mutex_t *restrict mutex, const struct timespec *restrict abstime)
 {
 	struct timespec real = *abstime;
-	int64_t		us;
+	clockid_t	clock = abstime->tv_sec < 946080000 ? CLOCK_MONOTONIC : CLOCK_REALTIME;
 
-	if (abstime->tv_sec < 946080000)
-		return pthread_cond_clockwait(cond, mutex, CLOCK_MONOTONIC, abstime);
-	if (shift != NULL)
-	{
-		us = (int64_t) abstime->tv_sec * 1000000 + abstime->tv_nsec / 1000 - *shift;
-		real.tv_sec = us / 1000000;
-		real.tv_nsec = us % 1000000 * 1000;
-	}
-	return pthread_cond_clockwait(cond, mutex, CLOCK_REALTIME, &real);
+	add(&real, -shift_of(clock));
+	return pthread_cond_clockwait(cond, mutex, clock, &real);
 }

@@ -1,0 +1,519 @@
+# Two promises, on a drawn history. Whatever happens to sidecars, consumers see what one lasting sidecar would have
+# sent. And what outbox.erase() calls clean is clean and stays so, while a second source on the same NATS loses nothing.
+# SIDECAR_SEED and SIDECAR_ROUNDS choose another history. OutboxPromises.pm is the oracle.
+
+use strict;
+use warnings;
+
+use Digest::MD5 qw(md5);
+use List::Util qw(first);
+use OutboxClock;
+use OutboxContainer;
+use OutboxPromises;
+use OutboxSidecar;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+use Time::HiRes qw(sleep);
+
+my ($seed, $rounds) = ($ENV{SIDECAR_SEED} // 1, $ENV{SIDECAR_ROUNDS} // 7);
+my ($draws, %decks, @history, %broken);
+
+sub pick { my @choices = @_; return $choices[ unpack('N', md5("$seed " . ++$draws)) % @choices ] }
+sub one_in { return pick(1 .. $_[0]) == 1 }
+sub did { my ($what) = @_; push @history, $what; return note($what) }
+sub complain { my ($promise, $example) = @_; return $broken{$promise}++ || did("BROKEN: $promise: $example") }
+
+# As pick(), but no choice comes again before all the others have come.
+sub deal
+{
+	my @choices = @_;
+	my $deck = $decks{"@choices"} //= [];
+
+	@$deck = @choices if !@$deck;
+	return splice(@$deck, pick(0 .. $#$deck), 1);
+}
+
+# ------------------------------------------------------------ the deployment
+
+my %plan = (
+	envelope => pick(qw(binary structured structured bare)),
+	keep => pick('3 days', '3 days', '0'),
+	own_source => one_in(2),
+	workers => pick(1, 1, 2),
+	neighbour => pick(qw(shop crm)),
+	first_host => pick(('none') x 6, qw(cut swallow standby)),
+	editor => pick(('plain') x 3, qw(bom cr crlf)),
+	user => pick(('postgres') x 7, 'nameless'),
+	fs_group => one_in(5),
+	starts_early => one_in(3));
+did(join(', ', map { "$_ " . ($plan{$_} || 0) } sort keys %plan));
+
+my $nats = OutboxNats->start(user => 'test', password => 'test');
+my $oracle = OutboxPromises->new(nats => $nats, complain => \&complain, subjects => [qw(outbox billing parts)]);
+my $tcp = "listen_addresses = '127.0.0.1'";
+local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
+my $other = new_source('other', extra => $tcp);
+my $source = do
+{
+	local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
+	new_source('source', kit => 0, allows_streaming => 1, extra => $tcp);
+};
+my $url = 'postgresql://sidecar@' . first_host() . 'HOST/shop?connect_timeout=2';
+
+# The sidecar that works, all that are well, and those that are stopped, frozen or cut off.
+my ($holder, @well, @away);
+my (%route, %paused, $containers, $clock);
+
+sub first_host
+{
+	return '' if $plan{first_host} eq 'none';
+	if ($plan{first_host} eq 'standby')
+	{
+		my $standby = OutboxCluster->new('standby');
+
+		$source->backup('base');
+		$standby->init_from_backup($source, 'base', has_streaming => 1);
+		$standby->start;
+		return '127.0.0.1:' . $standby->port . ',';
+	}
+	my $proxy = OutboxProxy->start(target => $source->port);
+	$proxy->mode($plan{first_host});
+	return '127.0.0.1:' . $proxy->port . ',';
+}
+
+sub new_container
+{
+	my $name = 'sidecar' . ++$containers;
+	my $file = PostgreSQL::Test::Utils::tempdir_short() . '/settings';
+	my $end = { cr => "\r", crlf => "\r\n" }->{ $plan{editor} } // "\n";
+	my @lines = (
+		'outbox.max_payload = 4kB # for dead letters', 'outbox.poison_policy = block', 'fsync = off',
+		"outbox.envelope = $plan{envelope}", "outbox.workers = $plan{workers}",
+		$plan{own_source} ? "outbox.cloudevents_source = '/example.com/shop'" : (),
+		one_in(2) ? "outbox.subject_template = 'outbox.{aggregate_type}.{event_path}'" : ());
+
+	append_to_file($file, ($plan{editor} eq 'bom' ? "\xEF\xBB\xBF" : '') . join($end, @lines, ''));
+	return OutboxContainer->new(name => $name, source => $source, nats => $nats, url => $url,
+		user => $plan{user} eq 'nameless' ? nameless_user() : undef,
+		options => [ '--keep', $plan{keep}, '--config', $file ]);
+}
+
+sub bring_up
+{
+	my ($sidecar) = @_;
+
+	did("$sidecar->{name} " . (-e $sidecar->host ? 'comes back' : 'starts empty'));
+	$sidecar->network($_ => 'forward') foreach qw(nats source);
+	$sidecar->password('secret');
+	$sidecar->thaw;
+	if (!$sidecar->{command})
+	{
+		system_or_bail('chmod', '-R', 'g+rw', $sidecar->host) if $plan{fs_group} && -e $sidecar->host;
+		$sidecar->start->sql('SHOW outbox.max_payload') eq '4kB' or die 'a line of --config is ignored';
+	}
+	@away = grep { $_ != $sidecar } @away;
+	push @well, $sidecar;
+	return $sidecar;
+}
+
+sub set_aside
+{
+	my ($sidecar) = @_;
+
+	@well = grep { $_ != $sidecar } @well;
+	push @away, $sidecar;
+	shift(@away)->remove if @away > 3;
+	return $sidecar;
+}
+
+# Time passes in small steps, so that whoever is well can renew a lease.
+sub spend
+{
+	foreach (1 .. $_[0])
+	{
+		pass_time(1);
+		sleep(0.05);
+	}
+	return;
+}
+
+# ------------------------------------------------------------------- writers
+
+sub session { return OutboxPsql::session($source, user => 'app', database => 'shop') }
+sub ours { return grep { $_->{source} eq 'ours' } $oracle->events }
+sub aggregate { return (pick(qw(order invoice)), pick(1, 2, 'a "b".c')) }
+sub events_of { my ($type, $id) = @_; return grep { $_->{type} eq $type && $_->{id} eq $id } ours() }
+sub void { my ($why, @events) = @_; @$_{qw(banned optional stuck)} = ($why, 1, 0) foreach @events; return }
+
+sub run
+{
+	my ($session, $sql) = @_;
+
+	$session->start($sql);
+	my ($out, $error) = $session->finish;
+	die "$sql: $error" if $error;
+	return $out;
+}
+
+sub enqueue
+{
+	my ($session, $type, $id, %more) = @_;
+	my $event = $oracle->add(source => 'ours', type => $type, id => $id, stream => $route{$type} // 'OUTBOX',
+		ce_source => $plan{own_source} ? '/example.com/shop' : '/outbox/shop',
+		banned => $paused{$type} && 'paused', %more);
+	my $payload = $event->{marker} . 'x' x ($more{padding} // 0);
+
+	$event->{uuid} = run($session,
+		qq{SELECT outbox.enqueue('$type', '$id', 'was.changed', '["$payload"]'} . ($more{arguments} // '') . ')');
+	return $event;
+}
+
+# One transaction begins first and ends last. The neighbour has aggregates of the same names.
+sub write_some
+{
+	my ($slow, $fast) = (session(), session());
+	my $end = pick('COMMIT', 'COMMIT', 'ROLLBACK', q{PREPARE TRANSACTION 'p'});
+
+	run($slow, 'BEGIN');
+	my @slow = map { enqueue($slow, 'order', 'slow') } 1 .. pick(1, 3);
+	enqueue($fast, aggregate()) foreach 1 .. pick(2, 6, 20);
+	run($slow, $end);
+	run($slow, q{COMMIT PREPARED 'p'}) if $end =~ /PREPARE/;
+	void('rolled back', @slow) if $end eq 'ROLLBACK';
+	return enqueue(OutboxPsql::session($other, user => 'app', database => $plan{neighbour}), 'order', pick(1, 2),
+		source => 'theirs', stream => 'OUTBOX', banned => 0, ce_source => "/outbox/$plan{neighbour}");
+}
+
+sub has_read
+{
+	my ($sidecar, $event) = @_;
+
+	return $sidecar->try_sql("SELECT count(*) FROM outbox.events WHERE event_id = '$event->{uuid}'");
+}
+
+sub await_reading
+{
+	my $event = enqueue(session(), 'probe', 1);
+
+	return wait_until(20, sub { $holder = first { has_read($_, $event) } @well }) || die 'no sidecar reads';
+}
+
+# Waits for each event that nothing holds back.
+sub settle
+{
+	my %stuck;
+
+	await_reading();
+	my @due = grep { !($stuck{"@$_{qw(source type id)}"} ||= $_->{stuck}) && !$_->{banned} && !$_->{optional} }
+	  $oracle->events;
+	wait_until(40, sub { $oracle->has_applied(@due) })
+	  or die 'events do not arrive: ' . join(', ', map { "@$_{qw(marker type id)}" } grep { !$_->{applied} } @due);
+	return await_reading();
+}
+
+# Waits until the source knows all that the sidecar has done so far. No event of before may be repeated then.
+sub await_report
+{
+	settle();
+	my @applied = grep { $_->{applied} && !$_->{banned} } ours();
+	my $ids = join(',', map { $_->{uuid} } @applied);
+	wait_until(20, sub { !$holder->sql("SELECT count(*) FROM outbox.events
+		WHERE event_id = ANY ('{$ids}') AND publish_state IN ('pending', 'processing')") }) or die 'events stay open';
+	wait_until(20, sub { $holder->sql('SELECT saved FROM outbox.bridge_status') eq 't' }) or die 'nothing is saved';
+	spend(3);
+	await_reading() foreach 1 .. 3;
+	$oracle->hear;
+	$_->{banned} = 'long finished' foreach @applied;
+	return;
+}
+
+# ----------------------------------------------------------------- operators
+
+sub operate { my ($call) = @_; did("$holder->{name}: $call"); return $holder->sql("SELECT outbox.$call") }
+sub source_health { return source_sql($source, 'owner', 'SELECT * FROM outbox.health()') }
+
+sub change_route
+{
+	my ($type, $stream) = (pick(qw(order invoice)), deal(qw(BILLING BILLING PARTS OUTBOX)));
+
+	operate($stream eq 'OUTBOX' ? "unroute('$type')"
+		: "route('$type', '$stream', partitions => " . ($stream eq 'PARTS' ? 2 : 1) . ')');
+	$oracle->watch($stream eq 'PARTS' ? qw(PARTS_0 PARTS_1) : $stream);
+	$route{$type} = $stream;
+	$_->{stream} = $stream foreach grep { $_->{type} eq $type && !$_->{applied} } ours();
+	return await_report();
+}
+
+sub lift
+{
+	my ($ban) = @_;
+
+	$oracle->hear;
+	$_->{banned} = 0 foreach grep { ($_->{banned} // '') eq $ban } ours();
+	return;
+}
+
+sub pause_or_resume
+{
+	my $type = (keys %paused)[0] // pick(qw(order invoice));
+
+	lift('paused');
+	operate(%paused ? "resume('$type')" : "pause('$type')");
+	%paused = %paused ? () : ($type => 1);
+	$_->{banned} ||= 'paused' foreach grep { $paused{ $_->{type} } && !$_->{applied} } ours();
+	return await_report();
+}
+
+# An event that holds up its aggregate: a scheduled one, or one that is too large.
+sub get_stuck
+{
+	my @how = pick([ padding => 5000 ], [ arguments => q{, not_before => now() + interval '1 day'} ])->@*;
+	my $event = enqueue(session(), aggregate(), @how, stuck => 1, banned => 'scheduled or refused');
+
+	did("@$event{qw(marker type id)} is stuck by @how");
+	return await_reading();
+}
+
+sub discard
+{
+	get_stuck();
+	foreach my $event (grep { $_->{stuck} } ours())
+	{
+		operate("discard('cancelled', event_id => '$event->{uuid}')") or complain('nothing to discard', $event->{marker});
+		wait_until(20, sub { $holder->sql("SELECT 1 FROM outbox.discarded_events WHERE event_id = '$event->{uuid}'") })
+		  or die 'an event is not discarded';
+		void('discarded', $event);
+	}
+	return await_report();
+}
+
+sub replay
+{
+	$nats->tool('create', 'COPIES', 'copies.>') if !$nats->info('COPIES');
+	$oracle->watch('COPIES');
+	operate(q{replay(target_stream => 'COPIES', target_prefix => 'copies')});
+	wait_until(30, sub { !$holder->sql(q{SELECT count(*) FROM outbox.replays WHERE state <> 'done'}) })
+	  or die 'a replay does not end';
+	return await_report();
+}
+
+sub dump_of
+{
+	my ($dump, $error) = run_command([ 'pg_dump', @_ ]);
+
+	return $dump =~ /dump complete/ ? $dump : die "pg_dump: $error";
+}
+
+# A place that the result does not name counts as clean. An event must also leave the streams if the source still
+# keeps it, or if its message names a ce-source that nobody else has.
+sub judge_erasure
+{
+	my ($result, $may_be_late, @events) = @_;
+	my %left = map { /^([^|]*)\|(?!0\|)/ ? ($1 => 1) : () } split(/\n/, $result);
+	my $is_provable = $plan{keep} || $plan{own_source} && $plan{envelope} ne 'bare';
+
+	did('  ' . $result =~ s/\n/; /gr);
+	if (grep { !/^(?:stream|NATS files)/ } keys %left)
+	{
+		return $may_be_late ? 0 : die 'an erasure is incomplete without a cause';
+	}
+	$oracle->hear;
+	void('erased', @events);
+	foreach my $stream (grep { $is_provable || !$left{"stream $_"} } qw(OUTBOX BILLING PARTS_0 PARTS_1 COPIES))
+	{
+		$_->{gone}{$stream} = $left{"stream $stream"} ? 'which was reported' : 'which was called clean' foreach @events;
+	}
+	return 1;
+}
+
+sub check_tables
+{
+	my @erased = grep { ($_->{banned} // '') eq 'erased' } ours();
+
+	return $oracle->must_lack('the source', dump_of('-a', source_conninfo($source, 'owner')), @erased);
+}
+
+# A writer may have enqueued before the call, and commit during it or after it.
+sub erase
+{
+	my @aggregate = @_ ? @_ : aggregate();
+	my $commits = @_ ? 'before' : deal(qw(before before before during after));
+	my ($writer, $operator) = (session(), $holder->session);
+
+	did("$holder->{name}: erase @aggregate, whose writer commits $commits the call");
+	run($writer, 'BEGIN');
+	enqueue($writer, @aggregate);
+	run($writer, 'COMMIT') if $commits eq 'before';
+	my @events = events_of(@aggregate);
+	$_->{optional} = 1 foreach @events;
+	$operator->start(sprintf(q{SELECT place, remaining, detail FROM outbox.erase('%s', '%s')}, @aggregate));
+	never_within($commits eq 'during' ? 0.5 : 8, sub { $operator->has_answer }) if $commits ne 'before';
+	run($writer, 'COMMIT') if $commits ne 'before';
+	my ($result, $error) = $operator->finish;
+	die "erase: $error" if $error;
+	judge_erasure($result, $commits ne 'before', @events) or return erase(@aggregate);
+	$oracle->must_lack('the log', $holder->sql('TABLE outbox.events'), @events);
+	check_tables();
+	return enqueue($writer, @aggregate);
+}
+
+# -------------------------------------------------------------------- faults
+
+sub outage
+{
+	my $side = deal(qw(nats source));
+
+	did("no sidecar reaches $side for 75 seconds");
+	$_->network($side => 'cut') foreach @well;
+	write_some();
+	enqueue(session(), 'probe', 1);
+	spend(75);
+	wait_until(15, sub { source_health() !~ /^ok/ }) or complain('the source is ok in an outage', $side);
+	$_->network($side => 'forward') foreach reverse @well;
+	return spend(40);
+}
+
+# The source comes back from a dump, on a clock that is behind. The manual says to repeat later erasures.
+sub restore_source
+{
+	my @aggregate = aggregate();
+
+	set_aside($_)->stop foreach grep { $_ != $holder } @{ [@well] };
+	await_report();
+	my $dump = dump_of('--create', source_conninfo($source, 'owner'));
+	my @kept = events_of(@aggregate);
+	my $erases = !grep { !$_->{applied} && !$_->{optional} } @kept;
+	erase(@aggregate) if $erases;
+	await_report();
+	did('the source is restored');
+	lift('long finished');
+	$holder->network(source => 'cut');
+	$source->safe_psql('postgres', "DROP DATABASE shop WITH (FORCE);\n$dump");
+	set_clock($clock -= 120);
+	enqueue(session(), @aggregate) foreach 1 .. 3;
+	$holder->network(source => 'forward');
+	spend(40);
+	settle();
+	erase(@aggregate);
+	return operate('forget_bridge_alarm()');
+}
+
+sub take_snapshot
+{
+	write_some();
+	return did("$holder->{name} is copied to " . set_aside($holder->copy_to(new_container()))->{name});
+}
+
+sub add_spare
+{
+	my ($spare) = @_;
+
+	bring_up($spare);
+	wait_until(15, sub { $spare->check =~ /^0 |blocked/ && $spare->sql('TABLE outbox.bridge_status') !~ /starting/ })
+	  or complain('a second sidecar fails --check', $spare->check);
+	return;
+}
+
+my %FATES = (
+	'is stopped' => sub { $_[0]->stop },
+	'is replaced in a rolling deploy' => sub { add_spare(new_container()); write_some(); $_[0]->stop },
+	'is killed' => sub { $_[0]->stop('crash') },
+	'is frozen' => sub { $_[0]->freeze },
+	'loses the source' => sub { $_[0]->network(source => pick(qw(cut swallow))) },
+	'loses NATS' => sub { $_[0]->network(nats => pick(qw(cut swallow))) },
+	'has a stale password' => sub { $_[0]->password('rotated'); $_[0]->network(nats => $_) foreach qw(cut forward) });
+
+# No process can tell that it was frozen between its look at the clock and its write to a socket. So a sidecar is
+# frozen only with a backlog, when it has no such socket.
+sub replace_holder
+{
+	my $fate = deal(sort keys %FATES);
+	my $has_backlog = one_in(2) || $fate eq 'is frozen';
+
+	$holder->network(nats => 'cut') if $has_backlog;
+	my $former = $holder;
+	write_some();
+	await_reading() if $has_backlog;
+	did("$former->{name} $fate" . ($has_backlog ? ', with a backlog' : ''));
+	$FATES{$fate}->(set_aside($former));
+	write_some();
+	my $volume = pick(undef, undef, grep { !$_->{command} } @away);
+	bring_up($volume // new_container()) if !@well;
+	my $event = enqueue(session(), 'probe', 1);
+	if ($fate =~ /stopped|rolling/)
+	{
+		return if wait_until(15, sub { grep { has_read($_, $event) } @well });
+		complain('a clean stop keeps the lease', $former->{name});
+	}
+	return wait_until(20, sub { spend(3); grep { has_read($_, $event) } @well }) || die 'no sidecar takes over';
+}
+
+# --------------------------------------------------------------- the history
+
+sub expect_advice
+{
+	my ($advice) = @_;
+
+	return if !@well;
+	return wait_until(15, sub { $well[0]->check =~ /^1 .*\Q$advice/s }) || complain('no remedy', $well[0]->check);
+}
+
+sub set_up
+{
+	$other->safe_psql('postgres', 'ALTER DATABASE shop RENAME TO crm') if $plan{neighbour} eq 'crm';
+	OutboxContainer->new(name => 'neighbour', source => $other, nats => $nats,
+		url => "postgresql://sidecar\@HOST/$plan{neighbour}")->start;
+	bring_up(new_container()) if $plan{starts_early};
+	expect_advice('outbox-source.sql');
+	run_kit($source);
+	expect_advice('grant_bridge');
+	source_sql($source, 'owner', q{SELECT outbox.grant_producer('app'), outbox.grant_bridge('sidecar')});
+	return @well || bring_up(new_container());
+}
+
+sub play_round
+{
+	my @steps = (\&change_route, \&change_route, \&pause_or_resume, \&pause_or_resume, \&get_stuck, \&discard, \&replay,
+		\&erase, \&erase, \&take_snapshot, \&take_snapshot, \&outage, \&restore_source, \&await_report);
+
+	foreach my $step (deal(@steps), deal(@steps), \&replace_holder, pick(\&erase, \&discard, \&write_some))
+	{
+		write_some();
+		settle();
+		$step->();
+	}
+	add_spare(pick(@away, $away[-1])) if !one_in(3) && @away;
+	settle();
+	set_aside($_)->stop foreach grep { $_ != $holder && one_in(2) } @{ [@well] };
+	return;
+}
+
+# All that was held back becomes due, before the eyes of every sidecar that is left.
+sub finish
+{
+	pause_or_resume() if %paused;
+	discard();
+	add_spare($away[0]) while @away;
+	settle();
+	pass_time(25 * 3600);
+	write_some();
+	await_report();
+	check_tables();
+	wait_until(20, sub { spend(1); source_health() !~ /^critical/ }) or complain('the source is ill', source_health());
+	$_->stop foreach @well;
+	return $oracle->consume;
+}
+
+eval { set_up(); play_round() foreach 1 .. $rounds; finish(); 1 } or do
+{
+	complain('the history ends early', $@);
+	did("$_->{name}: " . $_->check . $_->try_sql('TABLE outbox.bridge_status')) foreach @well;
+	$oracle->consume;
+};
+is_deeply(\%broken, {}, 'both promises hold') or diag(join("\n", "SIDECAR_SEED=$seed SIDECAR_ROUNDS=$rounds", @history));
+cmp_ok(scalar(grep { $_->{applied} } $oracle->events), '>', 10 * $rounds, 'the consumer has applied events');
+check_no_crash($source);
+
+done_testing();
