@@ -20,7 +20,7 @@ RUN PG_SUPPORTED_VERSIONS=$PG_MAJOR /outbox/packaging/debs --nocheck /packages
 FROM postgres:${POSTGRES}
 COPY --from=build /packages /packages
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb \
+    && apt-get install -y --no-install-recommends /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb libnss-wrapper \
     && rm -rf /packages /var/lib/apt/lists/*
 # In the image's volume, which is /var/lib/postgresql/data before PostgreSQL 18, and its parent from then on.
 ENV OUTBOX_DATA=/var/lib/postgresql/data/sidecar

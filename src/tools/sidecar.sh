@@ -6,6 +6,8 @@
 # The data directory holds:
 #
 #   sidecar.conf     our settings, written at each start; it also marks the directory as ours
+#   config.conf      the file of --config, if PostgreSQL would misread it as it is
+#   passwd           an entry for a user that the system does not know
 #   cluster/         PostgreSQL's own data directory
 #   cluster.new/     the same while initdb runs, so that a half-made cluster is never started
 #   pgpass           the source's password
@@ -34,7 +36,7 @@ usage() {
 		  --data DIR      OUTBOX_DATA     the sidecar's directory, which is created if it is missing
 		  --keep TIME     OUTBOX_KEEP     how long the source keeps events; default "3 days"
 		  --config FILE   OUTBOX_CONFIG   further settings, in the format of postgresql.conf
-		  --check                         print a running sidecar's health; fail if it is critical
+		  --check                         print a running sidecar's health; fail if it is critical or starting
 		  --help, --version
 
 		To look inside: psql -h DIR -U postgres, or outbox-top -h DIR -U postgres.
@@ -221,19 +223,30 @@ claim_directory() {
 
 # Starts this script again without arguments, which every user of the machine can read. Root becomes the directory's owner.
 hand_over() {
-	local user group
+	local owner user group
 	[ "$EUID" = 0 ] || exec "$BASH" "$self"
-	IFS=: read -r user _ _ group _ HOME _ < <(getent passwd "$(stat -c %u -- "$data")") ||
-		die "the owner of $data is not a user of this system"
+	owner=$(stat -c %u -- "$data")
+	IFS=: read -r user _ _ group _ HOME _ < <(getent passwd "$owner") ||
+		exec setpriv --reuid="$owner" --regid="$owner" --clear-groups "$BASH" "$self"
 	export HOME USER=$user LOGNAME=$user
 	exec setpriv --reuid="$user" --regid="$group" --init-groups "$BASH" "$self"
+}
+
+# A container may run as any number, but initdb and single-user mode insist on a name.
+name_user() {
+	! getent passwd "$EUID" >/dev/null || return 0
+	echo "postgres:x:$EUID:$(id -g)::/:/bin/false" >"$data/passwd"
+	named=(env "LD_PRELOAD=libnss_wrapper.so ${LD_PRELOAD:-}" "NSS_WRAPPER_PASSWD=$data/passwd" NSS_WRAPPER_GROUP=/etc/group)
+	"${named[@]}" id -un &>/dev/null || die "user $EUID is not in /etc/passwd; add it, or install the package libnss-wrapper"
 }
 
 # PostgreSQL inherits the lock. After a kill of this script, the wait lets its server finish the shutdown.
 lock_directory() {
 	exec 9<"$data"
 	flock --wait 3 9 || die "another sidecar runs in $data"
-	chmod 700 -- "$data" || die "cannot close $data to other users; run this as its owner, or as root"
+	chmod 700 -- "$data" || die "cannot close $data to other users; run this as its owner, or name a new directory in it"
+	# Kubernetes' fsGroup opens a volume to a group at each mount, and PostgreSQL refuses such a cluster.
+	[ ! -e "$data/cluster" ] || chmod 700 -- "$data/cluster"
 }
 
 # make install puts this script beside the server. Debian's packages do not: there the cluster's version
@@ -266,14 +279,32 @@ setting() {
 	printf "%s = '%s'\n" "$1" "${value//$'\n'/\\n}"
 }
 
-write_files() {
-	local escaped=${password//\\/\\\\}
+# PostgreSQL takes a byte order mark or a no-break space for a part of a name, and a lone CR for a blank.
+clean_config() {
+	local reader=(cat) blank=$'\xef\xbb\xbf|\xc2\xa0|\xe2\x80\x8b'
+	[[ $(od -An -N2 -tx1 -- "$config") != @( ff fe| fe ff) ]] || reader=(iconv -f UTF-16 -t UTF-8)
+	"${reader[@]}" <"$config" | LC_ALL=C sed -E 's/\r(.)/\n\1/g' | LC_ALL=C sed -E ":a; s/^([^'#]*)($blank)/\\1 /; ta"
+}
+
+# A clean file is included where it is, because it may include others by relative paths.
+write_settings() {
+	local included=$config
+	if [ -n "$config" ] && ! clean_config | cmp -s - "$config"; then
+		included=$data/config.conf
+		clean_config >"$included" || return
+	fi
 	{
 		echo '# outbox-sidecar writes this file at each start. Give your own settings with --config.'
 		setting shared_preload_libraries outbox
 		setting log_checkpoints off
-		[ -z "$config" ] || setting include "$config"
+		[ -z "$config" ] || setting include "$included"
 	} >"$data/sidecar.conf"
+}
+
+write_files() {
+	local escaped=${password//\\/\\\\}
+	: >>"$data/sidecar.conf"
+	write_settings || die "cannot read the settings in $config"
 	rm -f -- "$data/pgpass" "$data/nats-login"
 	# On the command line, these settings win over every file.
 	server=("$bin/postgres" -D "$data/cluster" -c listen_addresses= -c port=5432 -c unix_socket_permissions=0700
@@ -316,12 +347,12 @@ stop() {
 
 reload() {
 	interrupted=yes
-	[ -z "$serving" ] || "$bin/pg_ctl" reload --silent -D "$data/cluster" || true
+	[ -z "$serving" ] || { write_settings && "$bin/pg_ctl" reload --silent -D "$data/cluster"; } || true
 }
 
 create_cluster() {
 	rm -rf -- "$data/cluster.new"
-	supervise TERM "$bin/initdb" -D "$data/cluster.new" -U postgres --auth-local=trust --auth-host=reject \
+	supervise TERM "${named[@]}" "$bin/initdb" -D "$data/cluster.new" -U postgres --auth-local=trust --auth-host=reject \
 		--encoding=UTF8 --locale=C --data-checksums >/dev/null || die 'could not create the cluster'
 	# Single-user mode would go on with the OIDs of built-in objects, and pg_dump and pg_upgrade would leave the extension out.
 	supervise TERM "$bin/pg_resetwal" --next-oid=16384 -D "$data/cluster.new" >/dev/null || die 'could not create the cluster'
@@ -338,7 +369,7 @@ include_settings() {
 # Single-user mode has no workers, so none can take the new password to the source of the last start.
 # The values travel as settings, and so never become SQL.
 set_up_bridge() {
-	supervise TERM "${server[0]}" --single "${server[@]:1}" -c exit_on_error=on -c log_min_error_statement=panic \
+	supervise TERM "${named[@]}" "${server[0]}" --single "${server[@]:1}" -c exit_on_error=on -c log_min_error_statement=panic \
 		-c "sidecar.source=$conninfo" -c "sidecar.keep=$keep" postgres >/dev/null <<-'SQL' ||
 		CREATE EXTENSION IF NOT EXISTS outbox
 		ALTER EXTENSION outbox UPDATE
@@ -351,14 +382,16 @@ set_up_bridge() {
 check_health() {
 	local rows
 	rows=$(env -i PGCONNECT_TIMEOUT=10 PGOPTIONS='-c statement_timeout=20s' "$bin/psql" -XAtwq -h "$data" -p 5432 -U postgres \
-		-c "SELECT concat_ws(': ', verdict, reason, detail) FROM outbox.health()") || die "no sidecar answers in $data"
+		-c "SELECT 'starting: the source has not answered yet' FROM outbox.bridge_status WHERE state = 'starting'" \
+		-c "SELECT concat_ws(': ', verdict, reason, detail) || coalesce(E'\\n  ' || remedy, '') FROM outbox.health()") ||
+		die "no sidecar answers in $data"
 	printf '%s\n' "$rows"
 	[[ $rows == ok* || $rows == warning* ]]
 }
 
 # ---------------------------------------------------------------------- run
 
-check='' data='' config='' nats_login='' serving='' stop_signal=TERM
+check='' data='' config='' nats_login='' serving='' stop_signal=TERM named=()
 trap stop TERM INT
 trap reload HUP
 
@@ -384,6 +417,7 @@ unset OUTBOX_SOURCE OUTBOX_NATS
 lock_directory
 [ ! -e "$data/cluster" ] || check_major_version
 write_files
+name_user
 [ -e "$data/cluster" ] || create_cluster
 include_settings
 set_up_bridge

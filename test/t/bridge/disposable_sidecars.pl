@@ -270,7 +270,8 @@ sub pause_or_resume
 sub get_stuck
 {
 	my @how = pick([ padding => 5000 ], [ arguments => q{, not_before => now() + interval '1 day'} ])->@*;
-	my $event = enqueue(session(), aggregate(), @how, stuck => 1, banned => 'scheduled or refused');
+	my @aggregate = one_in(2) ? aggregate() : ('payment', $draws);
+	my $event = enqueue(session(), @aggregate, @how, stuck => 1, banned => 'scheduled or refused');
 
 	did("@$event{qw(marker type id)} is stuck by @how");
 	return await_reading();

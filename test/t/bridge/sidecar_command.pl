@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use Encode qw(encode);
 use File::Path qw(make_path);
 use IPC::Run;
 use OutboxSidecar;
@@ -69,8 +70,9 @@ append_to_file("$data/cluster.new/PG_VERSION", 'what a kill leaves');
 enqueue();
 $source->stop;
 $nats->stop;
-$sidecar = OutboxSidecar->start(@options, '--config', $config);
-ok(answers(), 'it starts after that, without the source and NATS') or BAIL_OUT($sidecar->log_text);
+$sidecar = OutboxSidecar->start(nameless_user() // (), @options, '--config', $config);
+ok(answers(), 'it starts after that, without the source, NATS or a name for its user')
+  or BAIL_OUT($sidecar->log_text);
 ok(wait_until(60, sub { sidecar_check($data) =~ /^1 .*source_unreachable/s }), '--check fails and says why');
 my @top = ('outbox-top', '-i', '0.1', '-h', $data, '-p', 5432, '-U', 'postgres', '-d', 'postgres');
 like((run_command(\@top))[0], qr/^Source last contact - /m, 'outbox-top shows that the source has never answered');
@@ -95,6 +97,21 @@ append_to_file($config, "work_mem = 5MB\n");
 kill('HUP', $sidecar->pid);
 ok(wait_until(60, sub { sidecar_sql($data, 'SHOW work_mem') eq '5MB' }), 'SIGHUP reloads the settings');
 
+my $megabytes = 5;
+my %saved_with = (
+	'a byte order mark' => sub { "\xEF\xBB\xBF$_[0]" },
+	'CR' => sub { "# settings\n\n$_[0]" =~ tr/\n/\r/r },
+	'CR LF' => sub { $_[0] =~ s/\n/\r\n/gr },
+	'no-break spaces' => sub { " $_[0]" =~ s/ /\xC2\xA0/gr },
+	'UTF-16' => sub { encode('UTF-16LE', "\x{FEFF}$_[0]") });
+foreach my $form (sort keys %saved_with)
+{
+	unlink($config);
+	append_to_file($config, $saved_with{$form}->('outbox.max_payload = ' . ++$megabytes . "MB\nfsync = off\n"));
+	kill('HUP', $sidecar->pid);
+	ok(wait_until(60, sub { sidecar_sql($data, 'SHOW outbox.max_payload') eq "${megabytes}MB" }), "also with $form");
+}
+
 my $client = IPC::Run::start([ 'psql', '-X', '-h', $data, '-p', 5432, '-U', 'postgres', '-d', 'postgres', '-c', 'SELECT pg_sleep(1000)' ],
 	'<', \'', '>', \my $ignored, '2>&1');
 wait_until(60, sub { sidecar_sql($data, q{SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'}) eq '1' }) or die 'no client';
@@ -103,8 +120,9 @@ $client->finish;
 like((run_command([ 'pg_controldata', "$data/cluster" ]))[0], qr/state: +shut down$/m, 'cleanly');
 like(sidecar_check($data), qr/^1 /, '--check fails without a sidecar');
 
-# ---- other options, from the environment
+# ---- other options, from the environment, on a volume that was opened to its group
 enqueue();
+system_or_bail('chmod', '-R', 'g+rw', $data);
 {
 	local @ENV{qw(OUTBOX_SOURCE OUTBOX_NATS OUTBOX_DATA OUTBOX_KEEP)} =
 	  (source_conninfo($source) . " password = '" . ($password =~ s/(['\\])/\\$1/gr) . q{'}, $nats->url, $data, '1 day');
