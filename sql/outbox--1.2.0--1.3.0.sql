@@ -2647,7 +2647,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         OR ARRAY(SELECT d.datname FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
                  WHERE 'outbox.cloudevents_source=' || source = ANY (s.setconfig)) = ARRAY[current_database()]
            AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE f.name = 'outbox.cloudevents_source' AND f.setting = source))
-    FROM current_setting('outbox.cloudevents_source') source
+    FROM outbox.event_source() source
 $$;
 COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 CREATE OR REPLACE FUNCTION outbox.erase_proof(
@@ -2658,6 +2658,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
+    is_at_source boolean := step #> ARRAY['ids', event_id::text] IS NOT NULL;
     e record;
 BEGIN
     SELECT l.position, l.id_given, l.created_at, l.not_before, outbox.settled_at(l.position) AS settled_at,
@@ -2673,24 +2674,66 @@ BEGIN
                 AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60 THEN
             RETURN true;
         END IF;
-    ELSIF has_batch OR (has_source OR position = 0 OR NOT has_attributes)
-                       AND outbox.id_was_made_here(event_id, position) THEN
+    ELSIF has_batch OR (has_source OR position = 0) AND outbox.id_was_made_here(event_id, position) THEN
         RETURN true;
-    ELSIF EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
+    ELSIF NOT is_at_source AND EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
         RETURN false;
     END IF;
-    -- Only the source is left. One that others may have too counts with a random id that the log has, as it does when
-    -- an earlier sidecar has sent the same event. The time tells such an id from a hash that looks like one.
-    RETURN has_source AND (step @> '{"own_source": true}' OR EXISTS (
-        SELECT FROM outbox.log l
-        WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
-          AND l.position <= (step->>'position')::bigint
-          AND outbox.id_time(event_id) - interval '1 day' <= stored_at
-          AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
+    -- Only ce-source is left. One that others may have too counts with a random id that the log or a bridge's source
+    -- has, as when an earlier sidecar has sent the event. The time tells such an id from a hash that looks like one.
+    RETURN has_source AND step @> '{"own_source": true}'
+        OR (outbox.id_time(event_id) - stored_at BETWEEN '-1 year' AND '1 day') IS TRUE
+        AND (is_at_source AND (has_source OR NOT has_attributes) OR has_source AND EXISTS (
+            SELECT FROM outbox.log l
+            WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+              AND l.position <= (step->>'position')::bigint));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.erase_judge(step jsonb, stream text, messages jsonb)
+RETURNS TABLE (sequence bigint, is_proven boolean)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    WITH owned AS MATERIALIZED (
+        SELECT m.*, m.has_attributes OR $1 #> ARRAY['ids', m.event_id::text] IS NOT NULL OR (
+            SELECT l.aggregate_type = $1->>'type' AND l.aggregate_id = $1->>'id'
+            FROM outbox.log l WHERE l.event_id = m.event_id AND m.position IN (0, l.position) LIMIT 1) AS is_own
+        FROM jsonb_to_recordset($3) m (sequence bigint, event_id uuid, position bigint, stored_us bigint,
+            subject numeric, has_source boolean, has_batch boolean, has_attributes boolean, waits boolean)
+    ), judged AS MATERIALIZED (
+        SELECT m.sequence, outbox.erase_proof($1, m.event_id, m.position, to_timestamp(m.stored_us / 1e6), m.has_source,
+                                              m.has_batch, m.has_attributes, m.waits OR EXISTS (
+            SELECT FROM outbox.log l WHERE l.event_id = m.event_id AND CASE WHEN l.id_given THEN m.subject =
+                outbox.subject_hash(outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject)) END
+            OFFSET 0)) AS is_proven
+        FROM owned m WHERE m.is_own
+    ), failures AS (
+        -- A handler's error may quote the message, and only the stream knows which message has a sequence.
+        UPDATE outbox.subscription_failure f SET last_error = 'erased' FROM outbox.subscription s, judged j
+        WHERE s.id = f.subscription AND s.stream = $2 COLLATE "C" AND f.stream_sequence = j.sequence AND j.is_proven
+          AND NOT $1 @> '{"dry_run": true}'
+    )
+    SELECT * FROM judged j WHERE j.is_proven IS NOT NULL
+    UNION ALL SELECT m.sequence, NULL FROM owned m WHERE m.is_own IS NULL
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_parked(step jsonb) RETURNS TABLE (subscription integer, id bigint, is_proven boolean)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p.subscription, p.id, outbox.erase_proof(
+        $1, m.event_id, coalesce(substring(a.sequence FROM '^0?([0-9]{1,18})$')::bigint, 0), m.published_at,
+        coalesce(a.source = (SELECT outbox.percent_encoded(coalesce(
+            nullif(outbox.event_source(), ''),
+            '/outbox/' || outbox.percent_encoded(current_database(), true)), false)), false),
+        EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id::text = m.headers->>'x-replay-batch-id'),
+        m.aggregate_type IS NOT NULL,
+        coalesce(m.subject = outbox.subject_of(e.aggregate_type, e.aggregate_id, e.event_type, e.subject), false))
+    FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+    LEFT JOIN LATERAL (SELECT coalesce(m.headers->>'ce-sequence', m.payload->>'sequence'),
+                              coalesce(m.headers->>'ce-source', outbox.percent_encoded(m.payload->>'source', false)))
+        a (sequence, source) ON m.aggregate_type IS NOT NULL
+    LEFT JOIN outbox.erase_events($1) e ON e.event_id = m.event_id
+    WHERE CASE WHEN m.aggregate_type IS NOT NULL THEN m.aggregate_type = $1->>'type' AND m.aggregate_id = $1->>'id'
+               ELSE e.event_id IS NOT NULL OR $1->'ids' ? m.event_id::text END
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+    unnest('{erase_events, id_was_made_here, erase_proof,
              percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
@@ -2829,7 +2872,7 @@ BEGIN
              WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
              WHEN NOT r.is_read OR erased < r.found THEN r.error END,
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
-        'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
+        'messages that name no aggregate, and whose events are not in the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
 COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
 CREATE OR REPLACE FUNCTION outbox.erase_streams(step jsonb) RETURNS SETOF text
@@ -2893,18 +2936,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
         'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
         'own_source', outbox.has_own_source(),
-        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
-        -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
-        -- have had a predecessor.
-        'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
-                          FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
-                                UNION ALL SELECT r.at FROM outbox.resets r
-                                UNION ALL SELECT b.removed_at FROM outbox.removed_bridge b
-                                -- The copies from such a replay may never have been in the log.
-                                UNION ALL SELECT 'epoch' FROM outbox.replay_job j
-                                          WHERE j.source NOT IN ('log', 'verify')
-                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1
-                                          OR EXISTS (SELECT FROM outbox.bridge_source)) removals (t)))
+        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0))
 $$;
 CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
 RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
@@ -2955,9 +2987,7 @@ BEGIN
     -- A bare message that has outlived its event may be anybody's.
     IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
                WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
-                 AND outbox.position_of(m.event_id) IS NULL
-                 AND NOT EXISTS (SELECT FROM outbox.erase_subjects(step) s
-                                 WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
+                 AND outbox.position_of(m.event_id) IS NULL) THEN
         unproven := NULL;
     END IF;
     is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
@@ -3006,13 +3036,13 @@ recognizes them by `created_at`, or else by `occurred_at`.
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
-- This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
+- This database has replayed it, or has generated its id and the message has no other `ce-source`.
 - It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
   or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log has the event''s id, and that is a version 7 UUID.
+  log or a bridge''s source has the event''s id, and that is a version 7 UUID.
+- It is bare, and a bridge''s source has such an id.
 
-If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
-a current template. A template without {aggregate_type} counts only if no other type shares its stream';
+If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -3344,6 +3374,8 @@ BEGIN
         'deferred_handler(internal) RETURNS void',
         'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
+        'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
+        'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -10,7 +10,6 @@
 #define OUTBOX_BROKER_SCAN_H
 
 #include "broker/broker_config.h"
-#include "wire/encode.h"
 #include "wire/sighting.h"
 
 typedef struct BrokerScan BrokerScan;
@@ -18,10 +17,8 @@ typedef struct BrokerScan BrokerScan;
 /* What a scan does for outbox.erase(). The thread may use it until the process ends. */
 typedef struct BrokerErasure
 {
-	char type[12 * OUTBOX_MAX_AGGREGATE_TYPE + 1]; /* these two are encoded as attributes are; a byte may become four in UTF-8 */
-	char id[12 * OUTBOX_MAX_AGGREGATE_ID + 1];
-	OutboxSubjectList own; /* the subjects that name this aggregate */
-	OutboxSubjectList named; /* those that name any */
+	char type[3 * OUTBOX_OWNER_SIZE]; /* these two are encoded as attributes are */
+	char id[3 * OUTBOX_OWNER_SIZE];
 	int64_t *sequences; /* of the messages that a scan without a name deletes ... */
 	int64_t count;
 	const char *created; /* ... if the stream is still the one that was created then */

@@ -32,6 +32,7 @@ struct BrokerScan
 	int consumers; /* that were created so far */
 	int max_batch;
 	bool next_is_large;
+	bool reads_bodies; /* an erasure has met a structured message */
 	bool caught_up; /* the current consumer has said that no message is pending */
 	uint64_t delivered; /* by the current consumer */
 	int64_t sequence; /* of the last message that was read */

@@ -47,9 +47,10 @@ ask_for_consumer(BrokerScan *scan, natsMsg **answer)
 	outbox_buffer_put_json(&json, config->stream, strlen(config->stream));
 	outbox_buffer_put_text(&json, ",\"config\":{\"name\":\"");
 	outbox_buffer_put_text(&json, strrchr(scan->consumer, '.') + 1);
-	outbox_buffer_put_text(&json, "\",\"ack_policy\":\"none\",\"headers_only\":true,\"mem_storage\":true,\"num_replicas\":1,"
+	outbox_buffer_put_text(&json, "\",\"ack_policy\":\"none\",\"mem_storage\":true,\"num_replicas\":1,"
 								  "\"deliver_policy\":\"by_start_sequence\",\"opt_start_seq\":");
 	outbox_buffer_put_integer(&json, scan->sequence + 1);
+	outbox_buffer_put_text(&json, scan->reads_bodies ? "" : ",\"headers_only\":true");
 	outbox_buffer_put(&json, "}}", sizeof("}}"));
 	broker_text(scan->side.error, "out of memory");
 	if (!json.no_memory)
@@ -130,26 +131,6 @@ note_size(BrokerScanResult *result, const char *subject, const char *block, size
 		result->replayed = (OutboxAmount) {result->replayed.messages + 1, result->replayed.bytes + bytes};
 }
 
-/* A replay may have put a prefix of any length before the subject. */
-static bool
-has_subject(const OutboxSubjectList *list, const char *subject, OutboxCopyKind kind)
-{
-	const char *dot = kind == OUTBOX_COPY_REPLAYED ? strchr(subject, '.') : NULL;
-	bool found = outbox_subject_list_covers(list, subject);
-
-	for (; dot != NULL && !found; dot = strchr(dot + 1, '.'))
-		found = outbox_subject_list_covers(list, dot + 1);
-	return found;
-}
-
-static void
-note_aggregate(const BrokerErasure *erasure, const char *subject, const char *block, size_t size, OutboxSighting *sighting)
-{
-	sighting->names_erased = outbox_sighting_names(block, size, erasure->type, erasure->id, &sighting->has_attributes) ||
-		(!sighting->has_attributes && has_subject(&erasure->own, subject, sighting->kind));
-	sighting->names_any = sighting->has_attributes || has_subject(&erasure->named, subject, sighting->kind);
-}
-
 static BrokerPull
 take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 {
@@ -157,6 +138,7 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 	OutboxSighting *sighting = &request->sightings[request->count];
 	const char *block;
 	size_t size;
+	size_t body_size = (size_t) natsMsg_GetDataLength(msg);
 	bool is_ours;
 
 	if (!broker_find_headers(msg, &block, &size))
@@ -171,22 +153,29 @@ take_message(BrokerScan *scan, Request *request, natsMsg *msg)
 		broker_text(scan->result.text, "messages of stream \"%s\" got lost on their way", scan->settings->config.stream);
 		return BROKER_PULL_BROKEN;
 	}
+	is_ours = outbox_sighting_read(block, size, sighting);
+	/* Only its body names the owner, so the next consumer begins with this message and delivers bodies. */
+	if (is_ours && sighting->structured && scan->erasure != NULL && !scan->reads_bodies)
+	{
+		free(delivery.reply);
+		scan->reads_bodies = true;
+		return BROKER_PULL_BROKEN;
+	}
 	scan->sequence = (int64_t) delivery.sequence;
 	scan->caught_up = delivery.pending == 0;
 	sighting->stored_at = delivery.stored_ns / 1000;
 	if (atomic_fetch_add(&scan->messages, 1) == 0)
 		scan->result.first_read = scan->sequence;
-	is_ours = outbox_sighting_read(block, size, sighting);
 	note_size(&scan->result, delivery.subject, block, size, is_ours && sighting->kind == OUTBOX_COPY_REPLAYED);
 	sighting->through = scan->result.read;
 	sighting->sequence = scan->sequence;
 	sighting->subject = outbox_sighting_hash(delivery.subject, strlen(delivery.subject));
 	if (is_ours && scan->erasure != NULL)
-		note_aggregate(scan->erasure, delivery.subject, block, size, sighting);
+		outbox_sighting_read_owner(block, size, broker_payload(msg), body_size, scan->erasure->type, scan->erasure->id, sighting);
 	request->count += is_ours;
 	request->left--;
 	/* The server says nothing when a message takes exactly the last byte of a request. */
-	request->bytes_left -= (int64_t) (strlen(delivery.subject) + strlen(delivery.reply) + size);
+	request->bytes_left -= (int64_t) (strlen(delivery.subject) + strlen(delivery.reply) + size + body_size);
 	free(delivery.reply);
 	if (request->bytes_left == 0)
 		request->left = 0;

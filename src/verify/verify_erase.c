@@ -3,8 +3,8 @@
  *	  One step of outbox.erase() in verify's worker: the database's part, or one stream.
  *
  * The caller's transaction can commit nothing while it waits, so the steps run here.
- * This file only picks the messages that may be the aggregate's. outbox.erase_judge()
- * decides which of them are proven to be, and a second scan deletes those.
+ * This file only picks the messages that name the aggregate, or none. outbox.erase_judge()
+ * decides which of them are proven to be its own, and a second scan deletes those.
  */
 #include "postgres.h"
 
@@ -19,8 +19,7 @@
 #include "runtime/meter.h"
 #include "runtime/test_points.h"
 
-static bytea *logged; /* the sorted ids of the aggregate's events in the log */
-static int64 removed_until; /* messages that were stored up to then may have left the log */
+static BrokerErasure erasure;
 static StringInfoData sequences; /* an array of int64 */
 static int64 unproven;
 static int64 unnamed;
@@ -42,24 +41,6 @@ text_at(uint64 row, int column)
 	const char *text = SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column);
 
 	return text == NULL ? "" : outbox_event_utf8(text);
-}
-
-static void
-read_plan(const OutboxVerify *verify, BrokerErasure *erasure)
-{
-	bool isnull;
-
-	outbox_replay_begin();
-	run(verify, "SELECT * FROM outbox.erase_plan($1::jsonb)", "");
-	(void) outbox_encode_ce_value(text_at(0, 1), erasure->type, sizeof(erasure->type));
-	(void) outbox_encode_ce_value(text_at(0, 2), erasure->id, sizeof(erasure->id));
-	removed_until = pg_strtoint64(text_at(0, 3));
-	MemoryContextSwitchTo(TopMemoryContext);
-	logged = DatumGetByteaPCopy(SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 4, &isnull));
-	run(verify, "SELECT * FROM outbox.erase_subjects($1::jsonb)", "");
-	for (uint64 i = 0; i < SPI_processed; i++)
-		outbox_subject_list_add(text_at(i, 2)[0] == 't' ? &erasure->own : &erasure->named, text_at(i, 1));
-	outbox_replay_end();
 }
 
 static void
@@ -85,11 +66,8 @@ take_sightings(OutboxVerify *verify, const OutboxSighting *sightings, size_t cou
 	initStringInfo(&json);
 	for (const OutboxSighting *seen = sightings; seen < sightings + count; seen++)
 	{
-		if (seen->names_erased ||
-			(!seen->has_attributes && bsearch(seen->event_id, VARDATA(logged), (VARSIZE(logged) - VARHDRSZ) / UUID_LEN, UUID_LEN, outbox_verify_compare_uuids) != NULL))
+		if (seen->names_erased || !seen->has_attributes)
 			add_candidate(&json, seen, outbox_verify_identity_flags(verify, seen));
-		else if (!seen->names_any && removed_until != 0)
-			unnamed += seen->stored_at <= removed_until || seen->kind == OUTBOX_COPY_REPLAYED;
 	}
 	if (json.len > 0)
 	{
@@ -101,8 +79,8 @@ take_sightings(OutboxVerify *verify, const OutboxSighting *sightings, size_t cou
 
 			if (text_at(i, 2)[0] == 't')
 				appendBinaryStringInfo(&sequences, (const char *) &sequence, sizeof(sequence));
-			else
-				unproven++;
+			unproven += text_at(i, 2)[0] == 'f';
+			unnamed += text_at(i, 2)[0] == '\0';
 		}
 		outbox_replay_end();
 	}
@@ -113,7 +91,6 @@ take_sightings(OutboxVerify *verify, const OutboxSighting *sightings, size_t cou
 static void
 erase_stream(OutboxVerify *verify, bool dry_run)
 {
-	static BrokerErasure erasure;
 	static VerifyStream stream;
 	BrokerScanResult deletion = {0};
 
@@ -122,7 +99,6 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	verify->erasure = &erasure;
 	verify->take = take_sightings;
 	outbox_verify_identity_begin(verify);
-	read_plan(verify, &erasure);
 	MemoryContextSwitchTo(TopMemoryContext);
 	initStringInfo(&sequences);
 	(void) outbox_verify_read_stream(verify, 0);
@@ -161,7 +137,9 @@ outbox_verify_erase(OutboxVerify *verify)
 	bool dry_run;
 
 	outbox_replay_begin();
-	run(verify, "SELECT $1::jsonb @> '{\"dry_run\": true}', CASE WHEN $2 = '' THEN outbox.erase_step($1::jsonb) END", "");
+	run(verify, "SELECT $1::jsonb @> '{\"dry_run\": true}', CASE WHEN $2 = '' THEN outbox.erase_step($1::jsonb) END, $1::jsonb->>'type', $1::jsonb->>'id'", "");
+	(void) outbox_encode_ce_value(text_at(0, 3), erasure.type, sizeof(erasure.type));
+	(void) outbox_encode_ce_value(text_at(0, 4), erasure.id, sizeof(erasure.id));
 	dry_run = text_at(0, 1)[0] == 't';
 	if (order->stream[0] == '\0')
 		strlcpy(order->erasure, text_at(0, 2), sizeof(order->erasure));

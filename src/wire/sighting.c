@@ -14,7 +14,7 @@
 
 #include <string.h>
 
-#include "wire/encode.h"
+#include "wire/json.h"
 
 #define UUID_LEN 36
 
@@ -116,13 +116,42 @@ is_text(Span value, const char *text)
 	return value.text != NULL && value.len == strlen(text) && memcmp(value.text, text, value.len) == 0;
 }
 
-bool
-outbox_sighting_names(const char *block, size_t size, const char *type, const char *id, bool *has_attributes)
+/* An attribute of a structured body, encoded as its header would be. */
+static Span
+find_member(const char *body, size_t size, const char *name, char encoded[3 * OUTBOX_OWNER_SIZE])
 {
-	Span found_type = FIND(block, size, "ce-aggregatetype");
+	OutboxJson json;
+	char text[OUTBOX_OWNER_SIZE];
 
-	*has_attributes = found_type.text != NULL;
-	return is_text(found_type, type) && is_text(FIND(block, size, "ce-subject"), id);
+	outbox_json_begin(&json, body, size);
+	(void) outbox_json_enter(&json);
+	while (outbox_json_copy_key(&json, text, sizeof(text)) && strcmp(text, name) != 0)
+		(void) outbox_json_skip(&json, OUTBOX_JSON_DEEPEST, false);
+	if (!outbox_json_copy_string(&json, text, sizeof(text)))
+		return (Span) {0};
+	return (Span) {.text = encoded, .len = (size_t) outbox_encode_ce_value(text, encoded, 3 * sizeof(text))};
+}
+
+void
+outbox_sighting_read_owner(const char *block, size_t size, const char *body, size_t body_size,
+						   const char *type, const char *id, OutboxSighting *sighting)
+{
+	Span found = FIND(block, size, "ce-aggregatetype");
+	char text[3 * OUTBOX_OWNER_SIZE];
+	uint8_t event_id[16];
+
+	sighting->names_erased = is_text(found, type) && is_text(FIND(block, size, "ce-subject"), id);
+	/* A body with another id is the payload of a bare event, and says nothing about that event. */
+	if (found.text == NULL && sighting->structured && read_last_uuid(find_member(body, body_size, "id", text), event_id) &&
+		memcmp(event_id, sighting->event_id, sizeof(event_id)) == 0)
+	{
+		found = find_member(body, body_size, "source", text);
+		sighting->source = outbox_sighting_hash(found.text, found.len);
+		sighting->position = read_number(find_member(body, body_size, "sequence", text));
+		found = find_member(body, body_size, "aggregatetype", text);
+		sighting->names_erased = is_text(found, type) && is_text(find_member(body, body_size, "subject", text), id);
+	}
+	sighting->has_attributes = found.text != NULL;
 }
 
 int64_t

@@ -9,6 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "wire/encode.h"
+
 typedef enum OutboxCopyKind
 {
 	OUTBOX_COPY_PUBLISHED,		/* a relay has sent it */
@@ -43,9 +45,8 @@ typedef struct OutboxSighting
 	int64_t stored_at; /* in microseconds, by the server's clock */
 	uint64_t subject; /* its hash */
 	OutboxCopyKind kind;
-	bool has_attributes; /* these three are for the caller to set, and only in a scan for an erasure */
-	bool names_erased; /* by its attributes, or else by its subject */
-	bool names_any;
+	bool has_attributes; /* it names an aggregate; only outbox_sighting_read_owner() sets these two */
+	bool names_erased;
 } OutboxSighting;
 
 /* The block is as on the wire, and needs no NUL. Returns false if the message has no id in any form of ours. */
@@ -53,8 +54,12 @@ extern bool outbox_sighting_read(const char *block, size_t size, OutboxSighting 
 
 extern uint64_t outbox_sighting_hash(const char *text, size_t len);
 
-/* Whether the headers name this aggregate, whose texts are encoded as attributes are. */
-extern bool outbox_sighting_names(const char *block, size_t size, const char *type, const char *id, bool *has_attributes);
+/* An aggregate's type or id in UTF-8, where a byte of the database's encoding may become four. */
+#define OUTBOX_OWNER_SIZE (4 * OUTBOX_MAX_AGGREGATE_ID + 1)
+
+/* Compares the aggregate in the headers, or else in a structured body, with one that is encoded as in headers. */
+extern void outbox_sighting_read_owner(const char *block, size_t size, const char *body, size_t body_size,
+									   const char *type, const char *id, OutboxSighting *sighting);
 
 /* Returns the size of the payload that a consumer for headers only has left out, or 0. */
 extern int64_t outbox_sighting_payload_size(const char *block, size_t size);

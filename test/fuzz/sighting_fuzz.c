@@ -1,6 +1,6 @@
 /*
  * sighting_fuzz.c
- *	  The headers of any stored message (src/wire/sighting.c): nothing is read beyond
+ *	  The headers and body of any stored message (src/wire/sighting.c): nothing is read beyond
  *	  them, and other headers after an id of ours never change which event it names.
  */
 #include <string.h>
@@ -25,6 +25,9 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	memcpy(joined + sizeof(ours) - 1, block, size);
 	property(outbox_sighting_read(joined, sizeof(ours) - 1 + size, &sighting));
 	property(memcmp(sighting.event_id, "0123456789abcdef", 16) == 0 && sighting.kind != OUTBOX_COPY_REPLAYED);
+	sighting.structured = true;
+	outbox_sighting_read_owner(ours, sizeof(ours) - 1, block, size, "a", "b", &sighting);
+	property(sighting.position >= 0 && (sighting.has_attributes || !sighting.names_erased));
 	free(joined);
 	free(block);
 	return 0;

@@ -24,6 +24,8 @@ BEGIN
         'deferred_handler(internal) RETURNS void',
         'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
+        'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
+        'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

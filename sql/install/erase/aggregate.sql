@@ -32,31 +32,6 @@ $$;
 COMMENT ON FUNCTION outbox.percent_encoded(text, boolean) IS
 'encodes a text as a token of a subject, or else as the value of a ce- header';
 
--- A template names an aggregate if it has the id, and the type or a stream for that type alone. Nothing has a fixed
--- place after {event_path}. Older messages may be in another partition, or from before the type had a route.
-CREATE FUNCTION outbox.erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH templates AS (
-        SELECT t.aggregate_type, t.stream, regexp_replace(t.template, '[{]event_path[}].*', '>') AS template
-        FROM (SELECT r.aggregate_type, r.stream, r.subject_template FROM outbox.routing r
-              UNION ALL SELECT NULL, current_setting('outbox.stream'), current_setting('outbox.subject_template'))
-            t (aggregate_type, stream, template)
-    ), naming AS (
-        SELECT * FROM templates t
-        WHERE t.template ~ '[{]aggregate_id[}]'
-          AND (t.template ~ '[{]aggregate_type[}]'
-               OR t.aggregate_type IS NOT NULL AND (SELECT count(*) FROM templates o WHERE o.stream = t.stream) = 1)
-    )
-    SELECT DISTINCT regexp_replace(p.template, '[^.]*[{][^.]*', '*', 'g'), p.is_own FROM (
-        SELECT n.template, false FROM naming n
-        UNION ALL
-        SELECT replace(replace(n.template, '{aggregate_type}', outbox.percent_encoded($1->>'type', true)),
-                       '{aggregate_id}', outbox.percent_encoded($1->>'id', true)), true
-        FROM naming n WHERE n.template ~ '[{]aggregate_type[}]' OR n.aggregate_type = $1->>'type') p (template, is_own)
-$$;
-COMMENT ON FUNCTION outbox.erase_subjects(jsonb) IS
-'part of outbox.erase(): the subjects that name any aggregate, and those that name its own';
-
 -- This is null for other versions than 7.
 CREATE FUNCTION outbox.id_time(event_id uuid) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -90,7 +65,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         OR ARRAY(SELECT d.datname FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
                  WHERE 'outbox.cloudevents_source=' || source = ANY (s.setconfig)) = ARRAY[current_database()]
            AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE f.name = 'outbox.cloudevents_source' AND f.setting = source))
-    FROM current_setting('outbox.cloudevents_source') source
+    FROM outbox.event_source() source
 $$;
 COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 
@@ -103,6 +78,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
+    is_at_source boolean := step #> ARRAY['ids', event_id::text] IS NOT NULL;
     e record;
 BEGIN
     SELECT l.position, l.id_given, l.created_at, l.not_before, outbox.settled_at(l.position) AS settled_at,
@@ -118,32 +94,23 @@ BEGIN
                 AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60 THEN
             RETURN true;
         END IF;
-    ELSIF has_batch OR (has_source OR position = 0 OR NOT has_attributes)
-                       AND outbox.id_was_made_here(event_id, position) THEN
+    ELSIF has_batch OR (has_source OR position = 0) AND outbox.id_was_made_here(event_id, position) THEN
         RETURN true;
-    ELSIF EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
+    ELSIF NOT is_at_source AND EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
         RETURN false;
     END IF;
-    -- Only the source is left. One that others may have too counts with a random id that the log has, as it does when
-    -- an earlier sidecar has sent the same event. The time tells such an id from a hash that looks like one.
-    RETURN has_source AND (step @> '{"own_source": true}' OR EXISTS (
-        SELECT FROM outbox.log l
-        WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
-          AND l.position <= (step->>'position')::bigint
-          AND outbox.id_time(event_id) - interval '1 day' <= stored_at
-          AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
+    -- Only ce-source is left. One that others may have too counts with a random id that the log or a bridge's source
+    -- has, as when an earlier sidecar has sent the event. The time tells such an id from a hash that looks like one.
+    RETURN has_source AND step @> '{"own_source": true}'
+        OR (outbox.id_time(event_id) - stored_at BETWEEN '-1 year' AND '1 day') IS TRUE
+        AND (is_at_source AND (has_source OR NOT has_attributes) OR has_source AND EXISTS (
+            SELECT FROM outbox.log l
+            WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+              AND l.position <= (step->>'position')::bigint));
 END $$;
 COMMENT ON FUNCTION outbox.erase_proof IS
 'part of outbox.erase(), for a message with the aggregate''s name or the id of one of its events:
 true if it is proven to be one of those events, null if it is another event, and otherwise false';
-
-CREATE FUNCTION outbox.erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT $1->>'type', $1->>'id', $1->>'removed_until',
-           coalesce(string_agg(uuid_send(e.event_id), '' ORDER BY e.event_id), '')
-    FROM outbox.erase_events($1) e
-$$;
-COMMENT ON FUNCTION outbox.erase_plan(jsonb) IS 'part of outbox.erase(): what its scan of a stream looks for';
 
 -- This is FNV-1a, as in outbox_sighting_hash().
 CREATE FUNCTION outbox.subject_hash(subject text) RETURNS numeric
@@ -160,17 +127,23 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.subject_hash(text) IS 'the hash by which a scan of a stream gives a message''s subject';
 
+-- A message without attributes belongs to the event that has its id. If no event has it, is_proven is null.
 CREATE FUNCTION outbox.erase_judge(step jsonb, stream text, messages jsonb)
 RETURNS TABLE (sequence bigint, is_proven boolean)
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-    WITH judged AS MATERIALIZED (
+    WITH owned AS MATERIALIZED (
+        SELECT m.*, m.has_attributes OR $1 #> ARRAY['ids', m.event_id::text] IS NOT NULL OR (
+            SELECT l.aggregate_type = $1->>'type' AND l.aggregate_id = $1->>'id'
+            FROM outbox.log l WHERE l.event_id = m.event_id AND m.position IN (0, l.position) LIMIT 1) AS is_own
+        FROM jsonb_to_recordset($3) m (sequence bigint, event_id uuid, position bigint, stored_us bigint,
+            subject numeric, has_source boolean, has_batch boolean, has_attributes boolean, waits boolean)
+    ), judged AS MATERIALIZED (
         SELECT m.sequence, outbox.erase_proof($1, m.event_id, m.position, to_timestamp(m.stored_us / 1e6), m.has_source,
                                               m.has_batch, m.has_attributes, m.waits OR EXISTS (
             SELECT FROM outbox.log l WHERE l.event_id = m.event_id AND CASE WHEN l.id_given THEN m.subject =
                 outbox.subject_hash(outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject)) END
             OFFSET 0)) AS is_proven
-        FROM jsonb_to_recordset($3) m (sequence bigint, event_id uuid, position bigint, stored_us bigint,
-            subject numeric, has_source boolean, has_batch boolean, has_attributes boolean, waits boolean)
+        FROM owned m WHERE m.is_own
     ), failures AS (
         -- A handler's error may quote the message, and only the stream knows which message has a sequence.
         UPDATE outbox.subscription_failure f SET last_error = 'erased' FROM outbox.subscription s, judged j
@@ -178,33 +151,34 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
           AND NOT $1 @> '{"dry_run": true}'
     )
     SELECT * FROM judged j WHERE j.is_proven IS NOT NULL
+    UNION ALL SELECT m.sequence, NULL FROM owned m WHERE m.is_own IS NULL
 $$;
 COMMENT ON FUNCTION outbox.erase_judge IS 'part of outbox.erase(): says which messages of a stream are to be deleted';
 
 CREATE FUNCTION outbox.erase_parked(step jsonb) RETURNS TABLE (subscription integer, id bigint, is_proven boolean)
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.subscription, p.id, outbox.erase_proof(
-        $1, m.event_id, coalesce(substring(m.headers->>'ce-sequence' FROM '^0?([0-9]{1,18})$')::bigint, 0),
-        m.published_at,
-        coalesce(m.headers->>'ce-source' = (SELECT outbox.percent_encoded(coalesce(
-            nullif(current_setting('outbox.cloudevents_source'), ''),
+        $1, m.event_id, coalesce(substring(a.sequence FROM '^0?([0-9]{1,18})$')::bigint, 0), m.published_at,
+        coalesce(a.source = (SELECT outbox.percent_encoded(coalesce(
+            nullif(outbox.event_source(), ''),
             '/outbox/' || outbox.percent_encoded(current_database(), true)), false)), false),
         EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id::text = m.headers->>'x-replay-batch-id'),
         m.aggregate_type IS NOT NULL,
         coalesce(m.subject = outbox.subject_of(e.aggregate_type, e.aggregate_id, e.event_type, e.subject), false))
     FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+    LEFT JOIN LATERAL (SELECT coalesce(m.headers->>'ce-sequence', m.payload->>'sequence'),
+                              coalesce(m.headers->>'ce-source', outbox.percent_encoded(m.payload->>'source', false)))
+        a (sequence, source) ON m.aggregate_type IS NOT NULL
     LEFT JOIN outbox.erase_events($1) e ON e.event_id = m.event_id
     WHERE CASE WHEN m.aggregate_type IS NOT NULL THEN m.aggregate_type = $1->>'type' AND m.aggregate_id = $1->>'id'
-               ELSE e.event_id IS NOT NULL OR EXISTS (
-                   SELECT FROM outbox.erase_subjects($1) s
-                   WHERE s.is_own AND outbox.subject_matches(s.pattern, m.subject)) END
+               ELSE e.event_id IS NOT NULL OR $1->'ids' ? m.event_id::text END
 $$;
 COMMENT ON FUNCTION outbox.erase_parked(jsonb) IS
 'part of outbox.erase(): the messages that subscriptions have set aside, and that may be the aggregate''s';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+    unnest('{erase_events, id_was_made_here, erase_proof,
              percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';

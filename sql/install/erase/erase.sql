@@ -99,7 +99,7 @@ BEGIN
              WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
              WHEN NOT r.is_read OR erased < r.found THEN r.error END,
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
-        'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
+        'messages that name no aggregate, and whose events are not in the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
 COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
 
@@ -174,18 +174,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
         'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
         'own_source', outbox.has_own_source(),
-        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
-        -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
-        -- have had a predecessor.
-        'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
-                          FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
-                                UNION ALL SELECT r.at FROM outbox.resets r
-                                UNION ALL SELECT b.removed_at FROM outbox.removed_bridge b
-                                -- The copies from such a replay may never have been in the log.
-                                UNION ALL SELECT 'epoch' FROM outbox.replay_job j
-                                          WHERE j.source NOT IN ('log', 'verify')
-                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1
-                                          OR EXISTS (SELECT FROM outbox.bridge_source)) removals (t)))
+        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0))
 $$;
 COMMENT ON FUNCTION outbox.erase_start IS 'part of outbox.erase(): describes the call to its other parts';
 
@@ -238,9 +227,7 @@ BEGIN
     -- A bare message that has outlived its event may be anybody's.
     IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
                WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
-                 AND outbox.position_of(m.event_id) IS NULL
-                 AND NOT EXISTS (SELECT FROM outbox.erase_subjects(step) s
-                                 WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
+                 AND outbox.position_of(m.event_id) IS NULL) THEN
         unproven := NULL;
     END IF;
     is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
@@ -289,13 +276,13 @@ recognizes them by `created_at`, or else by `occurred_at`.
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
-- This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
+- This database has replayed it, or has generated its id and the message has no other `ce-source`.
 - It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
   or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log has the event''s id, and that is a version 7 UUID.
+  log or a bridge''s source has the event''s id, and that is a version 7 UUID.
+- It is bare, and a bridge''s source has such an id.
 
-If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
-a current template. A template without {aggregate_type} counts only if no other type shares its stream';
+If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');

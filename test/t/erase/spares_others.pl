@@ -119,8 +119,8 @@ sub try_case
 	ok($stored{'ours 42'} == 0 || $remaining ne '0', '... and its own are gone or reported');
 	is($stored{'ours 42'}, 0, '... and gone where the log, a generated id or its own source proves them')
 	  if !$case->{purged}
-	  || $case->{ids} eq 'generated' && $case->{origin} ne 'sidecar'
-	  || $case->{envelope} eq 'binary' && $case->{source} eq 'own';
+	  || $case->{envelope} ne 'bare'
+	  && ($case->{source} eq 'own' || $case->{ids} eq 'generated' && $case->{origin} ne 'sidecar');
 	$_->{node}->safe_psql('postgres', "DROP DATABASE $_->{db} WITH (FORCE)") foreach $ours, $theirs;
 	$source->safe_psql('postgres', "DROP DATABASE IF EXISTS $_ WITH (FORCE)") foreach qw(ours theirs);
 	return;
