@@ -18,7 +18,9 @@ my %ours = (
 	'db.example.com' => ($source->host =~ s{/}{%2F}gr) . ':' . $source->port,
 	'nats://nats.example.com' => $nats->url,
 	'/var/lib/outbox' => $data);
-my ($sidecar, $shown);
+my ($sidecar, $shown, $manifest, $resend);
+
+sub stream_has { my ($n) = @_; return wait_until(60, sub { (($nats->info('OUTBOX') // {})->{messages} // 0) == $n }) }
 
 local $ENV{OWNER_URL} = source_conninfo($source, 'owner');
 delete local $ENV{PGPORT};
@@ -27,7 +29,15 @@ foreach my $block (blocks('docs/managed.md'))
 	my $text = $block->{text};
 
 	$text =~ s/\Q$_\E/$ours{$_}/g foreach keys %ours;
-	if ($block->{language} eq 'sql')
+	if ($block->{language} eq 'yaml')
+	{
+		$manifest = $text;
+	}
+	elsif ($text =~ /source_resend/)
+	{
+		$resend = $text;
+	}
+	elsif ($block->{language} eq 'sql')
 	{
 		source_sql($source, 'owner', $_) foreach (map { $_->[1] } @{ $block->{directives} }), $text;
 	}
@@ -46,11 +56,26 @@ like($shown, qr/^outbox-top /m, 'the operator reaches the sidecar');
 
 source_sql($source, 'owner', 'GRANT ALL ON orders TO app');
 source_sql($source, 'app', 'INSERT INTO orders VALUES (7, 1); UPDATE orders SET total = 2; DELETE FROM orders');
-ok(wait_until(60, sub { (($nats->info('OUTBOX') // {})->{messages} // 0) == 4 }), 'the events arrive');
+ok(stream_has(4), 'the events arrive');
 is_deeply(
 	[ map { "$_->{subject} $_->{payload}" } $nats->dump('OUTBOX', 'outbox.order.7.>') ],
 	[ map { qq{outbox.order.7.$_->[0] {"id": 7, "total": $_->[1]}} } [ insert => 1 ], [ update => 2 ], [ delete => 2 ] ],
 	'the trigger reports each change');
-is($sidecar->finish('TERM'), 0, 'the sidecar stops');
+
+# The manifest's two commands get their options from the environment, as in the image.
+my ($command, $probe) = map { [ split(/, /) ] } $manifest =~ /command: \[outbox-sidecar(?:, )?(.*)\]/g;
+local @ENV{ $manifest =~ /has (\w+) and (\w+)/, 'OUTBOX_DATA' } = (source_conninfo($source), $nats->url, "$data.2");
+my $next = OutboxSidecar->start(@$command);
+ok(wait_until(60, sub { run_log([ 'outbox-sidecar', @$probe ]) }), 'a second container becomes ready');
+is($sidecar->finish('TERM'), 0, 'the first one stops');
+source_sql($source, 'app', 'INSERT INTO orders VALUES (8, 1)');
+ok(stream_has(5), 'and the second goes on');
+$next->finish('TERM');
+
+$nats->tool('delete', 'OUTBOX');
+source_sql($source, 'owner', $resend);
+$next = OutboxSidecar->start('--data', "$data.3");
+ok(stream_has(5), 'the source fills a lost stream through a new sidecar');
+$next->finish('TERM');
 
 done_testing();
