@@ -2271,7 +2271,7 @@ BEGIN
         WHERE s <> '') c);
 END $$;
 COMMENT ON FUNCTION outbox.bridge_configuration() IS 'the configuration as this database has it';
-CREATE FUNCTION outbox.bridge_configure(request jsonb, answer jsonb) RETURNS void
+CREATE FUNCTION outbox.bridge_configure(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     base jsonb := (SELECT s.configuration FROM outbox.bridge_saved s);
@@ -2284,7 +2284,8 @@ BEGIN
     END IF;
     loaded := coalesce(loaded, jsonb_build_object('source', '/outbox/' || outbox.percent_encoded(
         coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
-    base := CASE WHEN answer->'configuration' = request->'configuration' THEN loaded ELSE coalesce(base, '{}') END;
+    -- While the receipt is valid, only this sidecar can have saved it.
+    base := CASE WHEN answer ? 'valid' THEN loaded ELSE coalesce(base, '{}') END;
     DELETE FROM outbox.bridge_saved;
     INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
     IF source <> outbox.event_source() THEN
@@ -2473,7 +2474,7 @@ CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.brid
     remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
-    remedy => 'Look for another reason in this list, and for a long transaction on the source.');
+    remedy => 'Look for another reason in this list, and at the load of the source.');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2599,7 +2600,7 @@ BEGIN
            (e->2)::boolean
     FROM jsonb_array_elements(answer->'events') e;
     IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
-        PERFORM outbox.bridge_configure(request, answer), outbox.bridge_erased(answer);
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
     END IF;
     RETURN '{}';
 END $$;

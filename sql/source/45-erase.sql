@@ -26,6 +26,11 @@ BEGIN
           AND e.aggregate_type = of_type AND e.aggregate_id = of_id;
 EXCEPTION WHEN untranslatable_character THEN
     RETURN;  -- No event has that name.
+WHEN serialization_failure THEN
+    -- Under REPEATABLE READ, this is how the wait for a transaction that commits can end.
+    IF NOT aggregate @> '{"lock": true}' THEN
+        RAISE;
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_ids IS
 'part of outbox.source_read(): waits for an aggregate''s lock, or returns the ids of its events';

@@ -23,6 +23,7 @@
 #include "runtime/worker.h"
 
 #define CONNECT_US INT64CONST(20000000)
+#define MAX_HOSTS 16
 #define NEXT_HOST_US INT64CONST(5000000)
 #define SHUTDOWN_US INT64CONST(3000000)
 #define MIN_READ_US INT64CONST(20000000)
@@ -123,50 +124,60 @@ ignore_notice(void *arg, const PGresult *notice)
 {
 }
 
-/* Returns a list of the connection with its first element moved to the end, or NULL if it has only one. */
+/* Returns a list of the connection without its first element, or NULL if it has only one. */
 static const char *
-rotated(const char *keyword)
+rest_of(const char *keyword)
 {
 	PQconninfoOption *options = PQconninfo(connection);
-	const char *list = NULL;
+	const char *rest = NULL;
 
 	for (const PQconninfoOption *option = options; option != NULL && option->keyword != NULL; option++)
 	{
-		const char *comma = option->val == NULL ? NULL : strchr(option->val, ',');
-
-		if (comma != NULL && strcmp(option->keyword, keyword) == 0)
-			list = psprintf("%s,%.*s", comma + 1, (int) (comma - option->val), option->val);
+		if (strcmp(option->keyword, keyword) == 0 && option->val != NULL && strchr(option->val, ',') != NULL)
+			rest = pstrdup(strchr(option->val, ',') + 1);
 	}
 	PQconninfoFree(options);
-	return list;
+	return rest;
 }
 
 /*
- * The connection string overrides the keywords before it. When it does not block, libpq never gives up a host that
- * hangs. So each further attempt begins with the next host.
+ * The connection string overrides the keywords before it. libpq stays with a host that accepts the connection and
+ * then hangs or hangs up, so each further attempt leaves out one more host.
  */
 static const char *
-connect_to(const char *conninfo, const char *host, const char *hostaddr, const char *port, int64 deadline)
+connect_to(const char *conninfo)
 {
 	const char *keywords[] = {"fallback_application_name", "keepalives_idle", "tcp_user_timeout", "target_session_attrs", "dbname",
 							  "client_encoding", "host", "hostaddr", "port", NULL};
-	const char *values[] = {"outbox bridge", "10", "10000", "primary", conninfo, "SQL_ASCII", host, hostaddr, port, NULL};
-	PostgresPollingStatusType status = PGRES_POLLING_WRITING;
-	int64 until;
+	const char *values[lengthof(keywords)] = {"outbox bridge", "10", "10000", "primary", conninfo, "SQL_ASCII"};
+	const char *error = NULL;
+	bool is_last = false;
 
-	PQfinish(connection);
-	connection = PQconnectStartParams(keywords, values, true);
-	PQsetNoticeReceiver(connection, ignore_notice, NULL);
-	host = rotated("host");
-	hostaddr = rotated("hostaddr");
-	until = host == NULL && hostaddr == NULL ? deadline : outbox_clock_now() + NEXT_HOST_US;
-	while (PQstatus(connection) != CONNECTION_BAD && status != PGRES_POLLING_OK && status != PGRES_POLLING_FAILED)
+	for (int tried = 0; !is_last && tried < MAX_HOSTS; tried++)
 	{
-		if (!await_socket(status == PGRES_POLLING_READING ? WL_SOCKET_READABLE : WL_SOCKET_WRITEABLE, until))
-			return until < deadline ? connect_to(conninfo, host, hostaddr, rotated("port"), deadline) : "the source did not accept the connection in time";
-		status = PQconnectPoll(connection);
+		PostgresPollingStatusType status = PGRES_POLLING_WRITING;
+		int64 deadline;
+
+		PQfinish(connection);
+		connection = PQconnectStartParams(keywords, values, true);
+		PQsetNoticeReceiver(connection, ignore_notice, NULL);
+		values[6] = rest_of("host");
+		values[7] = rest_of("hostaddr");
+		values[8] = rest_of("port");
+		/* libpq ignores an empty value, and would take the whole list again. */
+		if (values[8] != NULL && values[8][0] == '\0')
+			values[8] = DEF_PGPORT_STR;
+		is_last = (values[6] == NULL || values[6][0] == '\0') && (values[7] == NULL || values[7][0] == '\0');
+		deadline = outbox_clock_now() + (is_last ? CONNECT_US : NEXT_HOST_US);
+		while (PQstatus(connection) != CONNECTION_BAD && status != PGRES_POLLING_OK &&
+			   await_socket(status == PGRES_POLLING_READING ? WL_SOCKET_READABLE : WL_SOCKET_WRITEABLE, deadline))
+			status = PQconnectPoll(connection);
+		if (status == PGRES_POLLING_OK && PQsetnonblocking(connection, true) == 0)
+			return NULL;
+		error = psprintf("%s%s%s", error == NULL ? "" : error, error == NULL ? "" : "\n",
+						 PQstatus(connection) == CONNECTION_BAD ? pchomp(PQerrorMessage(connection)) : "the source did not accept the connection in time");
 	}
-	return status == PGRES_POLLING_OK && PQsetnonblocking(connection, true) == 0 ? NULL : pchomp(PQerrorMessage(connection));
+	return error;
 }
 
 /* Waits until PQgetResult() will not. A large backlog can make one read slow, so each timeout doubles the next. */
@@ -243,7 +254,7 @@ receive_page(void)
 const char *
 outbox_source_read(const char *conninfo, const char *request)
 {
-	const char *error = connection == NULL ? connect_to(conninfo, NULL, NULL, NULL, outbox_clock_now() + CONNECT_US) : NULL;
+	const char *error = connection == NULL ? connect_to(conninfo) : NULL;
 
 	while (row_count > 0)
 		PQclear(rows[--row_count]);

@@ -34,6 +34,9 @@
 /* A batch is no larger, as the server holds all of it until it is complete. */
 #define MAX_RUN_BYTES (1024 * 1024)
 
+/* A sidecar's messages must have left before its lease can pass to another. */
+#define BRIDGED_PAUSE_MS 5000
+
 /* What is behind the events' own first tokens in such a subject. */
 #define SCHEDULES "schedules."
 
@@ -73,7 +76,7 @@ name_schedules(OutboxDestination *destination, const char *stream_subjects, char
 }
 
 static void
-configure(OutboxDestination *destination, bool is_former)
+configure(OutboxDestination *destination, bool is_former, bool is_bridged)
 {
 	const OutboxRoute *route = destination->route;
 	char		subjects[OUTBOX_MAX_TEMPLATE + 2];
@@ -92,7 +95,7 @@ configure(OutboxDestination *destination, bool is_former)
 	config.schedule_subjects = schedules;
 	config.stream_watch = true;
 	config.mark = &destination->mark;
-	config.max_pause_ms = outbox_lease_ttl / 2;
+	config.max_pause_ms = Min(outbox_lease_ttl / 2, is_bridged ? BRIDGED_PAUSE_MS : PG_INT32_MAX);
 	if (outbox_encode_stream_subjects(route != NULL ? route->subject_template : outbox_subject_template, subjects, sizeof(subjects)) < 0)
 		elog(ERROR, "subject template is too long");
 	name_schedules(destination, subjects, schedules);
@@ -111,7 +114,7 @@ outbox_publisher_configure(OutboxRelay *relay)
 	static char *url = NULL;	/* that the complaints are about */
 
 	for (int i = 0; i < outbox_relay_connections(relay); i++)
-		configure(&relay->destinations[i], i >= relay->destination_count);
+		configure(&relay->destinations[i], i >= relay->destination_count, relay->is_bridged);
 	if (url != NULL && strcmp(url, outbox_nats_url) == 0)
 		return;
 	/* Other servers, another trouble. */

@@ -12,7 +12,7 @@ use Exporter 'import';
 use OutboxSource;
 use OutboxTest;
 
-our @EXPORT = qw(put bridge_to logged wait_logged wait_bridge wait_source end_lease);
+our @EXPORT = qw(put bridge_to logged wait_logged wait_bridge wait_source wait_finished end_lease);
 
 # Enqueues an event of this type on the source. $more has further arguments, each after a comma.
 sub put
@@ -54,6 +54,14 @@ sub wait_source
 	my ($source, $types) = @_;
 
 	return wait_for_query($source, 'shop', q{SELECT coalesce(string_agg(event_type, ' ' ORDER BY n), '') FROM outbox.source_event}, expected => $types);
+}
+
+# Waits until the source knows that only so many of its events are unfinished.
+sub wait_finished
+{
+	my ($source, $left) = @_;
+
+	return wait_for_query($source, 'shop', 'SELECT events FROM outbox.source_waiting(1000)', expected => $left // 0);
 }
 
 # Spares a test the 30 seconds before another sidecar may take over.

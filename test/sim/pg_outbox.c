@@ -149,6 +149,12 @@ outbox_log_scan_event(const OutboxLogScan *scan, HeapTuple tuple, const OutboxAd
 	return event;
 }
 
+bool
+outbox_held_load_bridge(void)
+{
+	return false;
+}
+
 OutboxEvent *
 outbox_held_broken(int home, int64 position, uint64 agg_hash, const char *why)
 {

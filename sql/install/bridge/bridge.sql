@@ -158,7 +158,7 @@ CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.brid
     remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
-    remedy => 'Look for another reason in this list, and for a long transaction on the source.');
+    remedy => 'Look for another reason in this list, and at the load of the source.');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');

@@ -45,7 +45,7 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_configuration() IS 'the configuration as this database has it';
 
 -- What this sidecar has changed since it last saved or loaded stays as it is, and is saved next.
-CREATE FUNCTION outbox.bridge_configure(request jsonb, answer jsonb) RETURNS void
+CREATE FUNCTION outbox.bridge_configure(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     base jsonb := (SELECT s.configuration FROM outbox.bridge_saved s);
@@ -58,7 +58,8 @@ BEGIN
     END IF;
     loaded := coalesce(loaded, jsonb_build_object('source', '/outbox/' || outbox.percent_encoded(
         coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
-    base := CASE WHEN answer->'configuration' = request->'configuration' THEN loaded ELSE coalesce(base, '{}') END;
+    -- While the receipt is valid, only this sidecar can have saved it.
+    base := CASE WHEN answer ? 'valid' THEN loaded ELSE coalesce(base, '{}') END;
     DELETE FROM outbox.bridge_saved;
     INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
     IF source <> outbox.event_source() THEN

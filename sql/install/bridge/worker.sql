@@ -133,7 +133,7 @@ BEGIN
            (e->2)::boolean
     FROM jsonb_array_elements(answer->'events') e;
     IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
-        PERFORM outbox.bridge_configure(request, answer), outbox.bridge_erased(answer);
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
     END IF;
     RETURN '{}';
 END $$;

@@ -82,6 +82,7 @@ const char *
 cli_database_setting(CliDatabase *database, const char *name)
 {
 	PGresult   *result = PQexecParams(database->connection,
+									strcmp(name, "source") == 0 ? "SELECT outbox.event_source(), $1::text" :
 									"SELECT CASE $1 WHEN 'database' THEN current_database()::text"
 									" WHEN 'extension' THEN (SELECT extversion FROM pg_extension WHERE extname = 'outbox') ELSE current_setting($1, true) END",
 									1, NULL, &name, NULL, NULL, 0);

@@ -150,7 +150,9 @@ make_envelope(CliOptions *options, OutboxEnvelope *envelope)
 			return false;
 		if ((setting = cli_database_setting(cli_database, "outbox.subject_template")) != NULL && strlen(setting) <= OUTBOX_MAX_TEMPLATE)
 			strcpy(subject_template, setting);
-		if ((setting = cli_database_setting(cli_database, "outbox.cloudevents_source")) != NULL)
+		/* A sidecar may have it from its source. Earlier versions cannot tell that. */
+		if ((setting = cli_database_setting(cli_database, "outbox.cloudevents_source")) != NULL ||
+			(setting = cli_database_setting(cli_database, "source")) != NULL)
 			snprintf(source, sizeof(source), "%s", setting);
 		if ((setting = cli_database_setting(cli_database, "outbox.envelope")) != NULL)
 			(void) outbox_envelope_mode(setting, &mode);

@@ -20,7 +20,7 @@ my $authority = certificate('DNS:authority');
 my $server = certificate('IP:127.0.0.1', $authority);
 my $nats = OutboxNats->start;
 my $sidecar = new_sidecar('sidecar', nats => $nats);
-my $source = new_source('source', extra => <<"CONF");
+my $source = new_source('source', allows_streaming => 1, extra => <<"CONF");
 listen_addresses = '127.0.0.1'
 ssl = on
 ssl_cert_file = '$server->{cert}'
@@ -32,7 +32,7 @@ my $verified = "$login host=127.0.0.1 port=" . $network->port . " sslmode=verify
 
 $source->safe_psql('postgres', "ALTER ROLE sidecar PASSWORD '$password'");
 unlink($source->data_dir . '/pg_hba.conf');
-$source->append_conf('pg_hba.conf', "local all all trust\nhostssl shop sidecar 127.0.0.1/32 scram-sha-256");
+$source->append_conf('pg_hba.conf', "local all,replication all trust\nhostssl shop sidecar 127.0.0.1/32 scram-sha-256");
 $source->restart;
 
 # ------------------------------------------------------------------ TLS
@@ -54,6 +54,27 @@ is($sidecar->safe_psql('postgres', 'SELECT count(*) FROM outbox.events'), 0, 'no
 point_bridge($sidecar, $verified);
 all_arrive($sidecar, 'over TLS');
 is_healthy($sidecar, 'over TLS');
+
+# ------------------------------------------------------------------ two hosts
+
+$source->backup('base');
+my $standby = PostgreSQL::Test::Cluster->new('standby');
+$standby->init_from_backup($source, 'base');
+$standby->append_conf('postgresql.conf', "listen_addresses = '127.0.0.1'");
+$standby->set_standby_mode;
+$standby->start;
+my $first = OutboxProxy->start(target => $standby->port);
+my %first_host = (forward => 'is a standby', cut => 'hangs up', swallow => 'hangs');
+
+foreach my $mode (sort keys %first_host)
+{
+	$first->mode($mode);
+	point_bridge($sidecar,
+		sprintf('%s application_name=%s host=127.0.0.1,127.0.0.1 port=%d,%d', $login, $mode, $first->port, $source->port));
+	ok(wait_for_query($sidecar, 'postgres', q{SELECT state = 'active' FROM outbox.bridge_status}),
+		"the bridge takes the second host if the first $first_host{$mode}");
+}
+$standby->stop;
 
 # ------------------------------------------------------------------ PgBouncer
 

@@ -1,4 +1,4 @@
-# The source says whether a sidecar reads, and a sidecar prunes the source's inbox.
+# The source says whether its events are published, and a sidecar prunes the source's inbox.
 use strict;
 use warnings;
 
@@ -7,7 +7,9 @@ use OutboxSource;
 use OutboxTest;
 use Test::More;
 
-my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ], extra => 'max_prepared_transactions = 2');
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats,
+	initdb => [ '--encoding=UTF8', '--locale=C' ], extra => 'max_prepared_transactions = 2');
 add_source($node);
 $node->safe_psql('shop', 'CREATE ROLE watcher LOGIN');
 
@@ -38,7 +40,14 @@ pass('a locked inbox does not hold up events');
 owner(q{COMMIT PREPARED 'inbox'});
 wait_for_query($node, 'shop', q{SELECT string_agg(consumer, ' ') FROM outbox.inbox}, expected => 'new');
 pass('the sidecar prunes the inbox');
-wait_for_query($node, 'shop', q{SELECT verdict = 'ok' FROM outbox.health()});
+ok(wait_until(60, sub { health() eq 'ok||' }), 'all is published');
+
+$nats->stop;
+put($node, 1, 'stuck');
+ok(wait_until(60, sub { health() =~ /^critical\|not_connected\|.*unpublished events: 1; unread events: 0/ }),
+	'the source says that an event is not published, and why') or diag(health());
+$nats->restart;
+ok(wait_until(60, sub { health() eq 'ok||' }), 'and when that is over') or diag(health());
 
 $node->safe_psql('postgres', 'SELECT outbox.unbridge()');
 wait_for_query($node, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar' OR backend_type = 'outbox bridge'});
@@ -48,7 +57,7 @@ put($node, 1, 'd');
 last_read('1 day');
 like(health(), qr/^critical\|sidecar_silent\|.*unread events: 1,/, 'a time in the future is no sign of life');
 last_read('0');
-is(health(), 'ok||', 'a new event may wait');
+like(health(), qr/^ok\|\|unpublished events: 1;/, 'a new event may wait');
 owner(q{UPDATE outbox.source_event SET created_at = now() - interval '2 min'});
 like(health(), qr/^warning\|source_late\|.*unread events: 1,/, 'but not for long');
 

@@ -68,7 +68,7 @@ source_sql($source, 'owner', (run_command([ 'pg_dump', '--schema-only', '-n', 'o
 like(($source->psql('copy', q{SELECT outbox.grant_producer('app')}))[2], qr/Run outbox-source.sql again/, 'without its rows, a grant fails');
 run_kit($source, 'copy');
 is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source_version, outbox.source_settings', 'copy'),
-	'1|1000000', 'and the kit brings them back');
+	'2|1000000', 'and the kit brings them back');
 
 # Two instances migrate at once, and the second has looked for the kit before it waits.
 source_sql($source, 'owner', "BEGIN; $kit PREPARE TRANSACTION 'first'", 'race');

@@ -1,82 +1,98 @@
-# One sidecar works at a time, and another one goes on where it has stopped.
+# Only the sidecar with the lease publishes, and the next one learns from the source where and how to go on.
 
 use strict;
 use warnings;
 
 use OutboxBridge;
+use OutboxClock;
 use OutboxHealth;
+use OutboxProxy;
 use OutboxSource;
 use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats);
-add_source($node);
-create_health_waits($node, 'postgres');
-$node->safe_psql('postgres', 'CREATE DATABASE second');
-$node->safe_psql('second', 'CREATE EXTENSION outbox');
+my $way = OutboxProxy->start(target => $nats->port);
+my $source = new_source('source');
+my $second = new_cluster('second', nats => $nats);
+local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
+my $first = new_cluster('first', nats => $way, extra => "outbox.max_payload = 2000\noutbox.max_attempts = 1");
 
-sub highest { return $node->safe_psql($_[0], 'SELECT max(position) FROM outbox.log') }
+sub on { return $_[0]->safe_psql('postgres', $_[1]) }
+sub has_state { return wait_bridge($_[0], 'postgres', "state = '$_[1]'") }
 
-# Only the source sees that the first sidecar falls silent.
-sub hand_over
+sub stream
 {
-	my ($from, $to) = @_;
-
-	$node->safe_psql($from, q{SELECT outbox.bridge('host=/nonexistent', keep) FROM outbox.bridge_status});
-	wait_bridge($node, $from, q{last_error ~ 'nonexistent'}) or die 'it still reads';
-	end_lease($node);
-	return wait_bridge($node, $to, q{state = 'active'}) || die 'no takeover';
+	return join(' ', map { attribute($_, 'type') } $nats->dump($_[0] // 'OUTBOX'));
 }
 
-put($node, 1, $_) foreach qw(a b);
-bridge_to($node, 'postgres', $node);
-ok(wait_published($node, 'postgres', 2), 'the first sidecar publishes');
-bridge_to($node, 'second', $node, '0');
-ok(wait_bridge($node, 'second', q{state = 'waiting'}), 'the second one waits');
-$node->safe_psql('postgres', 'SELECT outbox.pause()');
-put($node, 1, 'c');
-ok(wait_logged($node, 'postgres', 'a b c'), 'the first one has a backlog');
-is(logged($node, 'second'), '', 'the second one has read nothing');
-ok(wait_source($node, 'a b c'), 'and trimmed nothing');
+sub put_of { return source_sql($source, 'app', "SELECT outbox.enqueue_text('$_[0]', '1', '$_[0]', repeat('x', $_[1]))") }
 
-hand_over('postgres', 'second');
-put($node, 1, 'd');
-ok(wait_published($node, 'second', 4), 'the second sidecar takes over, with the backlog of the first');
-cmp_ok($node->safe_psql('second', 'SELECT min(position) FROM outbox.log'), '>', highest('postgres'), 'above all positions of the first');
-is($node->safe_psql('second', 'SELECT num_nonnulls(rewound_at, trimmed_at) FROM outbox.bridge_status'), 0, 'without an alarm');
-ok(wait_source($node, ''), 'it trims');
+bridge_to($first, 'postgres', $source);
+on($first, q{SELECT outbox.route('invoice', 'BILLING'), outbox.pause('paused')});
+put($source, 1, 'a');
+put_of('large', 3000);
+put_of('paused', 1);
+my $cancelled = put($source, 2, 'cancelled', q{, not_before => now() + interval '1 day'});
+wait_logged($first, 'postgres', 'a large paused cancelled') or die 'not read';
+wait_for_query($first, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
+on($first, "SELECT outbox.discard('test', '$cancelled')");
+ok(wait_bridge($first, 'postgres', 'saved') && wait_finished($source, 2), 'the source knows what is finished');
 
-bridge_to($node, 'postgres', $node);
-reason('critical', 'source_unreachable', 'another sidecar .* second');
-$node->safe_psql('postgres', 'SELECT outbox.resume()');
-hand_over('second', 'postgres');
-reason('critical', 'source_trimmed', 'had removed');
-put($node, 1, 'e');
-ok(wait_logged($node, 'postgres', 'a b c e'), 'the first sidecar comes back');
-ok(wait_published($node, 'postgres', 4), 'and publishes');
-is(join(' ', map { attribute($_, 'type') } $nats->dump('OUTBOX')), 'a b c d e', 'the stream has each event once');
+bridge_to($second, 'postgres', $source);
+create_health_waits($second, 'postgres');
+reason('warning', 'sidecar_spare', 'another sidecar');
+is(logged($second, 'postgres'), '', 'a spare reads nothing');
+
+# A clean stop
+my $own = source_sql($source, 'owner', 'SELECT sidecar FROM outbox.source_receipt ORDER BY id DESC LIMIT 1');
+$first->stop;
+is(source_sql($source, 'owner', "SELECT claim = 0 OR sidecar <> '$own' FROM outbox.source_receipt ORDER BY id DESC LIMIT 1"),
+	't', 'a sidecar that stops gives its lease back');
+put_of('invoice', 1);
+ok(wait_logged($second, 'postgres', 'large paused invoice'), 'the next one reads only what is unfinished');
+ok(wait_finished($source, 2), 'and publishes');
+is(stream(), 'a', 'it keeps the pause, and does not send the dead letter');
+is(stream('BILLING'), 'invoice', 'it takes the route');
+is(attribute(($nats->dump('BILLING'))[0], 'source'), '/outbox/shop', 'ce-source names the source');
+wait_for_query($second, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
+on($second, q{SELECT outbox.discard('test', event_type => 'large'), outbox.resume('paused')});
+wait_finished($source) or die 'not finished';
+
+$first->start;
+ok(wait_logged($first, 'postgres', 'a cancelled'), 'a former sidecar drops its unfinished events');
+is(on($first, 'SELECT count(*) FROM outbox.pauses'), 0, 'and its outdated pause');
+$second->stop;
+has_state($first, 'active') or die 'no takeover';
+
+# The lease ends by itself, because the bridge's worker stands still.
+put($source, 3, 'due', q{, not_before => now() + interval '1 h'});
+wait_logged($first, 'postgres', 'a cancelled due') or die 'not read';
+source_sql($source, 'owner', q{BEGIN; LOCK outbox.source_version; PREPARE TRANSACTION 'still'});
+wait_for_query($source, 'shop', 'SELECT count(*) > 0 FROM pg_locks WHERE NOT granted') or die 'it does not ask';
+my $worker = on($first, q{SELECT pid FROM pg_stat_activity WHERE backend_type = 'outbox bridge'});
+kill('STOP', $worker);
+source_sql($source, 'owner', q{COMMIT PREPARED 'still'});
+pass_time(3700);
+wait_for_query($first, 'postgres', q{SELECT state = 'active' AND (oldest_pending_age > '0' OR backlog = 0) FROM outbox.status()});
+ok(never_within(1, sub { stream() =~ /due/ }), 'nothing is published once the lease has run out');
+kill('CONT', $worker);
+ok(wait_finished($source), 'until it is renewed');
+
+# No NATS
+$second->start;
+$way->mode('cut');
+put($source, 1, 'b');
+ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
+is(stream(), 'a paused due b', 'the stream has each event once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
-$node->safe_psql('postgres', 'SELECT outbox.forget_bridge_alarm()');
-healthy('after the takeovers');
 
-$node->restart;
-put($node, 1, 'f');
-ok(wait_logged($node, 'postgres', 'a b c e f'), 'a restarted sidecar goes on');
+# All again
+$first->stop;
+on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+bridge_to($second, 'postgres', $source);
+ok(wait_logged($second, 'postgres', 'a paused invoice due b'), 'source_resend() gives all but the discarded events again');
 
-# A dump has the cursor, and the copy is another sidecar.
-my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
-$node->safe_psql('postgres', 'DROP DATABASE second');
-$node->safe_psql('postgres', 'CREATE DATABASE copy');
-$node->command_ok([ 'pg_dump', '-f', $dump, 'postgres' ], 'dump');
-put($node, 1, 'g');
-ok(wait_logged($node, 'postgres', 'a b c e f g'), 'the original goes on');
-$node->safe_psql('copy', "\\i $dump");
-$node->safe_psql('copy', 'SELECT outbox.arm()');
-ok(wait_bridge($node, 'copy', q{state = 'waiting'}), 'a copy that is armed waits');
-hand_over('postgres', 'copy');
-ok(wait_logged($node, 'copy', 'a b c e f g'), 'and then reads what the dump lacks');
-cmp_ok(highest('copy'), '>', highest('postgres'), 'above the positions of the original');
-
-check_no_crash($node);
+check_no_crash($_) foreach $first, $second;
 done_testing();

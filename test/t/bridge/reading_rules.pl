@@ -22,7 +22,7 @@ sub arrives
 
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
 	$all = join(' ', grep { length } $all, $types);
-	return ok(wait_logged($node, 'postgres', $all), $name);
+	return ok(wait_logged($node, 'postgres', $all) && wait_published($node, 'postgres'), $name);
 }
 
 sub prepare
@@ -68,10 +68,10 @@ arrives('uncommitted', 'it is read again');
 bridge_to($node, 'postgres', $source, '0');
 ok(wait_source($source, ''), 'the source is empty');
 my $xid = source_sql($source, 'app', q{BEGIN; SELECT pg_current_xact_id() FROM outbox.enqueue('order', '1', 'undone', '{}'); ROLLBACK});
-ok(wait_for_query($node, 'postgres', "SELECT pg_visible_in_snapshot('$xid', (progress->'cursor'->>'seen')::pg_snapshot) FROM outbox.bridge_source"),
+ok(wait_for_query($source, 'shop', "SELECT bool_or(pg_visible_in_snapshot('$xid', seen)) FROM outbox.source_receipt"),
 	'the cursor of a quiet source moves past rolled-back events');
 
-# REWIND: the source returns to a copy, and uses its transaction ids again.
+# RESTORE: the source returns to a copy, and uses its transaction ids again.
 bridge_to($node, 'postgres', $source);
 put($source, 1, 'kept');
 arrives('kept', 'an event before the copy');
@@ -102,7 +102,7 @@ source_sql(
 	COMMIT});
 arrives('restored', 'events of a dump arrive');
 
-source_sql($source, 'owner', 'UPDATE outbox.source_version SET protocol = 2');
+source_sql($source, 'owner', 'UPDATE outbox.source_version SET protocol = 3');
 reason('critical', 'source_unreachable', 'different protocols');
 $source->stop;
 $source->set_standby_mode;

@@ -64,30 +64,36 @@ states('bad', 'failed failed failed failed published', 'malformed events stop no
 is($node->safe_psql('postgres', 'SELECT outbox.redrive()'), 4, 'they are redriven');
 states('bad', 'failed failed failed failed published', 'and refused again');
 
-my $before = logged($node, 'postgres');
 $node->safe_psql('postgres', 'SELECT outbox.unbridge()');
 bridge_to($node, 'postgres', $node, '0');
 put($node, 'last', 'last');
-ok(wait_logged($node, 'postgres', "$before last"), 'a reread does not log them twice');
+states('last', 'published', 'a new bridge goes on');
+states('bad', 'published failed failed failed failed', 'its reread does not log them twice');
 $node->safe_psql('postgres', q{SELECT outbox.discard('malformed', aggregate_id => 'bad')});
 ok(wait_source($node, 'time'), 'discarded ones leave the source when they are old enough');
 
 # Another source, in another encoding
 $node->safe_psql('postgres', q{CREATE DATABASE latin OWNER owner ENCODING LATIN1 LOCALE 'C' TEMPLATE template0});
+$node->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($node, 'sidecar', 'latin')));
+ok(wait_bridge($node, 'postgres', q{last_error ~ 'Run outbox-source.sql'}), 'a missing kit is named');
 run_kit($node, 'latin');
+ok(wait_bridge($node, 'postgres', q{last_error ~ 'grant_bridge[(]''sidecar''[)]'}), 'and so is a missing grant');
 source_sql($node, 'owner', q{SELECT outbox.grant_bridge('sidecar'), outbox.enqueue_text('order', chr(233), 'latin', chr(252))}, 'latin');
 $node->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($node, 'sidecar', 'latin')));
 ok(wait_for_query($node, 'postgres', q{SELECT aggregate_id = chr(233) AND payload_text = chr(252) FROM outbox.events WHERE event_type = 'latin'}),
 	'another source is read from its beginning, and its text is converted');
 
 # Callers
-foreach my $conninfo ('host=h password=hush', 'postgres://u:hush@h/d', 'postgres://u:hush/x@h/d', 'sslpassword=hush', 'password hush', 'dbname=postgres://u:hush@h')
+foreach my $conninfo ('host=h password=hush', 'postgres://u:hush@h/d', 'postgres://u:hush/x@h/d', 'sslpassword=hush', 'password hush', 'dbname=postgres://u:hush@h',
+	'postgres://u:a/b?hush=c@h/d', 'postgres://h/d?password=a&hush=b')
 {
 	my (undef, undef, $error) = $node->psql('postgres', "SELECT outbox.bridge('$conninfo')");
 
 	ok($error =~ /without a password/ && $error !~ /hush/, "$conninfo is refused, and not repeated");
 }
 unlike(slurp_file($node->logfile), qr/hush/, 'nor logged');
+like(($node->psql('postgres', q{SELECT outbox.bridge('postgres://u@h/d?pgbouncer=true')}))[2],
+	qr/unknown parameter "pgbouncer".*Remove/s, 'a parameter of another driver is named');
 
 $node->safe_psql(
 	'postgres', q{

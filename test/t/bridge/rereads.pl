@@ -28,6 +28,7 @@ source_sql(
 source_sql($source, 'owner', q{UPDATE outbox.source_event SET subject = 'a b' WHERE event_type = 'mended'});
 bridge_to($node, 'postgres', $source);
 ok(wait_logged($node, 'postgres', 'prepared placed mended'), 'the sidecar has events that the copy lacks');
+wait_for_query($node, 'postgres', 'SELECT count(published_at) = 2 FROM outbox.events') or die 'not published';
 
 $node->stop;
 $source->stop;
@@ -37,14 +38,15 @@ put($source, 2, 'cancelled', $same);
 put($source, 3, 'mended', $mended);
 $node->start;
 wait_bridge($node, 'postgres', 'rewound_at IS NOT NULL') or die 'no rewind';
-is(logged($node, 'postgres'), 'prepared placed mended cancelled mended', 'a reread drops no event that only resembles a known one');
+ok(wait_logged($node, 'postgres', 'prepared placed cancelled mended'),
+	'a reread replaces the unfinished events, and skips none that only resembles a known one');
 
 source_sql($source, 'app', q{COMMIT PREPARED 'p'});
 put($source, 1, 'last');
 wait_for_query($node, 'postgres', q{SELECT count(*) = 1 FROM outbox.events WHERE event_type = 'last'}) or die 'not read';
 is($node->safe_psql('postgres', q{SELECT count(*) FROM outbox.events WHERE event_type = 'prepared'}),
 	1, 'a prepared transaction that commits again after the reread is logged once');
-wait_for_query($node, 'postgres', 'SELECT count(*) = 3 FROM outbox.dead_letters') or die 'no dead letters';
+wait_for_query($node, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letters';
 unlike(slurp_file($node->logfile), qr/wait for longer/, 'a refused event is not taken for a late one');
 
 # A source that has no events learns the positions too, for the next sidecar.

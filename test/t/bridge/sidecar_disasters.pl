@@ -4,7 +4,7 @@
 use strict;
 use warnings;
 
-use OutboxBridge qw(end_lease);
+use OutboxBridge qw(end_lease wait_finished);
 use OutboxRounds;
 use OutboxSource;
 use OutboxTest;
@@ -16,10 +16,15 @@ my $nats = OutboxNats->start;
 my $source = new_source('source');
 my $sidecar = new_sidecar('first', nats => $nats);
 
+sub all_finish
+{
+	return ok(wait_finished($source), "$_[0]: all events are published");
+}
+
 sub goes_on_and_dies
 {
 	write_round($source) foreach 1 .. 3;
-	all_arrive($sidecar, $sidecar->name . ', before it is lost');
+	all_finish($sidecar->name . ', before it is lost');
 	$sidecar->stop('immediate');
 	check_no_crash($sidecar);
 	wait_for_query($source, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar'}) or die 'its session stays';
@@ -32,19 +37,17 @@ sub takes_over
 {
 	($sidecar, my $name) = @_;
 
-	all_arrive($sidecar, $name);
+	all_finish($name);
 	write_round($source);
-	all_arrive($sidecar, "$name, later");
+	all_finish("$name, later");
 	stream_follows_commits($nats, $name);
-	# The stream drops what the predecessor had published, and health() warns of that.
-	ok(wait_for_query($sidecar, 'postgres', q{SELECT bool_and(verdict = 'ok' OR reason = 'events_deduplicated') FROM outbox.health()}),
-		"$name: health() has no other complaint");
+	is_healthy($sidecar, $name);
 	return;
 }
 
 point_bridge($sidecar, source_conninfo($source));
 write_round($source);
-all_arrive($sidecar, 'at first');
+all_finish('at first');
 
 # ------------------------------------------------------------------ a backup
 

@@ -13,8 +13,8 @@ my $node = new_cluster('main', nats => OutboxNats->start, extra => "listen_addre
 add_source($node);
 
 # PostgreSQL shows this setting only on a TCP connection.
-my $request = q{jsonb_build_object('protocol', 1, 'rows', 1, 'bytes', 1, 'keep', 1, 'position', 0,
-	'sidecar', gen_random_uuid(), 'started', now(), 'name', 'test')};
+my $request = q{jsonb_build_object('protocol', 2, 'rows', 1, 'bytes', 1, 'keep', 1, 'position', 0,
+	'sidecar', gen_random_uuid(), 'claim', 2, 'name', 'test')};
 my $timeout = $node->safe_psql(
 	'shop', "BEGIN; SELECT FROM outbox.source_read($request); SHOW tcp_user_timeout; ROLLBACK",
 	connstr => 'host=127.0.0.1 dbname=shop user=sidecar port=' . $node->port);

@@ -1,160 +1,110 @@
-# outbox.erase() on a sidecar erases its source, and holds for a restored source, a restored sidecar and a new one.
-# The source's clock is ahead of the sidecar's.
+# outbox.erase() on a sidecar erases the events that its source has during the call, and no later ones.
 
 use strict;
 use warnings;
 
-use Cwd qw(abs_path);
-use FindBin;
 use IPC::Run;
 use OutboxBridge;
 use OutboxSource;
 use OutboxTest;
-use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $nats = OutboxNats->start;
-my $node = new_cluster('sidecar', nats => $nats);
+my ($first, $second) = map { new_cluster($_, nats => $nats) } qw(first second);
 my $source = new_source('source');
 my $WITH_DATA = q{SELECT string_agg(event_type, ' ' ORDER BY position) FROM outbox.events WHERE payload IS NOT NULL};
-my $clock = PostgreSQL::Test::Utils::tempdir('clock') . '/shift';
 
-# Sets the source's clock for its next start.
-sub set_clock
+sub owner { return source_sql($source, 'owner', $_[0]) }
+sub kept { return owner(q{SELECT string_agg(event_type, ' ' ORDER BY n) FROM outbox.source_event WHERE payload <> ''}) }
+
+sub stream
 {
-	my ($seconds) = @_;
-
-	unlink($clock);
-	return append_to_file($clock, pack('q', $seconds * 1_000_000));
+	return join(' ', map { attribute($_, 'type') } $nats->dump($_[0]));
 }
 
-sub start
+# The places that are not clean afterwards.
+sub unclean
 {
-	my ($server) = @_;
-
-	return $server->start if $server != $source;
-	local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = ($clock, abs_path("$FindBin::RealBin/../../tools/build/clockshift.so"));
-	return $server->start;
+	return qq{SELECT string_agg(place, ', ' ORDER BY place COLLATE "C") FROM outbox.erase('order', '$_[0]')
+		WHERE remaining IS DISTINCT FROM 0 AND place <> 'NATS files'};
 }
 
-sub copy_data
+sub leave_open
 {
-	my ($server) = @_;
-
-	$server->stop;
-	system('cp', '-a', $server->data_dir, $server->data_dir . '.copy') == 0 or die 'cp';
-	return start($server);
+	return owner("BEGIN; SELECT outbox.enqueue('order', '$_[0]', 'open', '{}'); PREPARE TRANSACTION 'open'");
 }
 
-sub restore_data
-{
-	my ($server) = @_;
-	my $data = $server->data_dir;
+owner(q{ALTER DATABASE shop SET default_transaction_isolation = 'repeatable read'});
+$source->safe_psql('postgres', "ALTER ROLE $_ SET default_transaction_isolation = 'read committed'") foreach qw(owner app);
+$first->safe_psql('postgres', q{SELECT outbox.route('order', 'ORDERS')});
+put($source, 'ann', 'first');
+put($source, 'bob', 'kept');
+bridge_to($first, 'postgres', $source);
+wait_finished($source) or die 'not published';
+$first->safe_psql('postgres', q{SELECT outbox.replay(target_stream => 'COPY', target_prefix => 'copy')});
+wait_until(60, sub { (($nats->info('COPY') // {})->{messages} // 0) == 2 }) or die 'not replayed';
+$first->safe_psql('postgres', q{SELECT outbox.unroute('order'), outbox.pause()});
+put($source, 'ann', 'pending');
+wait_logged($first, 'postgres', 'first kept pending') or die 'not read';
+owner('ANALYZE outbox.source_event');
+$first->stop;
 
-	$server->stop;
-	rename($data, "$data.old") and rename("$data.copy", $data) or die "rename: $!";
-	return start($server);
-}
+bridge_to($second, 'postgres', $source);
+is($second->safe_psql('postgres', unclean('ann')), '', 'a new sidecar erases everywhere');
+is(stream($_), 'kept', "also in $_, which only its predecessor has used") foreach qw(ORDERS COPY);
+is(kept(), 'kept', 'the source has only the data of the other aggregate');
+is(owner(q{SELECT attname FROM pg_stats WHERE tablename = 'source_event' AND attname IN ('n', 'headers', 'payload')}),
+	'n', 'and no samples');
+$second->safe_psql('postgres', 'SELECT outbox.resume()');
 
-put($source, 'ann', 'first'), put($source, 'bob', 'kept');
-bridge_to($node, 'postgres', $source);
-wait_logged($node, 'postgres', 'first kept') && wait_published($node, 'postgres') or die 'not published';
-source_sql($source, 'owner', 'ANALYZE outbox.source_event');
-set_clock(600);
-copy_data($_) foreach $source, $node;
+$first->start;
+ok(wait_for_query($first, 'postgres', $WITH_DATA, expected => 'kept'), 'the former sidecar erases its log');
+like($first->safe_psql('postgres', unclean('nobody')), qr/log.*source.*stream/, 'a spare calls no place clean');
+$first->stop;
 
-my $SIDECAR = q{FROM pg_stat_activity WHERE usename = 'sidecar'};
-$source->safe_psql('postgres', 'ALTER ROLE sidecar NOLOGIN');
-wait_for_query($source, 'postgres', "SELECT count(pg_terminate_backend(pid)) = 0 $SIDECAR") or die 'the sidecar stays';
-put($source, 'ann', 'unread');
-my $call = IPC::Run::start(
-	[ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', q{SELECT place, remaining FROM outbox.erase('order', 'ann') WHERE place ~ '^s' ORDER BY 1} ],
-	'>', \my $result);
-wait_for_query($node, 'postgres', 'SELECT count(*) = 1 FROM outbox.erasures') or die 'no record';
-$source->safe_psql('postgres', 'ALTER ROLE sidecar LOGIN');
+leave_open('cy');
+my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $second->connstr('postgres'), '-c', unclean('cy') ], '>', \my $result);
+ok(wait_for_query($source, 'shop', q{SELECT count(*) = 1 FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'}),
+	'a call waits for a transaction on the source');
+owner(q{COMMIT PREPARED 'open'});
 $call->finish;
-is($result, "source|0\nstream OUTBOX|0\n", 'the source confirms the erasure');
-is(source_sql($source, 'owner', q{SELECT string_agg(event_type, ' ') FROM outbox.source_event}), 'kept', 'it has only the other aggregate');
-is(source_sql($source, 'owner', q{SELECT string_agg(attname, ' ') FROM pg_stats WHERE tablename = 'source_event' AND attname IN ('n', 'headers', 'payload')}),
-	'n', 'and no samples of the data');
+is_deeply([ $result, kept(), stream('OUTBOX') ], [ "\n", 'kept', '' ], 'and erases its event');
 
-restore_data($node);
-ok(wait_for_query($node, 'postgres', $WITH_DATA, expected => 'kept'), 'a restored sidecar learns of the erasure');
+leave_open('dan');
+like($second->safe_psql('postgres', unclean('dan')), qr/source/, 'a transaction that stays open is reported');
+owner(q{ROLLBACK PREPARED 'open'});
 
-$node->stop;
-restore_data($source);
-put($source, 'ann', 'later');
-$node->start;
-ok(wait_source($source, 'kept later'), 'a restored source is erased again');
-ok(wait_logged($node, 'postgres', 'first kept later'), 'the reread adds only the later event');
+# More events than one call of the source empties, most of them unread.
+$second->safe_psql('postgres', 'ALTER SYSTEM SET outbox.max_pending = 5; SELECT outbox.pause()');
+$second->restart;
+owner(q{SELECT count(outbox.enqueue('order', 'eve', 'many', '{}')) FROM generate_series(1, 2100)});
+is_deeply([ $second->safe_psql('postgres', unclean('eve')), kept() ], [ '', 'kept' ], 'unread events are erased');
+$second->safe_psql('postgres', 'ALTER SYSTEM RESET outbox.max_pending; SELECT pg_reload_conf(), outbox.resume()');
 
-$node->safe_psql('postgres', 'SELECT outbox.unbridge(); CREATE DATABASE next');
-$node->safe_psql('next', 'CREATE EXTENSION outbox');
-$node->safe_psql('next', q{SELECT outbox.enqueue('order', 'ann', 'own', '{}')});
-wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
-end_lease($source);
-bridge_to($node, 'next', $source);
-ok(wait_logged($node, 'next', 'own kept later'), 'a new sidecar gets no erased event');
-is($node->safe_psql('next', 'SELECT aggregate_id, at_source FROM outbox.erasures'), 'ann|t', 'and has the record');
-is($node->safe_psql('next', $WITH_DATA), 'own kept later', 'which leaves a later event of its own alone');
-
-# The sidecars take turns, and the one that erases has the lower positions.
-sub hand_over
-{
-	my ($from, $to) = @_;
-
-	$node->safe_psql($from, 'SELECT outbox.unbridge()');
-	wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type ~ 'bridge'});
-	end_lease($source);
-	return bridge_to($node, $to, $source);
-}
-
-put($source, 'dan', 'ahead');
-wait_logged($node, 'next', 'own kept later ahead') or die 'not read';
-$node->safe_psql('postgres', q{SELECT outbox.erase('order', 'dan')});
-put($source, 'dan', 'after');
-wait_logged($node, 'next', 'own kept later ahead after') or die 'not read';
-hand_over('next', 'postgres');
-wait_for_query($node, 'postgres', 'SELECT bool_and(at_source) FROM outbox.erasures') or die 'not confirmed';
-hand_over('postgres', 'next');
-ok(wait_for_query($node, 'next', $WITH_DATA, expected => 'own kept later after'), 'another sidecar erases what it had read before the call');
-
-$node->append_conf('postgresql.conf', "outbox.envelope = 'bare'\noutbox.subject_template = 'outbox.{aggregate_type}.{event_path}'");
-$node->restart;
-put($source, 'eve', 'trimmed');
-bridge_to($node, 'next', $source, '0');
-wait_source($source, '') or die 'not trimmed';
-hand_over('next', 'postgres');
-like($node->safe_psql('postgres', q{SELECT remaining, detail FROM outbox.erase('order', 'eve') WHERE place = 'stream OUTBOX'}),
-	qr/^\|messages that name no aggregate/, 'a bare message of another sidecar is reported');
-
-# The sidecar's clock is ahead of the source's.
+# The source goes back to before an erasure. Its next event has a number and a time that an erased one could have had.
+put($source, 'fay', 'restored');
+wait_finished($source) or die 'not published';
+my $data = $source->data_dir;
 $source->stop;
-set_clock(-600);
-start($source);
-put($source, 'fay', 'read');
-wait_for_query($node, 'postgres', q{SELECT count(*) = 1 FROM outbox.events WHERE aggregate_id = 'fay'}) or die 'not read';
-$node->safe_psql('postgres', 'SELECT outbox.unbridge()');
-like(
-	$node->safe_psql('postgres', q{SELECT place, remaining, detail FROM outbox.erase('order', 'fay') WHERE place ~ '^s'}),
-	qr/^stream OUTBOX\|\|messages that name no aggregate.*\nsource\|\|the bridge is removed/,
-	'without its bridge, a sidecar still reports that message, and the source');
+system('cp', '-a', $data, "$data.copy") == 0 or die 'cp';
+$source->start;
+put($source, 'fay', 'forgotten');
+wait_finished($source) or die 'not published';
+is($second->safe_psql('postgres', unclean('fay')), '', 'an erasure after a backup');
+$_->stop foreach $second, $source;
+rename($data, "$data.old") and rename("$data.copy", $data) or die "rename: $!";
+$source->start;
+put($source, 'fay', 'later');
+owner(q{UPDATE outbox.source_event SET created_at = now() - interval '2 min' WHERE event_type = 'later'});
+$second->start;
+ok(wait_finished($source), 'the restored source is read');
+is_deeply([ kept(), stream('OUTBOX') ], [ 'kept later', 'later' ], 'it is erased again, but not its new event');
+
+$second->safe_psql('postgres', 'SELECT outbox.unbridge()');
+like($second->safe_psql('postgres', unclean('fay')), qr/source/, 'without a bridge the source is reported');
 put($source, 'fay', 'then');
-bridge_to($node, 'postgres', $source);
-wait_for_query($node, 'postgres', 'SELECT bool_and(at_source) FROM outbox.erasures') or die 'not confirmed';
-is(source_sql($source, 'owner', q{SELECT event_type FROM outbox.source_event WHERE aggregate_id = 'fay'}),
-	'then', 'the next bridge erases the source as far as the last one had read');
+bridge_to($second, 'postgres', $source);
+ok(wait_until(60, sub { kept() eq 'kept then' }), 'the next bridge erases there what the log had');
 
-my $rows_read = $node->safe_psql(
-	'next', q{
-	BEGIN;
-	SELECT FROM outbox.bridge_erased((
-		SELECT jsonb_build_object('erasures', jsonb_agg(jsonb_build_object(
-			'type', '61', 'id', encode(i::text::bytea, 'hex'), 'by', '61', 'at', now(), 'call', gen_random_uuid())))
-		FROM generate_series(1, 200) i));
-	SELECT sum(pg_stat_get_xact_tuples_returned(c.oid)) FROM pg_class c WHERE c.relname ~ '^erasures';
-	ROLLBACK});
-cmp_ok($rows_read =~ s/\s//gr, '<', 2000, 'a sidecar finds each erasure by its key, and does not read all others');
-
-check_no_crash($node);
+check_no_crash($_) foreach $first, $second;
 done_testing();

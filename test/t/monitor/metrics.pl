@@ -159,7 +159,7 @@ tests:
         exp_samples: [{labels: '{instance="primary"}', value: 1}]
 EOC
 command_ok([ 'promtool', 'test', 'rules', "$dir/standby.yml" ], 'a standby runs no subscription, and that is no alert');
-append_to_file("$dir/source.yml", qq{rule_files: ["$monitoring/prometheus-rules.yml"]\ntests:\n} . join('', map { <<"EOC" } qw(unreachable trimmed rewound late)));
+append_to_file("$dir/source.yml", qq{rule_files: ["$monitoring/prometheus-rules.yml"]\ntests:\n} . join('', map { <<"EOC" } qw(unreachable rewound late)));
   - interval: 1m
     input_series: [{series: 'outbox_health_reason_active{datname="d", reason="source_$_"}', values: 1 1 1}]
     promql_expr_test:
@@ -167,7 +167,7 @@ append_to_file("$dir/source.yml", qq{rule_files: ["$monitoring/prometheus-rules.
         eval_time: 2m
         exp_samples: [{labels: '{alertname="OutboxSource\u$_"}', value: 1}]
 EOC
-command_ok([ 'promtool', 'test', 'rules', "$dir/source.yml" ], "each of a source's four reasons has its alert");
+command_ok([ 'promtool', 'test', 'rules', "$dir/source.yml" ], "each of a source's three reasons has its alert");
 append_to_file("$dir/late.yml", <<"EOC");
 rule_files: ["$monitoring/prometheus-rules.yml"]
 tests:

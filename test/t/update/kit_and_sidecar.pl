@@ -103,14 +103,19 @@ foreach my $order (@orders)
 	is(sidecar($version), '1.2.0', "$db: the volume is the release's");
 	sidecar(q{SELECT outbox.route('invoice', 'INVOICES'), outbox.pause(aggregate_type => 'paused')});
 	events_flow("$db, before");
+	my ($discarded, $erased) = map { owner("SELECT outbox.enqueue('paused', '$_', 'unwanted', '1')") } 2, 3;
+
+	sidecar_says(q{SELECT count(published_at), count(*) FROM outbox.events}, '6|11') or die 'the sidecar is behind';
+	sidecar("SELECT outbox.discard('unwanted', '$discarded')");
+	sidecar_says('SELECT count(*) FROM outbox.discarded_events', 1) or die 'not discarded';
+	# Without its bridge, the release's sidecar cannot tell the source.
+	sidecar('SELECT outbox.unbridge()') if $order->[0] eq 'sidecar';
+	sidecar(q{SELECT outbox.erase('paused', '3')});
+	my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
+	my $before = sidecar($query);
 
 	foreach my $step (@$order)
 	{
-		sidecar_says(q{SELECT count(*) FILTER (WHERE publish_state = 'published'), count(*) FROM outbox.events},
-			@written * 2 / 3 . '|' . @written) or die 'the sidecar is behind';
-		my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
-		my $before = sidecar($query);
-
 		if ($step eq 'kit')
 		{
 			run_kit($source, $db);
@@ -123,10 +128,27 @@ foreach my $order (@orders)
 			$sidecar = start_sidecar("$bin/outbox-sidecar");
 			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
 		}
+		if ($step eq $order->[0])
+		{
+			my $remedy = $step eq 'kit' ? 'Update the sidecar' : 'Run the outbox-source.sql';
+
+			write_events();
+			ok(wait_until(60, sub { sidecar_check($data) =~ /\Q$remedy/ }), "$db: events wait, and the next step is named");
+			next;
+		}
 		events_flow("$db, with the new $step");
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
 	}
 
+	ok(sidecar_says('SELECT saved FROM outbox.bridge_status', 't'), "$db: the volume hands over what it knows");
+	is(owner("SELECT count(*) FROM outbox.source_event WHERE event_id = '$erased' AND payload <> ''"), 0,
+		"$db: the source is erased");
+	$sidecar->finish('TERM');
+	$data .= '2';
+	$sidecar = start_sidecar("$bin/outbox-sidecar");
+	events_flow("$db, without the volume");
+	is_deeply([ grep { $_ ne '/outbox/postgres' } map { attribute($_, 'source') } $nats->dump('OUTBOX') ], [],
+		"$db: ce-source stays");
 	sidecar(q{SELECT outbox.resume(aggregate_type => 'paused')});
 	stream_has('OUTBOX', "$db, after the pause", qw(order paused));
 	ok(wait_until(60, sub { sidecar_check($data) =~ /^0 ok/ }), "$db: the sidecar is healthy") or diag(sidecar_check($data));
