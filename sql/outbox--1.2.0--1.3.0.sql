@@ -2236,7 +2236,8 @@ CREATE TABLE outbox.bridge_saved (
     configured_at timestamptz PRIMARY KEY,  -- by the source's clock
     configuration jsonb       NOT NULL
 );
-COMMENT ON TABLE outbox.bridge_saved IS 'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
+COMMENT ON TABLE outbox.bridge_saved IS
+'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_saved', '');
 CREATE FUNCTION outbox.from_hex(hex text) RETURNS text LANGUAGE sql STABLE
 RETURN pg_catalog.convert_from(pg_catalog.decode(hex, 'hex'), 'UTF8');
@@ -2355,7 +2356,8 @@ BEGIN
     END IF;
     DELETE FROM outbox.bridge_event;
 END $$;
-COMMENT ON FUNCTION outbox.bridge_drop IS 'for the bridge''s worker: removes the source''s unfinished events from the log';
+COMMENT ON FUNCTION outbox.bridge_drop IS
+'for the bridge''s worker: removes the source''s unfinished events from the log';
 CREATE FUNCTION outbox.bridge_is_saved() RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -2413,7 +2415,8 @@ BEGIN
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
-'stops reading the source. Events that were read are still published, without a lease. Returns false if there is no bridge';
+'stops reading the source. Events that were read are still published, without a lease.
+Returns false if there is no bridge';
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
 'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
 CREATE OR REPLACE VIEW outbox.bridge_status AS
@@ -2569,7 +2572,9 @@ BEGIN
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
             'more', answer @> '{"more": true}' OR answer ? 'erasures',
-            'rereads', nullif(answer @> '{"more": true}' AND (NOT is_valid OR b.progress ? 'rereads'), false),
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
                               THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
@@ -2586,10 +2591,12 @@ BEGIN
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
     END IF;
-    FOR o IN SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
     LOOP
         IF o.outcome IN ('dead', 'pending') THEN
-            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead' WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead'
+            WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         ELSE
             DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         END IF;
@@ -2765,7 +2772,8 @@ CREATE FUNCTION outbox.ask_source(conninfo text, request text) RETURNS text
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_ask_source'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'ask_source' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.ask_source IS 'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
+COMMENT ON FUNCTION outbox.ask_source IS
+'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
 CREATE FUNCTION outbox.erase_ask_source(step jsonb) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -2784,7 +2792,7 @@ BEGIN
                 'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
                 'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
         EXCEPTION WHEN connection_exception THEN
-            trouble := CASE WHEN locks THEN 'a transaction that has enqueued may still be open: ' ELSE '' END || SQLERRM;
+            trouble := CASE WHEN locks THEN 'a transaction on the source may still be open: ' ELSE '' END || SQLERRM;
         END;
     END LOOP;
     RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
@@ -2818,7 +2826,8 @@ BEGIN
                 jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
             WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
         WHERE NOT r.at_source AND answer->'erased' ? r.call::text
-        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
     LOOP
         PERFORM outbox.erase_record(to_jsonb(e));
     END LOOP;
@@ -2833,7 +2842,8 @@ BEGIN
         ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
         SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
         WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
-        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
     LOOP
         IF e.position >= lowest THEN
             PERFORM outbox.erase_record(to_jsonb(e)),
@@ -2914,7 +2924,8 @@ BEGIN
     PERFORM outbox.erase_commit(step);
     IF step ? 'ids' AND 0 < outbox.erase_wait(
         'SELECT count(*) FROM outbox.erasures e
-         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s') THEN
+         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
+        step, '30 s') THEN
         step := step || '{"trouble": "it has not answered"}';
     END IF;
     step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
@@ -2954,8 +2965,9 @@ DECLARE
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
     -- A bridge tries again at least every 10 seconds.
-    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')',
-                              NULL, '15 s') WHERE NOT dry_run;
+    PERFORM outbox.erase_wait(
+        'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
+    WHERE NOT dry_run;
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
@@ -3229,7 +3241,7 @@ BEGIN ATOMIC
     WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
     SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
                   CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
-                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason IN ('stream_lost_events')) THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
                   coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
                                 outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
                                 CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'

@@ -62,7 +62,8 @@ DECLARE
     numbers bigint[];
 BEGIN
     IF c.upto IS NULL THEN
-        SELECT pg_current_snapshot(), ARRAY(SELECT u FROM outbox.source_unseen(c.seen) u WHERE u > c.restored LIMIT most)
+        SELECT pg_current_snapshot(),
+               ARRAY(SELECT u FROM outbox.source_unseen(c.seen) u WHERE u > c.restored LIMIT most)
         INTO c.upto, numbers;
         IF cardinality(numbers) = most THEN
             SELECT pg_current_snapshot(), min(u) - 1, max(u), NULL INTO c.upto, c.after, c.last, numbers

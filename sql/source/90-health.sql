@@ -20,7 +20,8 @@ BEGIN
     SELECT * INTO waiting FROM outbox.source_waiting(most);
     SELECT s.finding INTO finding FROM outbox.source_state s;
     backlog := format('unpublished events: %s%s; unread events: %s%s', waiting.events,
-                      CASE WHEN waiting.events = most THEN ' or more' END, waiting.unread, ', since ' || waiting.oldest);
+                      CASE WHEN waiting.events = most THEN ' or more' END,
+                      waiting.unread, ', since ' || waiting.oldest);
 
     IF latest.at IS NULL AND waiting.events = 0 THEN
         RETURN QUERY VALUES ('warning', 'no_sidecar', 'no sidecar has read yet; ' || backlog,

@@ -85,7 +85,8 @@ BEGIN
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
-'stops reading the source. Events that were read are still published, without a lease. Returns false if there is no bridge';
+'stops reading the source. Events that were read are still published, without a lease.
+Returns false if there is no bridge';
 
 CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

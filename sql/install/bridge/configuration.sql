@@ -5,7 +5,8 @@ CREATE TABLE outbox.bridge_saved (
     configured_at timestamptz PRIMARY KEY,  -- by the source's clock
     configuration jsonb       NOT NULL
 );
-COMMENT ON TABLE outbox.bridge_saved IS 'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
+COMMENT ON TABLE outbox.bridge_saved IS
+'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_saved', '');
 
 CREATE FUNCTION outbox.from_hex(hex text) RETURNS text LANGUAGE sql STABLE

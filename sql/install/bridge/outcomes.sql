@@ -46,7 +46,8 @@ BEGIN
     END IF;
     DELETE FROM outbox.bridge_event;
 END $$;
-COMMENT ON FUNCTION outbox.bridge_drop IS 'for the bridge''s worker: removes the source''s unfinished events from the log';
+COMMENT ON FUNCTION outbox.bridge_drop IS
+'for the bridge''s worker: removes the source''s unfinished events from the log';
 
 CREATE FUNCTION outbox.bridge_is_saved() RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

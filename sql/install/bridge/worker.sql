@@ -89,7 +89,7 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_other_id IS
 'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
 
--- Each of the answer's events is an array: its receipt, its number, whether it is dead, and its position or else its id.
+-- Each event of the answer is an array: its receipt, its number, whether it is dead, and its position or its id.
 CREATE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
 RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 SET plan_cache_mode = force_generic_plan AS $$
@@ -102,7 +102,9 @@ BEGIN
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
             'more', answer @> '{"more": true}' OR answer ? 'erasures',
-            'rereads', nullif(answer @> '{"more": true}' AND (NOT is_valid OR b.progress ? 'rereads'), false),
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
                               THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
@@ -119,10 +121,12 @@ BEGIN
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
     END IF;
-    FOR o IN SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
     LOOP
         IF o.outcome IN ('dead', 'pending') THEN
-            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead' WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead'
+            WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         ELSE
             DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         END IF;

@@ -2,7 +2,8 @@
 
 CREATE FUNCTION outbox.ask_source(conninfo text, request text) RETURNS text
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_ask_source';
-COMMENT ON FUNCTION outbox.ask_source IS 'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
+COMMENT ON FUNCTION outbox.ask_source IS
+'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
 
 -- The caller asks, and not the bridge: the lock may take seconds, and no later event may be among the ids.
 -- The lock has a call of its own, because under REPEATABLE READ the ids would be from before the wait.
@@ -24,7 +25,7 @@ BEGIN
                 'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
                 'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
         EXCEPTION WHEN connection_exception THEN
-            trouble := CASE WHEN locks THEN 'a transaction that has enqueued may still be open: ' ELSE '' END || SQLERRM;
+            trouble := CASE WHEN locks THEN 'a transaction on the source may still be open: ' ELSE '' END || SQLERRM;
         END;
     END LOOP;
     RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
@@ -62,7 +63,8 @@ BEGIN
                 jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
             WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
         WHERE NOT r.at_source AND answer->'erased' ? r.call::text
-        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
     LOOP
         PERFORM outbox.erase_record(to_jsonb(e));
     END LOOP;
@@ -77,7 +79,8 @@ BEGIN
         ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
         SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
         WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
-        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at, r.erased_by AS by, r.call
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
     LOOP
         IF e.position >= lowest THEN
             PERFORM outbox.erase_record(to_jsonb(e)),

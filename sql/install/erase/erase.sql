@@ -148,7 +148,8 @@ BEGIN
     PERFORM outbox.erase_commit(step);
     IF step ? 'ids' AND 0 < outbox.erase_wait(
         'SELECT count(*) FROM outbox.erasures e
-         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source', step, '30 s') THEN
+         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
+        step, '30 s') THEN
         step := step || '{"trouble": "it has not answered"}';
     END IF;
     step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
@@ -193,8 +194,9 @@ DECLARE
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
     -- A bridge tries again at least every 10 seconds.
-    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')',
-                              NULL, '15 s') WHERE NOT dry_run;
+    PERFORM outbox.erase_wait(
+        'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
+    WHERE NOT dry_run;
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);

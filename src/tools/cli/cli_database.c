@@ -81,11 +81,10 @@ cli_database_connect(const char *conninfo, char error[OUTBOX_SOURCE_TEXT_SIZE])
 const char *
 cli_database_setting(CliDatabase *database, const char *name)
 {
-	PGresult   *result = PQexecParams(database->connection,
-									strcmp(name, "source") == 0 ? "SELECT outbox.event_source(), $1::text" :
-									"SELECT CASE $1 WHEN 'database' THEN current_database()::text"
-									" WHEN 'extension' THEN (SELECT extversion FROM pg_extension WHERE extname = 'outbox') ELSE current_setting($1, true) END",
-									1, NULL, &name, NULL, NULL, 0);
+	const char *query = "SELECT CASE $1 WHEN 'database' THEN current_database()::text"
+						" WHEN 'extension' THEN (SELECT extversion FROM pg_extension WHERE extname = 'outbox') ELSE current_setting($1, true) END";
+	PGresult *result = strcmp(name, "source") == 0 ? PQexec(database->connection, "SELECT outbox.event_source()") :
+													 PQexecParams(database->connection, query, 1, NULL, &name, NULL, NULL, 0);
 	bool		found = PQresultStatus(result) == PGRES_TUPLES_OK && !PQgetisnull(result, 0, 0) && PQgetvalue(result, 0, 0)[0] != '\0';
 
 	if (found)

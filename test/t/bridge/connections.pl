@@ -70,7 +70,8 @@ foreach my $mode (sort keys %first_host)
 {
 	$first->mode($mode);
 	point_bridge($sidecar,
-		sprintf('%s application_name=%s host=127.0.0.1,127.0.0.1 port=%d,%d', $login, $mode, $first->port, $source->port));
+		sprintf('%s application_name=%s host=127.0.0.1,127.0.0.1 port=%d,%d',
+			$login, $mode, $first->port, $source->port));
 	ok(wait_for_query($sidecar, 'postgres', q{SELECT state = 'active' FROM outbox.bridge_status}),
 		"the bridge takes the second host if the first $first_host{$mode}");
 }

@@ -26,7 +26,10 @@ sub stream
 	return join(' ', map { attribute($_, 'type') } $nats->dump($_[0] // 'OUTBOX'));
 }
 
-sub put_of { return source_sql($source, 'app', "SELECT outbox.enqueue_text('$_[0]', '1', '$_[0]', repeat('x', $_[1]))") }
+sub put_of
+{
+	return source_sql($source, 'app', "SELECT outbox.enqueue_text('$_[0]', '1', '$_[0]', repeat('x', $_[1]))");
+}
 
 bridge_to($first, 'postgres', $source);
 on($first, q{SELECT outbox.route('invoice', 'BILLING'), outbox.pause('paused')});
@@ -47,7 +50,8 @@ is(logged($second, 'postgres'), '', 'a spare reads nothing');
 # A clean stop
 my $own = source_sql($source, 'owner', 'SELECT sidecar FROM outbox.source_receipt ORDER BY id DESC LIMIT 1');
 $first->stop;
-is(source_sql($source, 'owner', "SELECT claim = 0 OR sidecar <> '$own' FROM outbox.source_receipt ORDER BY id DESC LIMIT 1"),
+is(source_sql($source, 'owner',
+		"SELECT claim = 0 OR sidecar <> '$own' FROM outbox.source_receipt ORDER BY id DESC LIMIT 1"),
 	't', 'a sidecar that stops gives its lease back');
 put_of('invoice', 1);
 ok(wait_logged($second, 'postgres', 'large paused invoice'), 'the next one reads only what is unfinished');
@@ -74,7 +78,8 @@ my $worker = on($first, q{SELECT pid FROM pg_stat_activity WHERE backend_type = 
 kill('STOP', $worker);
 source_sql($source, 'owner', q{COMMIT PREPARED 'still'});
 pass_time(3700);
-wait_for_query($first, 'postgres', q{SELECT state = 'active' AND (oldest_pending_age > '0' OR backlog = 0) FROM outbox.status()});
+wait_for_query($first, 'postgres',
+	q{SELECT state = 'active' AND (oldest_pending_age > '0' OR backlog = 0) FROM outbox.status()});
 ok(never_within(1, sub { stream() =~ /due/ }), 'nothing is published once the lease has run out');
 kill('CONT', $worker);
 ok(wait_finished($source), 'until it is renewed');
@@ -92,7 +97,8 @@ $first->stop;
 on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 source_sql($source, 'owner', 'SELECT outbox.source_resend()');
 bridge_to($second, 'postgres', $source);
-ok(wait_logged($second, 'postgres', 'a paused invoice due b'), 'source_resend() gives all but the discarded events again');
+ok(wait_logged($second, 'postgres', 'a paused invoice due b'),
+	'source_resend() gives all but the discarded events again');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();

@@ -35,7 +35,8 @@ sub leave_open
 }
 
 owner(q{ALTER DATABASE shop SET default_transaction_isolation = 'repeatable read'});
-$source->safe_psql('postgres', "ALTER ROLE $_ SET default_transaction_isolation = 'read committed'") foreach qw(owner app);
+$source->safe_psql('postgres', "ALTER ROLE $_ SET default_transaction_isolation = 'read committed'")
+  foreach qw(owner app);
 $first->safe_psql('postgres', q{SELECT outbox.route('order', 'ORDERS')});
 put($source, 'ann', 'first');
 put($source, 'bob', 'kept');
@@ -63,8 +64,10 @@ like($first->safe_psql('postgres', unclean('nobody')), qr/log.*source.*stream/, 
 $first->stop;
 
 leave_open('cy');
-my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $second->connstr('postgres'), '-c', unclean('cy') ], '>', \my $result);
-ok(wait_for_query($source, 'shop', q{SELECT count(*) = 1 FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'}),
+my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $second->connstr('postgres'), '-c', unclean('cy') ],
+	'>', \my $result);
+ok(wait_for_query($source, 'shop',
+		q{SELECT count(*) = 1 FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'}),
 	'a call waits for a transaction on the source');
 owner(q{COMMIT PREPARED 'open'});
 $call->finish;

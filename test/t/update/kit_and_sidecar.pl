@@ -133,7 +133,8 @@ foreach my $order (@orders)
 			my $remedy = $step eq 'kit' ? 'Update the sidecar' : 'Run the outbox-source.sql';
 
 			write_events();
-			ok(wait_until(60, sub { sidecar_check($data) =~ /\Q$remedy/ }), "$db: events wait, and the next step is named");
+			ok(wait_until(60, sub { sidecar_check($data) =~ /\Q$remedy/ }),
+				"$db: events wait, and the next step is named");
 			next;
 		}
 		events_flow("$db, with the new $step");
