@@ -54,15 +54,19 @@ sub _broken
 sub hear
 {
 	my ($self) = @_;
+	my $sequence = 0;
 
 	$self->{tap}->print("PING\r\n");
 	while ((my $line = readline($self->{tap}) // die 'NATS has hung up') ne "PONG\r\n")
 	{
 		$self->{tap}->print("PONG\r\n") if $line eq "PING\r\n";
+		$sequence = 0 if $line =~ /^HMSG /;
+		$sequence = $1 if $line =~ /sequence\W+(\d+)/;
 		my ($n) = $line =~ /marker-(\d+)-/ or next;
 		my $event = $self->{events}[$n];
 
-		$event->{sent} = 1;
+		$self->_broken('a former sidecar still publishes', $event) if $sequence < ($event->{sequence} // 0);
+		@$event{qw(sent sequence)} = (1, $sequence);
 		$self->_broken("an event is sent that is $event->{banned}", $event) if $event->{banned};
 	}
 	return;

@@ -52,13 +52,13 @@ did(join(', ', map { "$_ " . ($plan{$_} || 0) } sort keys %plan));
 
 my $nats = OutboxNats->start(user => 'test', password => 'test');
 my $oracle = OutboxPromises->new(nats => $nats, complain => \&complain, subjects => [qw(outbox billing parts)]);
-my $tcp = "listen_addresses = '127.0.0.1'";
+my $settings = "listen_addresses = '127.0.0.1'\nmax_connections = 50\nlog_statement = none";
 local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
-my $other = new_source('other', extra => $tcp);
+my $other = new_source('other', extra => $settings);
 my $source = do
 {
 	local @ENV{qw(CLOCKSHIFT_FILE LD_PRELOAD)} = new_clock();
-	new_source('source', kit => 0, allows_streaming => 1, extra => $tcp);
+	new_source('source', kit => 0, allows_streaming => 1, extra => $settings);
 };
 my $url = 'postgresql://sidecar@' . first_host() . 'HOST/shop?connect_timeout=2';
 
@@ -90,6 +90,7 @@ sub new_container
 	my $end = { cr => "\r", crlf => "\r\n" }->{ $plan{editor} } // "\n";
 	my @lines = (
 		'outbox.max_payload = 4kB # for dead letters', 'outbox.poison_policy = block', 'fsync = off',
+		'outbox.max_open_aggregates = 1000 # for pages of 250 events',
 		"outbox.envelope = $plan{envelope}", "outbox.workers = $plan{workers}",
 		$plan{own_source} ? "outbox.cloudevents_source = '/example.com/shop'" : (),
 		one_in(2) ? "outbox.subject_template = 'outbox.{aggregate_type}.{event_path}'" : ());
@@ -209,7 +210,7 @@ sub settle
 	my @due = grep { !($stuck{"@$_{qw(source type id)}"} ||= $_->{stuck}) && !$_->{banned} && !$_->{optional} }
 	  $oracle->events;
 	wait_until(40, sub { $oracle->has_applied(@due) })
-	  or die 'events do not arrive: ' . join(', ', map { "@$_{qw(marker type id)}" } grep { !$_->{applied} } @due);
+	  or die 'events do not arrive: ' . join(', ', map { "@$_{qw(marker type id)}" } grep { !$_->{sent} } @due);
 	return await_reading();
 }
 
@@ -221,7 +222,6 @@ sub await_report
 	my $ids = join(',', map { $_->{uuid} } @applied);
 	wait_until(20, sub { !$holder->sql("SELECT count(*) FROM outbox.events
 		WHERE event_id = ANY ('{$ids}') AND publish_state IN ('pending', 'processing')") }) or die 'events stay open';
-	wait_until(20, sub { $holder->sql('SELECT saved FROM outbox.bridge_status') eq 't' }) or die 'nothing is saved';
 	spend(3);
 	await_reading() foreach 1 .. 3;
 	$oracle->hear;
@@ -231,8 +231,15 @@ sub await_report
 
 # ----------------------------------------------------------------- operators
 
+my $ERASE = q{SELECT place, remaining, detail FROM outbox.erase('%s', '%s')};
+
 sub operate { my ($call) = @_; did("$holder->{name}: $call"); return $holder->sql("SELECT outbox.$call") }
 sub source_health { return source_sql($source, 'owner', 'SELECT * FROM outbox.health()') }
+
+sub await_saving
+{
+	return wait_until(20, sub { $holder->sql('SELECT saved FROM outbox.bridge_status') eq 't' }) || die 'it is not saved';
+}
 
 sub change_route
 {
@@ -243,7 +250,7 @@ sub change_route
 	$oracle->watch($stream eq 'PARTS' ? qw(PARTS_0 PARTS_1) : $stream);
 	$route{$type} = $stream;
 	$_->{stream} = $stream foreach grep { $_->{type} eq $type && !$_->{applied} } ours();
-	return await_report();
+	return await_saving();
 }
 
 sub lift
@@ -263,7 +270,7 @@ sub pause_or_resume
 	operate(%paused ? "resume('$type')" : "pause('$type')");
 	%paused = %paused ? () : ($type => 1);
 	$_->{banned} ||= 'paused' foreach grep { $paused{ $_->{type} } && !$_->{applied} } ours();
-	return await_report();
+	return await_saving();
 }
 
 # An event that holds up its aggregate: a scheduled one, or one that is too large.
@@ -287,7 +294,7 @@ sub discard
 		  or die 'an event is not discarded';
 		void('discarded', $event);
 	}
-	return await_report();
+	return await_saving();
 }
 
 sub replay
@@ -297,7 +304,7 @@ sub replay
 	operate(q{replay(target_stream => 'COPIES', target_prefix => 'copies')});
 	wait_until(30, sub { !$holder->sql(q{SELECT count(*) FROM outbox.replays WHERE state <> 'done'}) })
 	  or die 'a replay does not end';
-	return await_report();
+	return await_saving();
 }
 
 sub dump_of
@@ -349,7 +356,7 @@ sub erase
 	run($writer, 'COMMIT') if $commits eq 'before';
 	my @events = events_of(@aggregate);
 	$_->{optional} = 1 foreach @events;
-	$operator->start(sprintf(q{SELECT place, remaining, detail FROM outbox.erase('%s', '%s')}, @aggregate));
+	$operator->start(sprintf($ERASE, @aggregate));
 	never_within($commits eq 'during' ? 0.5 : 8, sub { $operator->has_answer }) if $commits ne 'before';
 	run($writer, 'COMMIT') if $commits ne 'before';
 	my ($result, $error) = $operator->finish;
@@ -362,6 +369,18 @@ sub erase
 
 # -------------------------------------------------------------------- faults
 
+# After a clean stop, no lease has to run out.
+sub await_takeover
+{
+	my ($is_clean) = @_;
+	my $event = enqueue(session(), 'probe', 1);
+	my $is_read = sub { grep { has_read($_, $event) } @well };
+
+	return if $is_clean && wait_until(15, $is_read);
+	complain('a clean stop keeps the lease', $holder->{name}) if $is_clean;
+	return wait_until(30, sub { spend(5); $is_read->() }) || die 'no sidecar takes over';
+}
+
 sub outage
 {
 	my $side = deal(qw(nats source));
@@ -373,7 +392,8 @@ sub outage
 	spend(75);
 	wait_until(15, sub { source_health() !~ /^ok/ }) or complain('the source is ok in an outage', $side);
 	$_->network($side => 'forward') foreach reverse @well;
-	return spend(40);
+	spend(15);
+	return settle();
 }
 
 # The source comes back from a dump, on a clock that is behind. The manual says to repeat later erasures.
@@ -395,7 +415,7 @@ sub restore_source
 	set_clock($clock -= 120);
 	enqueue(session(), @aggregate) foreach 1 .. 3;
 	$holder->network(source => 'forward');
-	spend(40);
+	spend(15);
 	settle();
 	erase(@aggregate);
 	return operate('forget_bridge_alarm()');
@@ -417,6 +437,31 @@ sub add_spare
 	return;
 }
 
+# The call goes to a spare, or its sidecar is killed in the middle of it. The manual says to call again.
+sub erase_in_trouble
+{
+	my @aggregate = aggregate();
+	my $call = sprintf($ERASE, @aggregate);
+
+	$_->{optional} = 1 foreach events_of(@aggregate);
+	if (my $spare = first { $_ != $holder } @well)
+	{
+		did("the spare $spare->{name}: erase @aggregate");
+		judge_erasure($spare->sql($call), 1, events_of(@aggregate));
+	}
+	else
+	{
+		did("$holder->{name} is killed while it erases @aggregate");
+		(my $operator = $holder->session)->start($call);
+		sleep(pick(0.02, 0.1, 0.2, 0.4));
+		set_aside($holder)->stop('crash');
+		bring_up(pick($holder, new_container()));
+		await_takeover();
+	}
+	settle();
+	return erase(@aggregate);
+}
+
 my %FATES = (
 	'is stopped' => sub { $_[0]->stop },
 	'is replaced in a rolling deploy' => sub { add_spare(new_container()); write_some(); $_[0]->stop },
@@ -436,19 +481,15 @@ sub replace_holder
 	$holder->network(nats => 'cut') if $has_backlog;
 	my $former = $holder;
 	write_some();
+	my $writer = session();
+	enqueue($writer, aggregate()) foreach 1 .. deal(0, 15, 15, 15, 20, 20, 300);
 	await_reading() if $has_backlog;
 	did("$former->{name} $fate" . ($has_backlog ? ', with a backlog' : ''));
 	$FATES{$fate}->(set_aside($former));
 	write_some();
 	my $volume = pick(undef, undef, grep { !$_->{command} } @away);
 	bring_up($volume // new_container()) if !@well;
-	my $event = enqueue(session(), 'probe', 1);
-	if ($fate =~ /stopped|rolling/)
-	{
-		return if wait_until(15, sub { grep { has_read($_, $event) } @well });
-		complain('a clean stop keeps the lease', $former->{name});
-	}
-	return wait_until(20, sub { spend(3); grep { has_read($_, $event) } @well }) || die 'no sidecar takes over';
+	return await_takeover($fate =~ /stopped|rolling/);
 }
 
 # --------------------------------------------------------------- the history
@@ -477,15 +518,18 @@ sub set_up
 sub play_round
 {
 	my @steps = (\&change_route, \&change_route, \&pause_or_resume, \&pause_or_resume, \&get_stuck, \&discard, \&replay,
-		\&erase, \&erase, \&take_snapshot, \&take_snapshot, \&outage, \&restore_source, \&await_report);
+		\&erase, \&erase_in_trouble, \&take_snapshot, \&take_snapshot, \&outage, \&restore_source, \&replay);
 
-	foreach my $step (deal(@steps), deal(@steps), \&replace_holder, pick(\&erase, \&discard, \&write_some))
+	foreach my $wait (\&settle, \&await_report)
 	{
 		write_some();
-		settle();
-		$step->();
+		$wait->();
+		deal(@steps)->();
 	}
-	add_spare(pick(@away, $away[-1])) if !one_in(3) && @away;
+	replace_holder();
+	settle();
+	deal(\&erase, \&erase, \&discard, \&write_some)->();
+	add_spare(pick($away[0], $away[-1], $away[-1])) if !one_in(4) && @away;
 	settle();
 	set_aside($_)->stop foreach grep { $_ != $holder && one_in(2) } @{ [@well] };
 	return;
