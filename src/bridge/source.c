@@ -20,6 +20,7 @@
 
 #include "log/text.h"
 #include "runtime/clock.h"
+#include "runtime/shmem.h"
 #include "runtime/worker.h"
 
 #define CONNECT_US INT64CONST(20000000)
@@ -275,6 +276,7 @@ outbox_source_read(const char *conninfo, const char *request)
 Datum
 outbox_ask_source(PG_FUNCTION_ARGS)
 {
+	outbox_shmem_require();
 	(void) outbox_check_conninfo(fcinfo);
 	PG_TRY();
 	{

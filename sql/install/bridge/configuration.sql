@@ -22,7 +22,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                     (SELECT s.configuration->>'source' FROM outbox.bridge_saved s), '')
 $$;
 COMMENT ON FUNCTION outbox.event_source() IS
-'outbox.cloudevents_source, or else the ce-source that the source of the bridge has saved, or else an empty text';
+'returns outbox.cloudevents_source. If that is empty on a sidecar,
+it returns the `ce-source` that its source has saved';
 
 -- A stream is never forgotten, because outbox.erase() must search it.
 CREATE FUNCTION outbox.bridge_configuration() RETURNS jsonb

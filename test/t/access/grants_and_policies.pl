@@ -153,7 +153,7 @@ my @calls = (
 	q{SELECT outbox.enqueue('t', 'trap', 'e', '{}')}, q{SELECT count(*) FROM outbox.dead_letters},
 	q{SELECT outbox.position_of('00000000-0000-0000-0000-000000000001')}, q{SELECT outbox.aggregate_keys('t', 'trap')}, q{SELECT count(*) FROM outbox.health()}, q{SELECT * FROM outbox.trouble()},
 	q{SELECT count(*) FROM outbox.report_backlog(5)}, q{SELECT count(*) FROM outbox.report_blocked(5, NULL)}, q{SELECT count(*) FROM outbox.report_dead_letters(5, NULL)},
-	q{SELECT count(*) FROM outbox.stream_states()},
+	q{SELECT count(*) FROM outbox.stream_states()}, q{SELECT outbox.event_source()}, q{SELECT outbox.bridge_is_saved()},
 	q{SELECT count(*) FROM outbox.pending_positions()}, q{SELECT count(*) FROM outbox.report_subjects(5, NULL)}, q{SELECT count(*) FROM outbox.report_html()},
 	q{SELECT * FROM outbox.verify(from_time => 'tomorrow')}, q{SELECT * FROM outbox.erase('t', 'nobody', dry_run => true)},
 	'BEGIN',    # so that no worker begins
