@@ -11,6 +11,7 @@
  *   lost, duplicates, disorder    events that are missing, copies beyond the first,
  *                                 events behind a later one of their aggregate
  *   per_s                         from the first message's arrival (or from --go) to the last's
+ *   first_us, gap_us              when the first message arrived, and the longest time between two
  *   p50_us, p99_us                from the return of the commit, as pgbench logged it in
  *                                 FILE, to the stream's own time stamp; one clock, one machine
  */
@@ -74,6 +75,7 @@ async function check() {
 	const latencies = []
 	let duplicates = 0
 	let disorder = 0
+	let gap = 0
 	let first
 	let last
 	let left = await countMessages()
@@ -85,6 +87,7 @@ async function check() {
 			const { aggregate, number, key } = message.json()
 			const time = Number(BigInt(message.info.timestampNanos) / 1000n)
 			first ??= time
+			gap = Math.max(gap, time - (last ?? time))
 			last = time
 			let numbers = seen.get(aggregate)
 			if (!numbers) seen.set(aggregate, numbers = { all: new Set(), highest: 0 })
@@ -104,7 +107,7 @@ async function check() {
 	const perSecond = last > first ? (total - duplicates) / (last - first) * 1e6 : 0
 	console.log(`stored=${total} lost=${lost} duplicates=${duplicates} disorder=${disorder}` +
 		` per_s=${perSecond.toFixed(perSecond < 100 ? 1 : 0)} samples=${latencies.length}` +
-		` p50_us=${at(latencies, 0.5)} p99_us=${at(latencies, 0.99)}`)
+		` p50_us=${at(latencies, 0.5)} p99_us=${at(latencies, 0.99)} first_us=${first ?? 0} gap_us=${gap}`)
 }
 
 const commands = { wait, check }

@@ -4,9 +4,13 @@
 #   polling       on the source, read by bench/peers/polling.js
 #   alone         on the sidecar's server, with the extension alone
 #   small, large  on the source, each with a database on the sidecar's server; small is new for each drain
+#   fresh         on the source, new for each use, and read by further runs of outbox-sidecar
 #   cost          on the source, with the kit and no sidecar
 #
 # bench/peers/stream.js times what arrives, and compares it with what was committed.
+
+# shellcheck source=bench/sections/before.sh
+. "$WORK/src/bench/sections/before.sh"
 
 AGGREGATES=10000
 
@@ -37,9 +41,10 @@ set_up_side() {
 	SQL
 }
 
+# new_source SIDE [ROOT]: with the kit that is installed under that root.
 new_source() {
 	sql -c 'SET client_min_messages = warning' -c "DROP DATABASE IF EXISTS $1 WITH (FORCE)" -c "CREATE DATABASE $1 OWNER owner"
-	on "$1" quietly psql -X -v ON_ERROR_STOP=1 -U owner -f "$("$PG_CONFIG" --sharedir)/extension/outbox-source.sql" \
+	on "$1" quietly psql -X -v ON_ERROR_STOP=1 -U owner -f "${2:-}$("$PG_CONFIG" --sharedir)/extension/outbox-source.sql" \
 		-c "SELECT outbox.grant_bridge('sidecar')"
 	set_up_side "$1" outbox.sql
 }
@@ -49,7 +54,9 @@ wait_for_contact() {
 		die "the sidecar does not reach $1: $(tail -n 5 "$WORK/sidecar.log")"
 }
 
+# new_small KEEP
 new_small() {
+	keep[small]=$1
 	in_sidecar postgres sql -c 'SET client_min_messages = warning' -c 'DROP DATABASE IF EXISTS small WITH (FORCE)' -c 'CREATE DATABASE small'
 	new_source small
 	in_sidecar small sql -o /dev/null -c 'CREATE EXTENSION outbox' -c "SELECT outbox.bridge('$(source_url small)')"
@@ -61,8 +68,7 @@ start_sidecar() {
 		'checkpoint_timeout = 1h' 'jit = off' 'max_worker_processes = 16' >"$WORK/sidecar.conf"
 	outbox-sidecar --source "$(source_url large)" --nats "$NATS_URL" --data "$WORK/sidecar" --config "$WORK/sidecar.conf" \
 		</dev/null >"$WORK/sidecar.log" 2>&1 &
-	sidecar=$!
-	trap 'kill "$sidecar"; wait "$sidecar"; stop_brokers' EXIT
+	pids[sidecar]=$!
 	wait_for_contact large
 }
 
@@ -86,7 +92,7 @@ release() {
 		*)
 			sql -c "ALTER DATABASE $1 CONNECTION LIMIT -1"
 			# The call ends the pause between attempts to connect.
-			in_sidecar "$1" sql -o /dev/null -c "SELECT outbox.bridge('$(source_url "$1")')"
+			in_sidecar "$1" sql -o /dev/null -c "SELECT outbox.bridge('$(source_url "$1")', '${keep[$1]}')"
 			wait_for 60 "SELECT count(*) > 0 FROM pg_stat_activity WHERE usename = 'sidecar' AND datname = '$1'" ||
 				die "the sidecar does not come back to $1"
 			;;
@@ -136,16 +142,31 @@ watch_worker() {
 	watcher=$!
 }
 
+# wait_on_source SIDE KEEP: until it knows that all is published, and with a KEEP of 0 has trimmed it. Prints the time in us.
+wait_on_source() {
+	local left='(SELECT events > 0 FROM outbox.source_waiting(1))'
+	[ "$2" != 0 ] || left='(SELECT max(n) FROM outbox.source_event) IS NOT NULL'
+	on "$1" sql -c "SET statement_timeout = '10min'" \
+		-c "DO 'BEGIN WHILE $left LOOP PERFORM pg_sleep(0.02); COMMIT; END LOOP; END'" \
+		-c 'SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint'
+}
+
 # drain_side FIGURE SIDE EVENTS
 drain_side() {
-	local watcher=
+	local watcher='' end
 	hold "$2"
 	start_counting "$2"
 	enqueue_numbered "$2" "$3"
 	release "$2"
-	[[ $2 == polling || $2 == alone ]] || watch_worker "$2"
-	check_arrivals "$2" "$3"
-	record "$1" "$(value_of per_s "$line")"
+	if [[ $2 == polling || $2 == alone ]]; then
+		check_arrivals "$2" "$3"
+		record "$1" "$(value_of per_s "$line")"
+	else
+		watch_worker "$2"
+		end=$(wait_on_source "$2" "${keep[$2]}")
+		check_arrivals "$2" "$3"
+		record "$1" $(($3 * 1000000 / (end - $(value_of first_us "$line"))))
+	fi
 	hold "$2"
 	if [ -n "$watcher" ]; then
 		kill "$watcher" 2>/dev/null || true
@@ -158,15 +179,16 @@ drain_polling() {
 	drain_side polling polling "$events"
 }
 
+# drain_small FIGURE KEEP EVENTS
 drain_small() {
-	new_small
-	drain_side bridge small "$events"
+	new_small "$2"
+	drain_side "$1" small "$3"
 }
 
 # The transaction has an id as well as a snapshot, so it holds back both vacuum and the oldest running id.
 drain_under_snapshot() {
 	local holder
-	new_small
+	new_small 0
 	PGAPPNAME=holder sql -d small -c 'BEGIN ISOLATION LEVEL REPEATABLE READ' -c 'SELECT pg_current_xact_id()' \
 		-c 'SELECT pg_sleep(3600)' >/dev/null 2>&1 &
 	holder="FROM pg_stat_activity WHERE application_name = 'holder' AND backend_xid IS NOT NULL"
@@ -176,7 +198,7 @@ drain_under_snapshot() {
 }
 
 # It takes as long as all other drains together, so it has at most three turns.
-drain_large() { [ "$round" -gt 3 ] || drain_side large large $((10 * events)); }
+drain_large() { [ "$round" -gt 3 ] || drain_small large 0 $((10 * events)); }
 
 # ------------------------------------------------------------------ latency
 
@@ -214,6 +236,92 @@ after_pause() {
 	send small -t 1
 	check_arrivals small 1 --log "$sent"
 	record first_s "$(divide "$(value_of p50_us "$line")" 1000000 3)"
+}
+
+# ------------------------------------------------------------------ deploys
+
+# deploy NAME SIDE KEEP [ROOT]: one more outbox-sidecar, with an empty directory and default settings.
+deploy() {
+	rm -rf "${WORK:?}/$1"
+	"${4:-}$PG_BIN/outbox-sidecar" --source "$(source_url "$2")" --nats "$NATS_URL" --data "$WORK/$1" --keep "$3" \
+		</dev/null >"$WORK/$1.log" 2>&1 &
+	pids[$1]=$!
+}
+
+wait_until_ready() {
+	local end=$((SECONDS + 60))
+	until outbox-sidecar --data "$WORK/$1" --check &>/dev/null; do
+		[ "$SECONDS" -lt "$end" ] || die "a sidecar does not get ready: $(tail -n 5 "$WORK/$1.log")"
+		sleep 0.2
+	done
+}
+
+# retire NAME...
+retire() {
+	local name
+	for name; do
+		kill "${pids[$name]}"
+		wait "${pids[$name]}"
+		unset "pids[$name]"
+	done
+}
+
+# wal_of FIGURE OPTION...: the source's bytes for each of the events that pgbench enqueues, until all are trimmed.
+wal_of() {
+	local counts='SELECT pg_current_wal_insert_lsn() - $$0/0$$, last_value FROM outbox.source_number' before
+	before=$(on fresh sql -c "$counts")
+	on fresh quietly pgbench -n -M prepared -f "$WORK/only_events.sql" "${@:2}"
+	wait_on_source fresh 0 >/dev/null
+	record "$1" "$(awk -F'|' '{ printf "%.0f", ($3 - $1) / ($4 - $2) }' <<<"$before|$(on fresh sql -c "$counts")")"
+}
+
+# source_wal NAME [ROOT]: nothing else may write on the source's server meanwhile.
+source_wal() {
+	new_source fresh "${2:-}"
+	on fresh sql -c 'VACUUM ANALYZE'
+	fresh_stream
+	deploy one fresh 0 "${2:-}"
+	wait_until_ready one
+	wal_of "$1_steady_wal" -D events=1 -c 4 -R 500 -T "$(pick 2 3 6)"
+	wal_of "$1_bulk_wal" -D events=1000 -t $((events / 1000))
+	retire one
+}
+
+# The stream's window for duplicates is too short to hide a repeat of the next sidecar.
+rolling_deploy() {
+	local writer
+	new_source fresh
+	quietly "$natstool" delete OUTBOX
+	quietly "$natstool" create OUTBOX 'outbox.>' --dup-window 100
+	deploy one fresh 3d
+	wait_until_ready one
+	on fresh exec pgbench -n -M prepared -D n=0 -f "$WORK/event.sql" -c 4 -R 500 -T 600 &>/dev/null &
+	writer=$!
+	deploy two fresh 3d
+	wait_until_ready two
+	retire one
+	sleep 3
+	kill "$writer"
+	wait "$writer" || true
+	wait_on_source fresh 3d >/dev/null
+	line=$(on fresh stream check)
+	[[ $line == *' lost=0 '*' disorder=0 '* ]] || die "a rolling deploy has lost or reordered events: $line"
+	record gap_s "$(divide "$(value_of gap_us "$line")" 1000000 3)"
+	record twice "$(value_of duplicates "$line")"
+	retire two
+}
+
+# first_event SIDE: from the start of the command to the message.
+first_event() {
+	local start
+	[ "$1" = large ] || new_source "$1"
+	start_counting "$1"
+	send "$1" -t 1
+	start=$(date +%s%6N)
+	deploy one "$1" 3d
+	check_arrivals "$1" 1
+	record "$1_start_s" "$(divide $(($(value_of first_us "$line") - start)) 1000000 3)"
+	retire one
 }
 
 # -------------------------------------------------------- the writer's cost
@@ -265,11 +373,22 @@ set_up_bridge() {
 	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	fresh_postgres "shared_preload_libraries = ''"
 	source_port=$PGPORT
-	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN' -c 'CREATE DATABASE polling'
+	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
+	install_release 1.2.0
+	cat >"$WORK/only_events.sql" <<-SQL
+		\set id random(0, $AGGREGATES - 1)
+		SELECT count(peer.enqueue(((:id + n) % $AGGREGATES)::text, bench.payload(0, n, ''))) FROM generate_series(1, :events) n;
+	SQL
+}
+
+set_up_sides() {
+	sql -c 'CREATE DATABASE polling'
 	set_up_side polling polling.sql
 	new_source cost
 	new_source large
 	start_sidecar
+	enqueue_numbered large "$finished"
+	wait_on_source large 3d >/dev/null
 	hold large
 	in_sidecar postgres sql -c 'CREATE DATABASE alone'
 	on alone sql -c 'CREATE EXTENSION outbox'
@@ -283,9 +402,10 @@ set_up_bridge() {
 	SQL
 }
 
-# The large source gets its backlog in the first round, before the drain that wants ten times the kept events.
 bridge_round() {
-	in_turns "drain_side alone alone $events" drain_polling drain_small drain_under_snapshot drain_large "drain_side kept large $events"
+	in_turns "drain_side alone alone $events" drain_polling "drain_small bridge 0 $events" drain_under_snapshot drain_large \
+		"drain_small untrimmed 3d $events" "drain_side kept large $events"
+	keep[small]=3d
 	in_turns 'at_rate alone' 'at_rate polling' 'at_rate small'
 }
 
@@ -294,17 +414,33 @@ run_bridge() {
 	peers=$WORK/src/bench/peers relay=
 	events=$(pick 2000 20000 50000)
 	business_count=$(pick 300 2000 10000)
+	finished=$(pick 20000 1000000 1000000)
+	declare -gA pids=() keep=([large]=3d)
+	trap 'retire "${!pids[@]}"; stop_brokers' EXIT
 	set_up_bridge
+	each_round in_turns 'source_wal tree' "source_wal release $WORK/before"
+	set_up_sides
 	each_round bridge_round
 	release small
 	each_round after_pause
 	hold small
 	each_round in_turns 'cost plain_us cost insert' 'cost kit_us cost enqueue' 'cost extension_us alone enqueue'
+	release large
+	in_sidecar large wait_for 60 "SELECT state = 'active' FROM outbox.bridge_status" || die 'the sidecar has no lease'
+	retire sidecar
+	each_round in_turns 'first_event fresh' 'first_event large' rolling_deploy
+	record_ratios ratio_start large_start_s fresh_start_s
+	record_ratios ratio_steady_wal tree_steady_wal release_steady_wal
+	record_ratios ratio_bulk_wal tree_bulk_wal release_bulk_wal
+	record longest_gap_s "$(highest gap_s)"
+	record most_twice "$(highest twice)"
 	record_ratios ratio_kit kit_us plain_us
 	record_ratios ratio_drain bridge polling
 	record_ratios ratio_p50 small_p50_ms polling_p50_ms
+	record_ratios ratio_large large bridge
+	record_ratios ratio_held held bridge
+	record_ratios ratio_kept kept untrimmed
 	for figure in large kept held; do
-		record_ratios "ratio_$figure" "$figure" bridge
 		figures[memory]+=${figures[${figure}_mb]}
 	done
 	record most_mb "$(highest memory)"
@@ -316,28 +452,40 @@ report_bridge() {
 		## bridge: a managed database and its sidecar
 
 		The source preloads nothing, and the sidecar reaches it over TCP on the same machine. A drain has $events events of 256 bytes, and lasts from the
-		first message to the last. The business transaction is an INSERT, an UPDATE and one event; its CPU time is that of the writer's backend.
+		first message to the last. Through the bridge, it lasts until the source has learned of the last one and trimmed it.
+		The business transaction is an INSERT, an UPDATE and one event; its CPU time is that of the writer's backend.
 
 	TEXT
 	table_head '' 'business transaction, us' 'drain, events/s' 'commit to stream at 500/s, median, ms'
 	table_row 'the extension alone' "$(spread extension_us)" "$(spread alone)" "$(spread alone_p50_ms 2)"
 	table_row 'a plain INSERT, and the peer polling' "$(spread plain_us)" "$(spread polling)" "$(spread polling_p50_ms 2)"
 	table_row 'the kit and the bridge' "$(spread kit_us)" "$(spread bridge)" "$(spread small_p50_ms 2)"
-	printf '\nNo event is old enough to be trimmed during these drains. Memory is without shared buffers.\n\n'
+	printf '\nA drain without trimming ends when the source has learned of the last event. Memory is without shared buffers.\n\n'
 	table_head 'drain through the bridge' events/s "the worker's memory, MB"
 	table_row 'as above' "$(spread bridge)" "$(spread bridge_mb 1)"
 	table_row 'ten times the backlog' "$(spread large)" "$(spread large_mb 1)"
-	table_row 'at least ten times the kept events' "$(spread kept)" "$(spread kept_mb 1)"
+	table_row 'without trimming' "$(spread untrimmed)" "$(spread untrimmed_mb 1)"
+	table_row "without trimming, beside $finished kept events" "$(spread kept)" "$(spread kept_mb 1)"
 	table_row 'a held snapshot on the source' "$(spread held)" "$(spread held_mb 1)"
 	printf '\nOn an idle source, the session of the sidecar takes %s %% of a core. The next event reaches the stream after %s s.\n' \
 		"$(spread idle_percent 2)" "$(spread first_s 3)"
+	printf '\nA new sidecar publishes its first event after %s s, and with %s finished events on the source after %s s.\n\n' \
+		"$(spread fresh_start_s 2)" "$finished" "$(spread large_start_s 2)"
+	table_head 'WAL on the source from enqueue to trim, bytes for each event' "release $release" 'this tree' ratio
+	compare_row 'single events at 500/s' steady_wal
+	compare_row '1,000 events in a transaction' bulk_wal
+	target "WAL on the source at 500/s / release $release" ratio_steady_wal at_most 1.15
+	target "WAL on the source in bulk / release $release" ratio_bulk_wal at_most 1.15
+	target 'a rolling deploy at 500/s, longest gap, s' longest_gap_s at_most 2
+	target 'a rolling deploy at 500/s, events that are stored twice' most_twice at_most 0 0
+	target "a new sidecar's first event, with $finished finished events / none" ratio_start at_most 1.5
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
 	target 'drain, bridge / polling' ratio_drain at_least 1
 	target 'commit to stream at 500/s, bridge / polling, medians' ratio_p50 at_most 1.5
 	target 'an idle source, % of a core' idle_percent at_most 1
 	target 'the first event after a pause, slowest, s' slowest_first_s at_most 0.25 3
 	target 'drain with ten times the backlog / usual' ratio_large at_least 0.8
-	target 'drain with ten times the kept events / usual' ratio_kept at_least 0.8
+	target "drain with $finished kept events / none" ratio_kept at_least 0.8
 	target 'drain with a held snapshot / usual' ratio_held at_least 0.8
 	target "the worker's memory, highest, MB" most_mb at_most 64 1
 }
