@@ -1,10 +1,10 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A database without routes: this tree against the last release, which is built from the git history.
 
-# install_release [VERSION]: by default the last one. It goes into a copy of PostgreSQL, which finds its files relative to its programs.
+# Installs the release into a copy of PostgreSQL, which finds its files relative to its programs.
 install_release() {
 	local commit folder
-	read -r release commit < <(grep "^${1:-}" "$ROOT/sql/update/RELEASED")
+	read -r release commit <"$ROOT/sql/update/RELEASED"
 	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
 	for folder in "$PG_BIN" "$("$PG_CONFIG" --pkglibdir)" "$("$PG_CONFIG" --sharedir)"; do
 		mkdir -p "$WORK/before$folder"

@@ -268,7 +268,7 @@ retire() {
 
 # wal_of FIGURE OPTION...: the source's bytes for each of the events that pgbench enqueues, until all are trimmed.
 wal_of() {
-	local counts='SELECT pg_current_wal_insert_lsn() - $$0/0$$, last_value FROM outbox.source_number' before
+	local counts="SELECT pg_current_wal_insert_lsn() - '0/0', last_value FROM outbox.source_number" before
 	before=$(on fresh sql -c "$counts")
 	on fresh quietly pgbench -n -M prepared -f "$WORK/only_events.sql" "${@:2}"
 	wait_on_source fresh 0 >/dev/null
@@ -374,7 +374,7 @@ set_up_bridge() {
 	fresh_postgres "shared_preload_libraries = ''"
 	source_port=$PGPORT
 	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
-	install_release 1.2.0
+	install_release
 	cat >"$WORK/only_events.sql" <<-SQL
 		\set id random(0, $AGGREGATES - 1)
 		SELECT count(peer.enqueue(((:id + n) % $AGGREGATES)::text, bench.payload(0, n, ''))) FROM generate_series(1, :events) n;

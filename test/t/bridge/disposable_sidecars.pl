@@ -238,7 +238,7 @@ sub source_health { return source_sql($source, 'owner', 'SELECT * FROM outbox.he
 
 sub await_saving
 {
-	return wait_until(20, sub { $holder->sql('SELECT saved FROM outbox.bridge_status') eq 't' }) || die 'it is not saved';
+	return wait_until(20, sub { $holder->sql('SELECT saved FROM outbox.bridge_status') eq 't' }) || die 'not saved';
 }
 
 sub change_route
@@ -289,7 +289,7 @@ sub discard
 	get_stuck();
 	foreach my $event (grep { $_->{stuck} } ours())
 	{
-		operate("discard('cancelled', event_id => '$event->{uuid}')") or complain('nothing to discard', $event->{marker});
+		operate("discard('cancelled', event_id => '$event->{uuid}')") or die "$event->{marker} is not found";
 		wait_until(20, sub { $holder->sql("SELECT 1 FROM outbox.discarded_events WHERE event_id = '$event->{uuid}'") })
 		  or die 'an event is not discarded';
 		void('discarded', $event);
@@ -557,7 +557,8 @@ eval { set_up(); play_round() foreach 1 .. $rounds; finish(); 1 } or do
 	did("$_->{name}: " . $_->check . $_->try_sql('TABLE outbox.bridge_status')) foreach @well;
 	$oracle->consume;
 };
-is_deeply(\%broken, {}, 'both promises hold') or diag(join("\n", "SIDECAR_SEED=$seed SIDECAR_ROUNDS=$rounds", @history));
+is_deeply(\%broken, {}, 'both promises hold')
+  or diag(join("\n", "SIDECAR_SEED=$seed SIDECAR_ROUNDS=$rounds", @history));
 cmp_ok(scalar(grep { $_->{applied} } $oracle->events), '>', 10 * $rounds, 'the consumer has applied events');
 check_no_crash($source);
 
