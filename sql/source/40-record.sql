@@ -97,6 +97,9 @@ LANGUAGE plpgsql AS $$
 DECLARE
     most CONSTANT integer := 5000;
     moment timestamptz := clock_timestamp();
+    -- The sweep does not leave behind what is just being published.
+    bound bigint := (SELECT least(c.top, min(lower(r.open)) - 1) FROM outbox.source_receipt r
+                     WHERE r.id > c.id - 1000 AND moment - r.at BETWEEN '0' AND '1 s');
     events record;
     locks record;
 BEGIN
@@ -106,7 +109,7 @@ BEGIN
     END IF;
     WITH passed AS (
         SELECT * FROM (SELECT e.n, e.xid, e.created_at FROM outbox.source_event e
-                       WHERE e.n > (sweep->>'event')::bigint AND e.n <= c.top ORDER BY e.n LIMIT most) e
+                       WHERE e.n > (sweep->>'event')::bigint AND e.n <= bound ORDER BY e.n LIMIT most) e
         -- The sweep waits at young events, but passes those from a clock that was far ahead.
         WHERE e.created_at NOT BETWEEN moment - keep AND moment + interval '1 h'
     ), gone AS (

@@ -133,7 +133,8 @@ BEGIN
     IF c.mended IS NOT NULL THEN
         c := outbox.source_mend(c);
     ELSIF (clock_timestamp() - (sweep->>'at')::timestamptz NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s')
-           OR (sweep->>'full')::boolean) IS NOT FALSE AND (sweep->>'receipt')::bigint IS DISTINCT FROM c.id - 1 THEN
+           OR (sweep->>'full')::boolean OR keep = '0' AND request->'outcomes' IS NOT NULL) IS NOT FALSE
+        AND (sweep->>'receipt')::bigint IS DISTINCT FROM c.id - 1 THEN
         sweep := outbox.source_trim(c, keep, sweep);
     ELSIF max_rows > 0 AND request->'erase' IS NULL THEN
         repeats := EXISTS (
@@ -165,6 +166,7 @@ DECLARE
                       OR latest.claim IS NULL AND latest.name = request->>'name';
     -- RESTORE: a dump gives the receipt another xmin.
     is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
+    keep numeric := request->>'keep';
     above bigint := request->>'position';
     said jsonb;
     step record;
@@ -177,9 +179,9 @@ BEGIN
     -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
     IF is_own AND is_native AND shown = latest.at AND c.claim = latest.claim AND NOT request @> '{"more": true}'
         AND (latest.open IS NULL OR (request->>'given')::bigint[] = ARRAY[latest.id, upper(latest.open) - 1])
-        AND extract(epoch FROM age) BETWEEN 0 AND (CASE WHEN request->'outcomes' IS NOT NULL THEN 1
-                                                        ELSE least(greatest((request->>'keep')::numeric, 1), 10) END)
-    THEN
+        AND extract(epoch FROM age)
+            BETWEEN 0 AND (CASE WHEN request->'outcomes' IS NULL THEN least(greatest(keep, 1), 10)
+                                ELSE least(keep, 1) END) THEN
         IF NOT EXISTS (SELECT FROM outbox.source_unseen(latest.seen)) THEN
             RETURN NULL;
         END IF;

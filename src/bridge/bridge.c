@@ -40,7 +40,7 @@
 #define MAX_ARGUMENTS 6
 #define REPORT_US INT64CONST(100000)
 #define HEALTH_US INT64CONST(5000000)
-#define RELAYS_LEAVE_MS 500
+#define RELAYS_LEAVE_MS 1200
 
 /* The source waits 10 seconds longer, for messages that are on their way. */
 #define LEASE_US INT64CONST(20000000)

@@ -54,6 +54,7 @@
 
 /* The net under lost wake-ups, and the pace of everything that isn't urgent. */
 #define IDLE_MS 5000
+#define FINISH_US INT64CONST(1000000)
 #define WATERMARK_US INT64CONST(2000000)
 
 /* Looks for news follow each other at this distance while more is about to be committed, or none can be taken. */
@@ -113,7 +114,10 @@ static void
 terminate(SIGNAL_ARGS)
 {
 	terminated = true;
-	die(postgres_signal_arg);
+	if (relay.is_bridged)
+		SetLatch(MyLatch);
+	else
+		die(postgres_signal_arg);
 }
 
 /* Becomes a member, while the extension can't be dropped. False: the place is taken, or the time is wrong. */
@@ -587,6 +591,22 @@ drain(void)
 	return !relay.changing;
 }
 
+/* A sidecar records what it has sent before it stops, so that the next one repeats nothing. */
+static void
+finish_sending(void)
+{
+	int64 until = outbox_clock_now() + FINISH_US;
+
+	while (outbox_destinations_counts(&relay).in_flight > 0 && outbox_clock_now() < until)
+	{
+		(void) sleep_until_reply(LOOK_DISTANCE_US);
+		outbox_publisher_poll(&relay);
+		outbox_store_settle(&relay);
+	}
+	outbox_store_settle(&relay);
+	proc_exit(0);
+}
+
 void
 OutboxRelayMain(Datum main_arg)
 {
@@ -625,6 +645,8 @@ OutboxRelayMain(Datum main_arg)
 			reload_settings();
 		if (must_leave())
 			proc_exit(0);
+		if (terminated)
+			finish_sending();
 		relay.changing = relay.changing || outbox_turn_is_over(&relay) || outbox_membership_wants_change(&relay);
 		if (relay.changing)
 			woken = drain();

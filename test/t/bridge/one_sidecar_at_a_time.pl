@@ -47,16 +47,20 @@ create_health_waits($second, 'postgres');
 reason('warning', 'sidecar_spare', 'another sidecar');
 is(logged($second, 'postgres'), '', 'a spare reads nothing');
 
-# A clean stop
+# A clean stop, while an acknowledgement is on its way
+$way->mode('delay', delay_ms => 100);
+put($source, 1, 'flying');
+wait_for_query($first, 'postgres', 'SELECT in_flight + published = 2 FROM outbox.status()') or die 'not sent';
 my $own = source_sql($source, 'owner', 'SELECT sidecar FROM outbox.source_receipt ORDER BY id DESC LIMIT 1');
 $first->stop;
 is(source_sql($source, 'owner',
 		"SELECT claim = 0 OR sidecar <> '$own' FROM outbox.source_receipt ORDER BY id DESC LIMIT 1"),
 	't', 'a sidecar that stops gives its lease back');
+$way->mode('forward');
 put_of('invoice', 1);
 ok(wait_logged($second, 'postgres', 'large paused invoice'), 'the next one reads only what is unfinished');
 ok(wait_finished($source, 2), 'and publishes');
-is(stream(), 'a', 'it keeps the pause, and does not send the dead letter');
+is(stream(), 'a flying', 'it keeps the pause, and does not send the dead letter');
 is(stream('BILLING'), 'invoice', 'it takes the route');
 is(attribute(($nats->dump('BILLING'))[0], 'source'), '/outbox/shop', 'ce-source names the source');
 wait_for_query($second, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
@@ -64,14 +68,14 @@ on($second, q{SELECT outbox.discard('test', event_type => 'large'), outbox.resum
 wait_finished($source) or die 'not finished';
 
 $first->start;
-ok(wait_logged($first, 'postgres', 'a cancelled'), 'a former sidecar drops its unfinished events');
+ok(wait_logged($first, 'postgres', 'a cancelled flying'), 'a former sidecar drops its unfinished events');
 is(on($first, 'SELECT count(*) FROM outbox.pauses'), 0, 'and its outdated pause');
 $second->stop;
 has_state($first, 'active') or die 'no takeover';
 
 # The lease ends by itself, because the bridge's worker stands still.
 put($source, 3, 'due', q{, not_before => now() + interval '1 h'});
-wait_logged($first, 'postgres', 'a cancelled due') or die 'not read';
+wait_logged($first, 'postgres', 'a cancelled flying due') or die 'not read';
 source_sql($source, 'owner', q{BEGIN; LOCK outbox.source_version; PREPARE TRANSACTION 'still'});
 wait_for_query($source, 'shop', 'SELECT count(*) > 0 FROM pg_locks WHERE NOT granted') or die 'it does not ask';
 my $worker = on($first, q{SELECT pid FROM pg_stat_activity WHERE backend_type = 'outbox bridge'});
@@ -89,7 +93,7 @@ $second->start;
 $way->mode('cut');
 put($source, 1, 'b');
 ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
-is(stream(), 'a paused due b', 'the stream has each event once');
+is(stream(), 'a flying paused due b', 'the stream has each event once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
 
 # All again
@@ -97,7 +101,7 @@ $first->stop;
 on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 source_sql($source, 'owner', 'SELECT outbox.source_resend()');
 bridge_to($second, 'postgres', $source);
-ok(wait_logged($second, 'postgres', 'a paused invoice due b'),
+ok(wait_logged($second, 'postgres', 'a paused flying invoice due b'),
 	'source_resend() gives all but the discarded events again');
 
 check_no_crash($_) foreach $first, $second;

@@ -200,6 +200,8 @@ SQL
 	my $workers;
 
 	copy_database($name);
+	# A bridge without a source keeps the relays from sending.
+	run('SELECT outbox.unbridge()', $name) if $name !~ /^gates/;
 	attempt($name, 'BEGIN', 'SELECT outbox.arm()', "SELECT outbox.enqueue('order', '$name', 'placed', '{}')", q{UPDATE outbox.replay_job SET state = 'queued', position_reached = 0},
 		q{UPDATE outbox.delivery SET state = 'r'}, 'UPDATE outbox.parked_message SET retry = true', @changes, 'COMMIT');
 	# Some rows rightly keep a worker from its job, so only the round without changes insists.
