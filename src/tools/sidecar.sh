@@ -75,13 +75,8 @@ read_options() {
 }
 
 set_option() {
-	case $1 in
-		--source) export OUTBOX_SOURCE=$2 ;;
-		--nats) export OUTBOX_NATS=$2 ;;
-		--data) export OUTBOX_DATA=$2 ;;
-		--keep) export OUTBOX_KEEP=$2 ;;
-		--config) export OUTBOX_CONFIG=$2 ;;
-	esac
+	local LC_ALL=C name=${1#--}
+	export "OUTBOX_${name^^}=$2"
 }
 
 # absolute VARIABLE PATH: also for a path that ends with a line break, which $(...) would drop.
@@ -263,15 +258,6 @@ find_server() {
 	[ -x "$bin/postgres" ] || die 'found no PostgreSQL with the extension; install the package postgresql-NN-outbox'
 }
 
-check_major_version() {
-	local ours theirs
-	theirs=$(<"$data/cluster/PG_VERSION")
-	[[ $("$bin/postgres" --version) =~ \)\ ([0-9]+) ]] || die "$bin/postgres does not tell its version"
-	ours=${BASH_REMATCH[1]}
-	[ "$ours" = "$theirs" ] ||
-		die "$data/cluster is of PostgreSQL $theirs, and this is $ours; use pg_upgrade, or start with a new directory"
-}
-
 # setting NAME VALUE: a line of postgresql.conf.
 setting() {
 	local value=${2//\\/\\\\}
@@ -415,7 +401,6 @@ claim_directory
 keep=${OUTBOX_KEEP:-3 days}
 unset OUTBOX_SOURCE OUTBOX_NATS
 lock_directory
-[ ! -e "$data/cluster" ] || check_major_version
 write_files
 name_user
 [ -e "$data/cluster" ] || create_cluster

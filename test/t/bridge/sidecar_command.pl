@@ -143,6 +143,6 @@ wait_until(60, sub { system('flock', '-n', $data, 'true') == 0 }) or die 'the di
 refused('a time that is no interval', 1, qr/interval/, '--keep', q{1 day'; SELECT '});
 unlink("$data/cluster/PG_VERSION");
 append_to_file("$data/cluster/PG_VERSION", "14\n");
-refused('a cluster of another major version', 1, qr/PostgreSQL 14.*pg_upgrade/);
+refused('a cluster of another major version', 1, qr/PostgreSQL version 14/);
 
 done_testing();
