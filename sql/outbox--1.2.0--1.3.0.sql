@@ -811,6 +811,37 @@ COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; n
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
+CREATE OR REPLACE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+        OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
+            DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
+    END IF;
+    PERFORM outbox.check_filter(subject), outbox.refuse_spare();
+    INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
+    ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.resume(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.refuse_spare();
+    DELETE FROM outbox.pauses p
+    WHERE p.aggregate_type IS NOT DISTINCT FROM aggregate_type AND p.subject IS NOT DISTINCT FROM subject;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 CREATE FUNCTION outbox.pause_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -1178,6 +1209,84 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.save_mark(
+    stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
+    followed_refill boolean, loss text, was_absent boolean, absent boolean)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    INSERT INTO outbox.stream_mark VALUES (stream, life) ON CONFLICT DO NOTHING;
+    IF loss <> '' THEN
+        UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        -- The log itself could be locked, and a relay must not wait for that.
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0))
+        -- A sidecar may have taken over a loss with this number.
+        ON CONFLICT ON CONSTRAINT stream_loss_pkey DO UPDATE SET to_position = excluded.to_position, runs = '{}';
+        life := life + 1;
+    END IF;
+    -- Another relay may know more.
+    UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
+        absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN pg_sequence_last_value('outbox.position') ELSE m.to_position END,
+        named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
+        witness_sequence = greatest(m.witness_sequence, witness_sequence),
+        witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
+        created_ns = CASE WHEN witness_sequence > m.witness_sequence THEN created_ns ELSE m.created_ns END
+    WHERE m.stream = stream AND m.life = life;
+    RETURN FOUND;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.cover_losses(run uuid, stream text, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    gone outbox.absence_losses;
+BEGIN
+    FOR gone IN SELECT * FROM outbox.absence_losses a WHERE a.stream = coalesce(stream, a.stream) ORDER BY a.stream LOOP
+        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream) ON CONFLICT DO NOTHING;
+    END LOOP;
+    UPDATE outbox.stream_loss l SET runs = run || l.runs[1:99]
+    WHERE l.stream = coalesce(stream, l.stream)
+      AND NOT EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position < from_position)
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position > to_position)
+      AND (num_nonnulls(from_time, to_time) = 0
+           OR NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND (e.created_at < from_time OR e.created_at > to_time)));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L);', l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source, start an empty sidecar, and call outbox.verify() there.'
+                    ELSE l.remedy END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true);');
@@ -2263,6 +2372,7 @@ BEGIN
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
         UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
                   FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
         UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
@@ -2299,11 +2409,15 @@ BEGIN
     LOOP
         DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
         DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
+        DELETE FROM outbox.stream_loss l WHERE changed = concat('loss ', l.life, ' ', l.stream);
         IF changed ^@ 'route ' AND loaded ? changed THEN
             INSERT INTO outbox.routing SELECT * FROM jsonb_populate_record(NULL::outbox.routing, loaded->changed);
             PERFORM outbox.check_route(jsonb_populate_record(NULL::outbox.routing, loaded->changed));
         ELSIF changed ^@ 'pause ' AND loaded ? changed THEN
             INSERT INTO outbox.pauses SELECT * FROM jsonb_populate_record(NULL::outbox.pauses, loaded->changed);
+        ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
+            INSERT INTO outbox.stream_loss
+            SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
         END IF;
         PERFORM outbox.tell_relays();
     END LOOP;
@@ -2317,26 +2431,24 @@ SELECT 'owner', 'ALL',
 -- ---- sql/install/bridge/outcomes.sql
 
 CREATE TABLE outbox.bridge_event (
-    receipt  bigint  NOT NULL,
-    n        bigint  NOT NULL,
-    position bigint  NOT NULL,  -- 0: the source has discarded or erased it
-    is_dead  boolean NOT NULL,  -- the source knows it as a dead letter
+    receipt   bigint NOT NULL,
+    n         bigint NOT NULL,
+    position  bigint NOT NULL,  -- 0: the source has discarded or erased it
+    failed_at timestamptz,      -- of the dead letter that the source knows
     PRIMARY KEY (receipt, n)
 ) WITH (vacuum_truncate = off);
 COMMENT ON TABLE outbox.bridge_event IS 'the events of the log that the source does not know to be finished';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_event', '');
 CREATE FUNCTION outbox.bridge_outcomes()
-RETURNS TABLE (receipt bigint, n bigint, "position" bigint, is_dead boolean, outcome text) LANGUAGE sql STABLE
+RETURNS TABLE (receipt bigint, n bigint, "position" bigint, has_changed boolean, outcome text) LANGUAGE sql STABLE
 BEGIN ATOMIC
-    SELECT b.receipt, b.n, b.position, b.is_dead, CASE
+    SELECT b.receipt, b.n, b.position, d.position IS NOT NULL AND d.failed_at IS DISTINCT FROM b.failed_at, CASE
         WHEN d.state = 'd' OR d.state IS NULL AND outbox.settled_at(b.position) IS NOT NULL THEN 'published'
         WHEN d.state = 'x' OR b.position IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
             THEN 'discarded'
-        WHEN d.state IN ('f', 'b', 'p') THEN 'dead'
-        WHEN d.state = 'r' THEN 'pending'
-        WHEN b.position <= (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
+        WHEN d.state IS NULL AND b.position <= (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
             AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = b.position OFFSET 0) THEN 'removed'
-        WHEN b.is_dead THEN 'dead' ELSE 'pending' END
+        ELSE 'unfinished' END
     FROM outbox.bridge_event b LEFT JOIN outbox.delivery d ON d.position = b.position;
 END;
 COMMENT ON FUNCTION outbox.bridge_outcomes() IS 'what has become of the events of outbox.bridge_event';
@@ -2345,12 +2457,12 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     -- Version 1.2.0 kept no list. Each event of its bridge has a given id, and a time or a refusal.
-    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position, false FROM outbox.log l
+    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position FROM outbox.log l
     WHERE has_protocol_1 AND l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
       AND (outbox.settled_at(l.position) IS NULL OR l.position IN (SELECT d.position FROM outbox.delivery d));
-    IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome IN ('pending', 'dead')) THEN
+    IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
         PERFORM outbox.restart_workers();
-        WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome IN ('pending', 'dead')),
+        WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished'),
              requests AS (DELETE FROM outbox.request q WHERE q.position IN (TABLE dropped)),
              attempts AS (DELETE FROM outbox.delivery d WHERE d.position IN (TABLE dropped))
         DELETE FROM outbox.log l WHERE l.position IN (TABLE dropped);
@@ -2359,6 +2471,29 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.bridge_drop IS
 'for the bridge''s worker: removes the source''s unfinished events from the log';
+CREATE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
+    id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_armed();
+    IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
+        OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
+        failure.position := event.position;
+    END IF;
+    UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
+    UPDATE outbox.log l
+    SET position = failure.position, follows = NULL,
+        event_id = CASE WHEN outbox.position_of(id) IS NULL THEN id ELSE l.event_id END,
+        agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
+    WHERE l.position = event.position;
+    INSERT INTO outbox.delivery SELECT failure.*;
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = failure.failed_at
+    WHERE b.receipt = event.receipt AND b.n = event.n;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_restore IS
+'for the bridge''s worker: makes a new event of the log the dead letter that it was before';
 CREATE FUNCTION outbox.bridge_is_saved() RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -2366,12 +2501,12 @@ BEGIN
                    WHERE s.configuration = outbox.bridge_configuration() AND NOT b.progress ? 'rereads'
                      AND s.configured_at = (b.progress->>'source_configured_at')::timestamptz)
         AND NOT EXISTS (SELECT FROM outbox.erasures e WHERE NOT e.at_source)
-        AND NOT EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'discarded');
+        AND NOT EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'discarded' OR o.has_changed);
 END $$;
 COMMENT ON FUNCTION outbox.bridge_is_saved() IS 'the column saved of outbox.bridge_status';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop}'::name[]), '1.3.0';
+SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/bridge.sql
 
@@ -2450,6 +2585,16 @@ COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
+CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_status b WHERE b.state = 'waiting') THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar is a spare',
+            DETAIL = 'The call would have no effect on the sidecar that publishes.',
+            HINT = 'Call it on the sidecar whose state in outbox.bridge_status is active.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_spare() IS 'fails on a sidecar that waits for another one';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refuse_spare', NULL, '1.3.0');
 CREATE OR REPLACE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -2501,7 +2646,9 @@ BEGIN
     END IF;
     RETURN QUERY
         SELECT b.conninfo, b.progress || jsonb_build_object(
-                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes,
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
@@ -2524,10 +2671,13 @@ DECLARE
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     SELECT jsonb_agg(g), coalesce(sum(g.count), 0) < most INTO outcomes, is_whole FROM (
-        SELECT c.receipt, c.outcome, range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
-        FROM (SELECT * FROM outbox.bridge_outcomes() o
-              WHERE o.outcome <> CASE WHEN o.is_dead THEN 'dead' ELSE 'pending' END LIMIT most) c
-        GROUP BY 1, 2) g;
+        SELECT c.receipt, c.outcome, d.failed_at, CASE WHEN d.position > 0 THEN encode(convert_to((to_jsonb(d) || (
+                   SELECT jsonb_build_object('event_id', l.event_id) FROM outbox.log l WHERE l.position = d.position
+               ))::text, 'UTF8'), 'hex') END AS failure,
+               range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o WHERE o.outcome <> 'unfinished' OR o.has_changed LIMIT most) c
+        LEFT JOIN outbox.delivery d ON d.position = c.position AND c.outcome = 'unfinished'
+        GROUP BY 1, 2, 3, 4) g;
     report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
         SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
         FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
@@ -2539,9 +2689,11 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
-        'claim', (SELECT CASE WHEN bool_and(s.state = 'not connected' AND s.since < clock_timestamp() - interval '5 s')
-                              THEN 1 ELSE 2 END
-                  FROM outbox.status() s WHERE s.database = current_database())));
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_report IS 'for the bridge''s worker: what the source has yet to learn';
 CREATE FUNCTION outbox.bridge_other_id(
@@ -2576,6 +2728,7 @@ BEGIN
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
                               THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
@@ -2593,20 +2746,22 @@ BEGIN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
     END IF;
     FOR o IN
-        SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+        SELECT * FROM jsonb_to_recordset(request->'outcomes')
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
     LOOP
-        IF o.outcome IN ('dead', 'pending') THEN
-            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead'
-            WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        IF o.outcome = 'unfinished' THEN
+            UPDATE outbox.bridge_event b SET failed_at = o.failed_at
+            WHERE b.receipt = o.receipt AND b.n = lower(o.numbers);
         ELSE
             DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         END IF;
     END LOOP;
     INSERT INTO outbox.bridge_event
     SELECT (e->0)::bigint, (e->1)::bigint,
-           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
-           (e->2)::boolean
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END
     FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
     IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
         PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
     END IF;
@@ -2656,7 +2811,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         OR ARRAY(SELECT d.datname FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
                  WHERE 'outbox.cloudevents_source=' || source = ANY (s.setconfig)) = ARRAY[current_database()]
            AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE f.name = 'outbox.cloudevents_source' AND f.setting = source))
-    FROM outbox.event_source() source
+    FROM current_setting('outbox.cloudevents_source') source
 $$;
 COMMENT ON FUNCTION outbox.has_own_source() IS 'whether outbox.cloudevents_source was chosen for this database alone';
 CREATE OR REPLACE FUNCTION outbox.erase_proof(
@@ -2804,29 +2959,37 @@ CREATE OR REPLACE FUNCTION outbox.bridge_erasures() RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN (
-        SELECT jsonb_agg(jsonb_build_object(
+        SELECT jsonb_build_object(
             'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
             'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
             'position', e.position,
-            'ids', (SELECT coalesce(e.source_cut->'ids', '{}') || coalesce(jsonb_object_agg(v.event_id, true), '{}')
-                    FROM outbox.erase_events(to_jsonb(e)) v)))
-        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 10) e (type, id));
+            'ids', ARRAY(SELECT i FROM (SELECT jsonb_object_keys(e.source_cut->'ids')::uuid
+                                        UNION SELECT v.event_id FROM outbox.erase_events(to_jsonb(e)) v) ids (i)
+                         WHERE (i <= (SELECT (e.source_cut->>'after')::uuid)) IS NOT TRUE ORDER BY i LIMIT 2000))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 1) e (type, id));
 END $$;
+COMMENT ON FUNCTION outbox.bridge_erasures() IS
+'for the bridge''s worker: the next 2,000 ids of an erasure that the source has not confirmed';
 CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
     lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer @> '{"rewound": true}';
+    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
+    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
     -- Some of the events may have arrived during the call. From now on none can.
     FOR e IN
         UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
             SELECT max(v.position) FROM outbox.erase_events(
                 jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
             WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
-        WHERE NOT r.at_source AND answer->'erased' ? r.call::text
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
         RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
                   r.erased_by AS by, r.call
     LOOP
@@ -2969,6 +3132,7 @@ BEGIN
     PERFORM outbox.erase_wait(
         'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
     WHERE NOT dry_run;
+    PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);

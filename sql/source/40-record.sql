@@ -32,7 +32,6 @@ BEGIN
         seen     pg_snapshot,           -- all events that this snapshot shows were read,
         upto     pg_snapshot,           -- and those up to number "after" of this one, which end at number "last"
         open     int8multirange,        -- the unfinished events among those that this call has read
-        dead     int8multirange,        -- which of those are dead letters
         name     text        NOT NULL,
         claim    smallint               -- 2: it publishes, 1: it has no NATS, 0: it has stopped; NULL: protocol 1
     );
@@ -46,11 +45,17 @@ BEGIN
         configuration  bytea,                -- JSON in UTF-8, which this database's encoding may be unable to hold
         finding        jsonb                 -- the worst row of the sidecar's outbox.health()
     );
+    CREATE TABLE outbox.source_failure (
+        n        bigint PRIMARY KEY,
+        delivery bytea  NOT NULL  -- its row of the sidecar's outbox.delivery, as JSON in UTF-8
+    );
     ALTER TABLE outbox.source_state ALTER finding SET STATISTICS 0;
+    ALTER TABLE outbox.source_failure ALTER delivery SET STATISTICS 0;
 END $$;
 INSERT INTO outbox.source_state SELECT EXISTS (SELECT FROM outbox.source_receipt r WHERE r.claim IS NULL)
 WHERE NOT EXISTS (SELECT FROM outbox.source_state);
 COMMENT ON TABLE outbox.source_state IS 'one row: the routes, pauses, streams and health that sidecars have saved';
+COMMENT ON TABLE outbox.source_failure IS 'the unfinished events that are dead letters, or were redriven';
 COMMENT ON TABLE outbox.source_receipt IS
 'the reads that have unfinished events. The row with the highest id has the cursor, and says which sidecar works';
 
@@ -66,11 +71,14 @@ CREATE OR REPLACE FUNCTION outbox.source_finish(outcomes jsonb) RETURNS void LAN
 DECLARE
     o record;
 BEGIN
-    FOR o IN SELECT * FROM jsonb_to_recordset(outcomes) x (receipt bigint, outcome text, numbers int8multirange) LOOP
-        IF o.outcome IN ('dead', 'pending') THEN
-            UPDATE outbox.source_receipt r
-            SET dead = CASE o.outcome WHEN 'dead' THEN coalesce(r.dead, '{}') + o.numbers ELSE r.dead - o.numbers END
-            WHERE r.id = o.receipt;
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(outcomes)
+            x (receipt bigint, outcome text, numbers int8multirange, failure text)
+    LOOP
+        DELETE FROM outbox.source_failure f
+        WHERE f.n >= lower(o.numbers) AND f.n < upper(o.numbers) AND f.n <@ o.numbers;
+        IF o.outcome = 'unfinished' THEN
+            INSERT INTO outbox.source_failure VALUES (lower(o.numbers), decode(o.failure, 'hex'));
             CONTINUE;
         ELSIF o.outcome = 'discarded' THEN
             UPDATE outbox.source_event e SET payload_kind = 'e'
@@ -86,7 +94,7 @@ COMMENT ON FUNCTION outbox.source_finish IS 'part of outbox.source_read(): recor
 CREATE OR REPLACE FUNCTION outbox.source_resend() RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
     DELETE FROM outbox.source_receipt r WHERE r.id < (SELECT max(l.id) FROM outbox.source_receipt l);
-    UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL;
+    UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL, claim = coalesce(claim, 0);
 $$;
 COMMENT ON FUNCTION outbox.source_resend IS
 'lets a new sidecar publish all kept events again, except discarded and erased ones';

@@ -35,20 +35,16 @@ END $$;
 COMMENT ON FUNCTION outbox.source_ids IS
 'part of outbox.source_read(): waits for an aggregate''s lock, or returns the ids of its events';
 
-CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    most CONSTANT integer := 2000;
-    named jsonb := erasure->'ids';
-    numbers bigint[] := ARRAY(
-        SELECT e.n FROM outbox.source_event e
-        WHERE e.event_id = ANY (ARRAY(SELECT i FROM outbox.source_ids(erasure) i WHERE jsonb_exists(named, i::text)))
-          AND (e.payload_kind <> 'e' OR e.payload <> '' OR e.headers IS NOT NULL) LIMIT most);
-BEGIN
-    UPDATE outbox.source_event e SET payload = '', payload_kind = 'e', headers = NULL WHERE e.n = ANY (numbers);
+CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS void LANGUAGE sql AS $$
+    WITH emptied AS (
+        UPDATE outbox.source_event e SET payload = '', payload_kind = 'e', headers = NULL
+        WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text($1->'ids')::uuid))
+          AND convert_to(e.aggregate_type, 'UTF8') = decode($1->>'type', 'hex')
+          AND convert_to(e.aggregate_id, 'UTF8') = decode($1->>'id', 'hex')
+        RETURNING e.n)
+    DELETE FROM outbox.source_failure f WHERE f.n = ANY (ARRAY(TABLE emptied));
     INSERT INTO outbox.source_erasure
     SELECT coalesce(max(s.n), 0) + 1, ($1->>'call')::uuid, $1 - 'ids' FROM outbox.source_erasure s
     ON CONFLICT DO NOTHING;
-    RETURN cardinality(numbers) < most;
-END $$;
-COMMENT ON FUNCTION outbox.source_erase IS
-'part of outbox.source_read(): empties the events with the given ids. Returns false if it must be called again';
+$$;
+COMMENT ON FUNCTION outbox.source_erase IS 'part of outbox.source_read(): empties the events with the given ids';

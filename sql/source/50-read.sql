@@ -105,7 +105,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_news IS 'part of outbox.source_read(): what other sidecars have saved';
 
 -- The time of a configuration rises even if the clock does not.
-CREATE OR REPLACE FUNCTION outbox.source_save(request jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION outbox.source_save(request jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM outbox.source_finish(request->'outcomes');
     UPDATE outbox.source_state s
@@ -113,8 +113,7 @@ BEGIN
         + greatest(clock_timestamp(), s.configured_at, (request->>'configured_at')::timestamptz)
     WHERE request->'configuration' IS NOT NULL;
     UPDATE outbox.source_state s SET finding = request->'finding' WHERE coalesce(s.finding, '{}') <> request->'finding';
-    RETURN jsonb_build_object('erased', (
-        SELECT jsonb_agg(e->'call') FROM jsonb_array_elements(request->'erase') e WHERE outbox.source_erase(e)));
+    PERFORM outbox.source_erase(request->'erase') WHERE request->'erase' IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.source_save IS 'part of outbox.source_read(): takes the report of the sidecar that works';
 
@@ -129,7 +128,7 @@ DECLARE
     given bigint[] := coalesce(request->>'given', '{0,0}');
     repeats boolean;
 BEGIN
-    said := CASE WHEN request->'claim' IS NULL THEN '{}' ELSE outbox.source_save(request) END;
+    PERFORM outbox.source_save(request) WHERE request->'claim' IS NOT NULL;
     IF c.mended IS NOT NULL THEN
         c := outbox.source_mend(c);
     ELSIF (clock_timestamp() - (sweep->>'at')::timestamptz NOT BETWEEN '0' AND least(greatest(keep, '1 s'), '10 s')
@@ -144,7 +143,8 @@ BEGIN
             c := outbox.source_advance(c, max_rows);
         END IF;
     END IF;
-    said := said || jsonb_build_object(
+    said := jsonb_build_object(
+        'valid', true, 'erased', request->'erase',
         'sweep', sweep, 'has_page', repeats OR NOT repeats AND c.open IS NOT NULL,
         'more', (repeats OR c.upto IS NOT NULL OR (sweep->>'full')::boolean) IS NOT FALSE,
         'lag', extract(epoch FROM clock_timestamp()) - CASE
@@ -163,7 +163,8 @@ DECLARE
     shown timestamptz := request->'receipt'->>'at';
     age interval := clock_timestamp() - latest.at;
     is_own boolean := latest.sidecar = (request->>'sidecar')::uuid
-                      OR latest.claim IS NULL AND latest.name = request->>'name';
+                      OR latest.claim IS NULL AND (latest.name = request->>'name'
+                          OR latest.at = (request->'cursor'->>'at')::timestamptz) IS TRUE;
     -- RESTORE: a dump gives the receipt another xmin.
     is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
     keep numeric := request->>'keep';
@@ -172,8 +173,13 @@ DECLARE
     step record;
 BEGIN
     c.claim := coalesce((request->>'claim')::smallint, latest.claim);
+    IF NOT is_own AND latest.claim IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = format('only the earlier sidecar (%s) knows the routes, pauses and discards', latest.name),
+            HINT = 'Start this version on its volume. To go on without it, call outbox.source_resend() on the source.';
+    END IF;
     -- LEASE
-    IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= coalesce(latest.claim, 2) THEN
+    IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= latest.claim THEN
         RETURN outbox.source_news(request) || jsonb_build_object('holder', latest.name);
     END IF;
     -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
@@ -191,18 +197,19 @@ BEGIN
         RETURN NULL;  -- Another call came first.
     END IF;
     SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar', request->>'name',
-           NULL, NULL, NULL
-    INTO c.id, c.xid, c.at, c.sidecar, c.name, c.open, c.dead, c.follows;
+           NULL, NULL
+    INTO c.id, c.xid, c.at, c.sidecar, c.name, c.open, c.follows;
     -- The receipt before the latest is valid too, because an answer can get lost.
     IF is_native AND (shown = latest.at OR is_own AND shown = latest.follows) THEN
         c.follows := shown;
         step := outbox.source_work(request, c);
         c := step.c;
-        said := step.said || '{"valid": true}';
+        said := step.said;
     ELSE
         UPDATE outbox.source_state SET finding = NULL WHERE NOT is_own;
         said := jsonb_build_object(
-            'more', true, 'is_first', latest.claim IS NULL AND is_own IS NOT FALSE,
+            'more', true, 'is_first', latest.claim IS NULL,
+            'succeeds', latest.top > 0 AND latest.id > coalesce((request->'receipt'->>'id')::bigint, 0),
             'rewound', shown IS NOT NULL AND (NOT is_native OR (request->'receipt'->>'id')::bigint >= latest.id));
     END IF;
     IF NOT is_native THEN
@@ -266,13 +273,15 @@ BEGIN
     -- An event that somebody has deleted counts as discarded. No sidecar takes a payload above 64 MB, so it gets
     -- a malformed event instead.
     RETURN QUERY
-        SELECT concat(p.id, ',', p.number, ',', p.is_dead::text), p.event_id, p.created_at, p.occurred_at, p.not_before,
+        SELECT concat(p.id, ',', p.number, ',"',
+                      (SELECT encode(f.delivery, 'hex') FROM outbox.source_failure f WHERE f.n = p.number), '"'),
+               p.event_id, p.created_at, p.occurred_at, p.not_before,
                p.aggregate_version, p.priority::bigint, coalesce(p.payload_kind, 'e'), p.aggregate_type, p.aggregate_id,
                p.event_type, p.subject, p.content_type, p.dataschema, p.headers::text,
                CASE WHEN octet_length(p.payload) <= 67108864 THEN p.payload END
         FROM (SELECT *, sum(octet_length(e.payload) + coalesce(octet_length(e.headers::text), 0))
                          OVER (ORDER BY o.id, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
-              FROM (SELECT r.id, number, (number <@ r.dead) IS TRUE AS is_dead
+              FROM (SELECT r.id, number
                     FROM outbox.source_receipt r, unnest(r.open) u, generate_series(lower(u), upper(u) - 1) number
                     WHERE r.id >= given[1] AND (r.id, number) > (given[1], given[2])
                     ORDER BY r.id, number LIMIT max_rows) o

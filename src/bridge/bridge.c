@@ -145,13 +145,16 @@ needs_answer(void)
 static const char *
 make_report(void)
 {
-	static Statement report = {"SELECT report || CASE WHEN is_whole THEN $2::jsonb ELSE '{}' END, is_whole FROM outbox.bridge_report($1::boolean)"};
+	static Statement report = {"SELECT report || CASE WHEN is_whole THEN $2::jsonb ELSE '{}' END, is_whole,"
+							   " CASE WHEN report ? 'outcomes' THEN pg_current_xact_id() END FROM outbox.bridge_report($1::boolean)"};
 	static int64 health_at = 0;
 	uint32 requests = pg_atomic_read_u32(&database->relays->requests);
 	int64 began = outbox_clock_now();
 	bool with_health = is_holder && !is_leaving && began >= health_at;
 
 	(void) run(&report, (const char *[]) {with_health ? "t" : "f", is_leaving ? "{\"claim\": 0, \"rows\": 0}" : "{}", NULL});
+	/* No crash may undo what the source has been told. Only a transaction with an id flushes the WAL. */
+	ForceSyncCommit();
 	/* The first events of a new holder go before its health. */
 	if (with_health || !is_holder)
 		health_at = began + (is_holder ? HEALTH_US : HEALTH_US / 5);
@@ -224,6 +227,9 @@ store_page(const char *answer, int64 asked_at)
 		AbortCurrentTransaction();
 		return false;
 	}
+	/* The receipt must be valid after a crash. */
+	if (is_holder)
+		ForceSyncCommit();
 	commit();
 	if (may_send)
 		set_lease(asked_at + LEASE_US);

@@ -21,9 +21,6 @@
 #include "runtime/settings.h"
 #include "wire/encode.h"
 
-/* Sent by itself, such an event would follow its aggregate's later ones. */
-static const char was_dead[] = "it was a dead letter before this sidecar read it";
-
 /* Returns false for null. */
 static bool
 read_fixed(int row, OutboxSourceColumn column, void *to, int size)
@@ -159,8 +156,6 @@ read_or_refuse(int row, OutboxNewEvent *event)
 	event->event_id_given = read_fixed(row, SOURCE_EVENT_ID, event->event_id.data, UUID_LEN);
 	if (event->refusal == NULL && outbox_event_size(event) > (Size) outbox_max_payload)
 		event->refusal = psprintf("event is too large: it has %zu bytes, and outbox.max_payload is %d", outbox_event_size(event), outbox_max_payload);
-	if (event->refusal == NULL && strstr(outbox_source_value(row, SOURCE_ANSWER), "true") != NULL)
-		event->refusal = was_dead;
 }
 
 /* For an event whose id is in the log: returns false if it is that event, and otherwise refuses it under another id. */
@@ -186,7 +181,7 @@ substitute_id(int row, OutboxNewEvent *event)
 	id = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &is_known);
 	if (is_known)
 		return false;
-	if (event->refusal == NULL || event->refusal == was_dead)
+	if (event->refusal == NULL)
 		event->refusal = psprintf("event_id \"%s\" was used before, so this event has another one",
 								  DatumGetCString(DirectFunctionCall1(uuid_out, values[0])));
 	event->event_id = *DatumGetUUIDP(id);

@@ -12,7 +12,7 @@
 
 /*
  * The columns of outbox.source_read(). Row 0 has only the answer. Each further row is an event, whose first column has
- * its receipt, its number, and whether it is a dead letter.
+ * its receipt, its number, and the record of its failure.
  */
 typedef enum OutboxSourceColumn
 {

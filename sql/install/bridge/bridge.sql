@@ -130,6 +130,17 @@ COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 
+CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_status b WHERE b.state = 'waiting') THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar is a spare',
+            DETAIL = 'The call would have no effect on the sidecar that publishes.',
+            HINT = 'Call it on the sidecar whose state in outbox.bridge_status is active.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_spare() IS 'fails on a sidecar that waits for another one';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refuse_spare', NULL, '1.3.0');
+
 CREATE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,5 +1,5 @@
 -- ------------------------------------------- what decides where events go
--- The source keeps one JSON object, with a key for the ce-source and for each route, pause and stream.
+-- The source keeps one JSON object, with a key for the ce-source and for each route, pause, stream and loss.
 
 CREATE TABLE outbox.bridge_saved (
     configured_at timestamptz PRIMARY KEY,  -- by the source's clock
@@ -35,6 +35,7 @@ BEGIN
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
         UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
                   FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
         UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
@@ -73,11 +74,15 @@ BEGIN
     LOOP
         DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
         DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
+        DELETE FROM outbox.stream_loss l WHERE changed = concat('loss ', l.life, ' ', l.stream);
         IF changed ^@ 'route ' AND loaded ? changed THEN
             INSERT INTO outbox.routing SELECT * FROM jsonb_populate_record(NULL::outbox.routing, loaded->changed);
             PERFORM outbox.check_route(jsonb_populate_record(NULL::outbox.routing, loaded->changed));
         ELSIF changed ^@ 'pause ' AND loaded ? changed THEN
             INSERT INTO outbox.pauses SELECT * FROM jsonb_populate_record(NULL::outbox.pauses, loaded->changed);
+        ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
+            INSERT INTO outbox.stream_loss
+            SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
         END IF;
         PERFORM outbox.tell_relays();
     END LOOP;

@@ -13,7 +13,9 @@ BEGIN
     END IF;
     RETURN QUERY
         SELECT b.conninfo, b.progress || jsonb_build_object(
-                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'keep', extract(epoch FROM b.keep),
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes,
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
@@ -42,10 +44,13 @@ DECLARE
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     SELECT jsonb_agg(g), coalesce(sum(g.count), 0) < most INTO outcomes, is_whole FROM (
-        SELECT c.receipt, c.outcome, range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
-        FROM (SELECT * FROM outbox.bridge_outcomes() o
-              WHERE o.outcome <> CASE WHEN o.is_dead THEN 'dead' ELSE 'pending' END LIMIT most) c
-        GROUP BY 1, 2) g;
+        SELECT c.receipt, c.outcome, d.failed_at, CASE WHEN d.position > 0 THEN encode(convert_to((to_jsonb(d) || (
+                   SELECT jsonb_build_object('event_id', l.event_id) FROM outbox.log l WHERE l.position = d.position
+               ))::text, 'UTF8'), 'hex') END AS failure,
+               range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o WHERE o.outcome <> 'unfinished' OR o.has_changed LIMIT most) c
+        LEFT JOIN outbox.delivery d ON d.position = c.position AND c.outcome = 'unfinished'
+        GROUP BY 1, 2, 3, 4) g;
     report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
         SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
         FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
@@ -57,9 +62,11 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
-        'claim', (SELECT CASE WHEN bool_and(s.state = 'not connected' AND s.since < clock_timestamp() - interval '5 s')
-                              THEN 1 ELSE 2 END
-                  FROM outbox.status() s WHERE s.database = current_database())));
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_report IS 'for the bridge''s worker: what the source has yet to learn';
 
@@ -89,7 +96,7 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_other_id IS
 'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
 
--- Each event of the answer is an array: its receipt, its number, whether it is dead, and its position or its id.
+-- Each event of the answer is an array: its receipt, its number, its failure, and its position or its id.
 CREATE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
 RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
 SET plan_cache_mode = force_generic_plan AS $$
@@ -105,6 +112,7 @@ BEGIN
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
                               THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
@@ -122,20 +130,22 @@ BEGIN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
     END IF;
     FOR o IN
-        SELECT * FROM jsonb_to_recordset(request->'outcomes') x (receipt bigint, outcome text, numbers int8multirange)
+        SELECT * FROM jsonb_to_recordset(request->'outcomes')
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
     LOOP
-        IF o.outcome IN ('dead', 'pending') THEN
-            UPDATE outbox.bridge_event b SET is_dead = o.outcome = 'dead'
-            WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        IF o.outcome = 'unfinished' THEN
+            UPDATE outbox.bridge_event b SET failed_at = o.failed_at
+            WHERE b.receipt = o.receipt AND b.n = lower(o.numbers);
         ELSE
             DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
         END IF;
     END LOOP;
     INSERT INTO outbox.bridge_event
     SELECT (e->0)::bigint, (e->1)::bigint,
-           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
-           (e->2)::boolean
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END
     FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
     IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
         PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
     END IF;

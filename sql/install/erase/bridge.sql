@@ -37,32 +37,38 @@ CREATE FUNCTION outbox.bridge_erasures() RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN (
-        SELECT jsonb_agg(jsonb_build_object(
+        SELECT jsonb_build_object(
             'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
             'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
             'position', e.position,
-            'ids', (SELECT coalesce(e.source_cut->'ids', '{}') || coalesce(jsonb_object_agg(v.event_id, true), '{}')
-                    FROM outbox.erase_events(to_jsonb(e)) v)))
-        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 10) e (type, id));
+            'ids', ARRAY(SELECT i FROM (SELECT jsonb_object_keys(e.source_cut->'ids')::uuid
+                                        UNION SELECT v.event_id FROM outbox.erase_events(to_jsonb(e)) v) ids (i)
+                         WHERE (i <= (SELECT (e.source_cut->>'after')::uuid)) IS NOT TRUE ORDER BY i LIMIT 2000))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 1) e (type, id));
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
-'for the bridge''s worker: the erasures that the source has not confirmed';
+'for the bridge''s worker: the next 2,000 ids of an erasure that the source has not confirmed';
 
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
     lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer @> '{"rewound": true}';
+    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
+    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
     -- Some of the events may have arrived during the call. From now on none can.
     FOR e IN
         UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
             SELECT max(v.position) FROM outbox.erase_events(
                 jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
             WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
-        WHERE NOT r.at_source AND answer->'erased' ? r.call::text
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
         RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
                   r.erased_by AS by, r.call
     LOOP

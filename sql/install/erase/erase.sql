@@ -197,6 +197,7 @@ BEGIN
     PERFORM outbox.erase_wait(
         'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
     WHERE NOT dry_run;
+    PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);

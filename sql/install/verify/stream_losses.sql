@@ -130,7 +130,9 @@ BEGIN
             RETURN false;
         END IF;
         -- The log itself could be locked, and a relay must not wait for that.
-        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0));
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0))
+        -- A sidecar may have taken over a loss with this number.
+        ON CONFLICT ON CONSTRAINT stream_loss_pkey DO UPDATE SET to_position = excluded.to_position, runs = '{}';
         life := life + 1;
     END IF;
     -- Another relay may know more.
@@ -195,10 +197,11 @@ DECLARE
     gone outbox.absence_losses;
 BEGIN
     FOR gone IN SELECT * FROM outbox.absence_losses a WHERE a.stream = coalesce(stream, a.stream) ORDER BY a.stream LOOP
-        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream);
+        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream) ON CONFLICT DO NOTHING;
     END LOOP;
     UPDATE outbox.stream_loss l SET runs = run || l.runs[1:99]
     WHERE l.stream = coalesce(stream, l.stream)
+      AND NOT EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
       AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position < from_position)
       AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position > to_position)
       AND (num_nonnulls(from_time, to_time) = 0
@@ -293,7 +296,11 @@ BEGIN
                         SELECT FROM outbox.stream_loss s
                         JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
                         WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
-                    THEN format('SELECT outbox.forget_loss(%L);', l.stream) ELSE l.remedy END
+                    THEN format('SELECT outbox.forget_loss(%L);', l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source, start an empty sidecar, and call outbox.verify() there.'
+                    ELSE l.remedy END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.
     IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN

@@ -41,6 +41,8 @@ wait_logged($first, 'postgres', 'a large paused cancelled') or die 'not read';
 wait_for_query($first, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
 on($first, "SELECT outbox.discard('test', '$cancelled')");
 ok(wait_bridge($first, 'postgres', 'saved') && wait_finished($source, 2), 'the source knows what is finished');
+my $dead = q{SELECT position, last_error, failed_at, attempts FROM outbox.dead_letters};
+my $dead_letter = on($first, $dead);
 
 bridge_to($second, 'postgres', $source);
 create_health_waits($second, 'postgres');
@@ -63,8 +65,10 @@ ok(wait_finished($source, 2), 'and publishes');
 is(stream(), 'a flying', 'it keeps the pause, and does not send the dead letter');
 is(stream('BILLING'), 'invoice', 'it takes the route');
 is(attribute(($nats->dump('BILLING'))[0], 'source'), '/outbox/shop', 'ce-source names the source');
-wait_for_query($second, 'postgres', 'SELECT count(*) = 1 FROM outbox.dead_letters') or die 'no dead letter';
-on($second, q{SELECT outbox.discard('test', event_type => 'large'), outbox.resume('paused')});
+is(on($second, $dead), $dead_letter, 'the dead letter has its position and its error');
+on($second, 'SELECT outbox.redrive()');
+ok(wait_finished($source, 1), 'and can be redriven');
+on($second, q{SELECT outbox.resume('paused')});
 wait_finished($source) or die 'not finished';
 
 $first->start;
@@ -93,16 +97,32 @@ $second->start;
 $way->mode('cut');
 put($source, 1, 'b');
 ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
-is(stream(), 'a flying paused due b', 'the stream has each event once');
+is(stream(), 'a flying large paused due b', 'the stream has each event once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
 
-# All again
+# An invalid setting
+$second->stop;
+$way->mode('forward');
+$first->append_conf('postgresql.conf', "outbox.stream_config = '{bad'");
+$first->restart;
+has_state($first, 'active') or die 'no takeover';
+$second->start;
+ok(has_state($second, 'active'), 'a sidecar with an invalid setting yields');
 $first->stop;
+
+# A lost stream
+$nats->tool('delete', 'OUTBOX');
+put($source, 1, 'c');
+reason('critical', 'stream_lost_events', 'OUTBOX');
+on($second, 'SELECT outbox.verify(repair => true)');
+like(remedy('stream_lost_events'), qr/source_resend/, 'a repair from a part of the events does not end the alarm');
+wait_bridge($second, 'postgres', 'saved') or die 'not saved';
 on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 source_sql($source, 'owner', 'SELECT outbox.source_resend()');
 bridge_to($second, 'postgres', $source);
-ok(wait_logged($second, 'postgres', 'a paused flying invoice due b'),
+ok(wait_logged($second, 'postgres', 'a large paused flying invoice due b c'),
 	'source_resend() gives all but the discarded events again');
+is(on($second, 'SELECT stream FROM outbox.stream_losses'), 'OUTBOX', 'the alarm outlasts the sidecar');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();

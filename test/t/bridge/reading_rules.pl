@@ -10,7 +10,7 @@ use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
-my $node = new_cluster('sidecar', nats => $nats);
+my $node = new_cluster('sidecar', nats => $nats, extra => "wal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
 my $source = new_source('source', extra => "autovacuum = off\nwal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
 create_health_waits($node, 'postgres');
 source_sql($source, 'owner', 'ALTER DATABASE shop SET synchronous_commit = off');
@@ -52,6 +52,14 @@ reason('critical', 'source_unreachable', 'has not been read');
 $source->start;
 is($source->safe_psql('shop', q{SELECT count(*) FROM outbox.source_event WHERE event_type = 'asynchronous'}), 1, 'and no crash undoes it then');
 healthy('the source is back');
+
+put($source, 1, 'reported');
+wait_finished($source) or die 'not finished';
+$node->stop('immediate');
+$source->stop;
+$node->start;
+arrives('reported', 'a crash of the sidecar undoes nothing that it has reported');
+$source->start;
 
 # A page whose commit fails
 source_sql(

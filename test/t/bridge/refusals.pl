@@ -64,13 +64,24 @@ states('bad', 'failed failed failed failed published', 'malformed events stop no
 is($node->safe_psql('postgres', 'SELECT outbox.redrive()'), 4, 'they are redriven');
 states('bad', 'failed failed failed failed published', 'and refused again');
 
+wait_bridge($node, 'postgres', 'saved') or die 'not saved';
 $node->safe_psql('postgres', 'SELECT outbox.unbridge()');
 bridge_to($node, 'postgres', $node, '0');
 put($node, 'last', 'last');
 states('last', 'published', 'a new bridge goes on');
-states('bad', 'published failed failed failed failed', 'its reread does not log them twice');
+states('bad', 'failed failed failed failed published', 'its reread does not log them twice');
 $node->safe_psql('postgres', q{SELECT outbox.discard('malformed', aggregate_id => 'bad')});
 ok(wait_source($node, 'time'), 'discarded ones leave the source when they are old enough');
+
+# A new sidecar cannot see that an id was used before.
+put($node, 'again', 'again', ", event_id => '$used'");
+states('again', 'failed', 'an id is used again');
+wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+my $substitute = $node->safe_psql('postgres', 'SELECT event_id FROM outbox.dead_letters');
+$node->safe_psql('postgres', 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+bridge_to($node, 'postgres', $node, '0');
+ok(wait_for_query($node, 'postgres', 'SELECT event_id FROM outbox.dead_letters', expected => $substitute),
+	'its dead letter keeps the new id on the next sidecar');
 
 # Another source, in another encoding
 $node->safe_psql('postgres', q{CREATE DATABASE latin OWNER owner ENCODING LATIN1 LOCALE 'C' TEMPLATE template0});

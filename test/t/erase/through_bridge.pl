@@ -10,7 +10,8 @@ use OutboxTest;
 use Test::More;
 
 my $nats = OutboxNats->start;
-my ($first, $second) = map { new_cluster($_, nats => $nats) } qw(first second);
+my $first = new_cluster('first', nats => $nats, extra => "outbox.cloudevents_source = '/our/shop'");
+my $second = new_cluster('second', nats => $nats);
 my $source = new_source('source');
 my $WITH_DATA = q{SELECT string_agg(event_type, ' ' ORDER BY position) FROM outbox.events WHERE payload IS NOT NULL};
 
@@ -60,8 +61,12 @@ $second->safe_psql('postgres', 'SELECT outbox.resume()');
 
 $first->start;
 ok(wait_for_query($first, 'postgres', $WITH_DATA, expected => 'kept'), 'the former sidecar erases its log');
-like($first->safe_psql('postgres', unclean('nobody')), qr/log.*source.*stream/, 'a spare calls no place clean');
+like(($first->psql('postgres', "SELECT outbox.$_"))[2], qr/is a spare/, "a spare refuses $_")
+  foreach q{erase('order', 'bob')}, 'pause()', 'resume()';
 $first->stop;
+
+is($second->safe_psql('postgres', 'SELECT outbox.event_source(), outbox.has_own_source()'), '/our/shop|f',
+	'an inherited ce-source is no proof, because a copy of the source inherits it too');
 
 leave_open('cy');
 my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $second->connstr('postgres'), '-c', unclean('cy') ],
@@ -81,6 +86,10 @@ owner(q{ROLLBACK PREPARED 'open'});
 $second->safe_psql('postgres', 'ALTER SYSTEM SET outbox.max_pending = 5; SELECT outbox.pause()');
 $second->restart;
 owner(q{SELECT count(outbox.enqueue('order', 'eve', 'many', '{}')) FROM generate_series(1, 2100)});
+owner(q{CREATE FUNCTION small() RETURNS trigger LANGUAGE plpgsql
+	AS $$ BEGIN ASSERT (SELECT count(*) FROM changed) <= 2000; RETURN NULL; END $$;
+	CREATE TRIGGER small AFTER UPDATE ON outbox.source_event
+	REFERENCING NEW TABLE AS changed EXECUTE FUNCTION small()});
 is_deeply([ $second->safe_psql('postgres', unclean('eve')), kept() ], [ '', 'kept' ], 'unread events are erased');
 $second->safe_psql('postgres', 'ALTER SYSTEM RESET outbox.max_pending; SELECT pg_reload_conf(), outbox.resume()');
 

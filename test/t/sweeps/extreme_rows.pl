@@ -231,7 +231,7 @@ sub changes
 
 # One value can keep the workers from reading the others, so the values are spread over the rounds. That is most
 # true of these few tables, and any change of outbox.identity would only disarm the database.
-my $is_gate = qr/^(?:identity|log|pauses|routing|watermark)$/;
+my $is_gate = qr/^(?:bridge_source|identity|log|pauses|routing|watermark)$/;
 my @gates = grep { /$is_gate/ && $_ ne 'identity' } @tables;
 my @others = grep { !/$is_gate/ } @tables;
 my @thirds = map { [] } 1 .. 3;

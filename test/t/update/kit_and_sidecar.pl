@@ -72,6 +72,15 @@ sub events_flow
 	return stream_has('INVOICES', $name, 'invoice');
 }
 
+sub refuses_empty_sidecar
+{
+	my $ask = q{SELECT answer FROM outbox.source_read(jsonb_build_object('protocol', 2, 'claim', 2, 'position', 0,
+		'sidecar', gen_random_uuid(), 'name', 'empty'))};
+
+	like(($source->psql($db, $ask))[2], qr/on its volume.*source_resend/, 'a sidecar without the volume is refused');
+	return like(owner("BEGIN; SELECT outbox.source_resend(); $ask; ROLLBACK"), qr/receipt/, 'until it is allowed');
+}
+
 sub dump_of_kit
 {
 	my ($name) = @_;
@@ -125,6 +134,7 @@ foreach my $order (@orders)
 			is($sidecar->finish('TERM'), 0, "$db: the release's sidecar stops");
 			write_events();
 			install_current($install);
+			refuses_empty_sidecar() if $order->[0] eq 'kit';
 			$sidecar = start_sidecar("$bin/outbox-sidecar");
 			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
 		}
