@@ -2844,8 +2844,9 @@ BEGIN
         RETURN false;
     END IF;
     -- Only ce-source is left. One that others may have too counts with a random id that the log or a bridge's source
-    -- has, as when an earlier sidecar has sent the event. The time tells such an id from a hash that looks like one.
+    -- has, as when an earlier sidecar has sent the event. An id of version 7 needs a plausible time, too.
     RETURN has_source AND step @> '{"own_source": true}'
+        OR is_at_source AND (has_source OR NOT has_attributes) AND event_id::text ~ '^.{14}4...-[89ab]'
         OR (outbox.id_time(event_id) - stored_at BETWEEN '-1 year' AND '1 day') IS TRUE
         AND (is_at_source AND (has_source OR NOT has_attributes) OR has_source AND EXISTS (
             SELECT FROM outbox.log l
@@ -3217,7 +3218,7 @@ A message is proven to be this database''s in these cases:
 - This database has replayed it, or has generated its id and the message has no other `ce-source`.
 - It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
   or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log or a bridge''s source has the event''s id, and that is a version 7 UUID.
+  log has the event''s id as a version 7 UUID, or a bridge''s source has it as one of version 4 or 7.
 - It is bare, and a bridge''s source has such an id.
 
 If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';

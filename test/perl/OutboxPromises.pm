@@ -6,6 +6,7 @@
 #   stream     where its route leads
 #   banned     why it must not be sent, for now or for good
 #   optional   it may be missing: it was rolled back, discarded or erased
+#   overtaken  it was a dead letter while later events went on, so the consumer must drop it
 #   gone       the streams that must not have it
 
 package OutboxPromises;
@@ -82,6 +83,7 @@ sub _apply
 	my $last = $self->{aggregates}{"@$event{qw(source type id)}"} //= { n => -1, sequence => -1 };
 
 	$self->_broken('an event is applied twice', $event) if $event->{applied}++;
+	return if $event->{overtaken} && ($sequence // -1) <= $last->{sequence};
 	$self->_broken('an event is out of order', $event, "after $last->{n}") if $event->{n} < $last->{n};
 	$self->_broken('an event is dropped as stale', $event) if defined $sequence && $sequence <= $last->{sequence};
 	$self->_broken('an event is in a wrong stream', $event, $stream) if $stream !~ /^$event->{stream}(?:_\d)?$/;

@@ -100,8 +100,9 @@ BEGIN
         RETURN false;
     END IF;
     -- Only ce-source is left. One that others may have too counts with a random id that the log or a bridge's source
-    -- has, as when an earlier sidecar has sent the event. The time tells such an id from a hash that looks like one.
+    -- has, as when an earlier sidecar has sent the event. An id of version 7 needs a plausible time, too.
     RETURN has_source AND step @> '{"own_source": true}'
+        OR is_at_source AND (has_source OR NOT has_attributes) AND event_id::text ~ '^.{14}4...-[89ab]'
         OR (outbox.id_time(event_id) - stored_at BETWEEN '-1 year' AND '1 day') IS TRUE
         AND (is_at_source AND (has_source OR NOT has_attributes) OR has_source AND EXISTS (
             SELECT FROM outbox.log l

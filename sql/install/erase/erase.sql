@@ -282,7 +282,7 @@ A message is proven to be this database''s in these cases:
 - This database has replayed it, or has generated its id and the message has no other `ce-source`.
 - It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
   or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log or a bridge''s source has the event''s id, and that is a version 7 UUID.
+  log has the event''s id as a version 7 UUID, or a bridge''s source has it as one of version 4 or 7.
 - It is bare, and a bridge''s source has such an id.
 
 If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';

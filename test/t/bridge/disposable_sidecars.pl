@@ -17,7 +17,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(sleep);
 
-my ($seed, $rounds) = ($ENV{SIDECAR_SEED} // 1, $ENV{SIDECAR_ROUNDS} // 7);
+my ($seed, $rounds) = ($ENV{SIDECAR_SEED} // 385, $ENV{SIDECAR_ROUNDS} // 8);
 my ($draws, %decks, @history, %broken);
 
 sub pick { my @choices = @_; return $choices[ unpack('N', md5("$seed " . ++$draws)) % @choices ] }
@@ -47,7 +47,9 @@ my %plan = (
 	editor => pick(('plain') x 3, qw(bom cr crlf)),
 	user => pick(('postgres') x 7, 'nameless'),
 	fs_group => one_in(5),
-	starts_early => one_in(3));
+	starts_early => one_in(3),
+	policy => pick(qw(skip block)),
+	ids => pick('NULL', 'gen_random_uuid()'));
 did(join(', ', map { "$_ " . ($plan{$_} || 0) } sort keys %plan));
 
 my $nats = OutboxNats->start(user => 'test', password => 'test');
@@ -89,14 +91,15 @@ sub new_container
 	my $file = PostgreSQL::Test::Utils::tempdir_short() . '/settings';
 	my $end = { cr => "\r", crlf => "\r\n" }->{ $plan{editor} } // "\n";
 	my @lines = (
-		'outbox.max_payload = 4kB # for dead letters', 'outbox.poison_policy = block', 'fsync = off',
+		'outbox.max_payload = 4kB # for dead letters', "outbox.poison_policy = $plan{policy}", 'fsync = off',
 		'outbox.max_open_aggregates = 1000 # for pages of 250 events',
 		"outbox.envelope = $plan{envelope}", "outbox.workers = $plan{workers}",
 		$plan{own_source} ? "outbox.cloudevents_source = '/example.com/shop'" : (),
+		"include_if_exists '$file.typo'",
 		one_in(2) ? "outbox.subject_template = 'outbox.{aggregate_type}.{event_path}'" : ());
 
 	append_to_file($file, ($plan{editor} eq 'bom' ? "\xEF\xBB\xBF" : '') . join($end, @lines, ''));
-	return OutboxContainer->new(name => $name, source => $source, nats => $nats, url => $url,
+	return OutboxContainer->new(name => $name, source => $source, nats => $nats, url => $url, typo => "$file.typo",
 		user => $plan{user} eq 'nameless' ? nameless_user() : undef,
 		options => [ '--keep', $plan{keep}, '--config', $file ]);
 }
@@ -109,6 +112,7 @@ sub bring_up
 	$sidecar->network($_ => 'forward') foreach qw(nats source);
 	$sidecar->password('secret');
 	$sidecar->thaw;
+	$sidecar->stop if unlink($sidecar->{typo});
 	if (!$sidecar->{command})
 	{
 		system_or_bail('chmod', '-R', 'g+rw', $sidecar->host) if $plan{fs_group} && -e $sidecar->host;
@@ -165,9 +169,9 @@ sub enqueue
 		ce_source => $plan{own_source} ? '/example.com/shop' : '/outbox/shop',
 		banned => $paused{$type} && 'paused', %more);
 	my $payload = $event->{marker} . 'x' x ($more{padding} // 0);
+	my $arguments = "event_id => $plan{ids}" . ($more{arguments} // '');
 
-	$event->{uuid} = run($session,
-		qq{SELECT outbox.enqueue('$type', '$id', 'was.changed', '["$payload"]'} . ($more{arguments} // '') . ')');
+	$event->{uuid} = run($session, qq{SELECT outbox.enqueue('$type', '$id', 'was.set', '["$payload"]', $arguments)});
 	return $event;
 }
 
@@ -207,8 +211,9 @@ sub settle
 	my %stuck;
 
 	await_reading();
-	my @due = grep { !($stuck{"@$_{qw(source type id)}"} ||= $_->{stuck}) && !$_->{banned} && !$_->{optional} }
-	  $oracle->events;
+	my $blocks = sub { $_->{stuck} && ($plan{policy} eq 'block' || !$_->{padding}) };
+	my @due = grep { !($stuck{"@$_{qw(source type id)}"} ||= $blocks->()) } $oracle->events;
+	@due = grep { !$_->{stuck} && !$_->{banned} && !$_->{optional} } @due;
 	wait_until(40, sub { $oracle->has_applied(@due) })
 	  or die 'events do not arrive: ' . join(', ', map { "@$_{qw(marker type id)}" } grep { !$_->{sent} } @due);
 	return await_reading();
@@ -297,6 +302,43 @@ sub discard
 	return await_saving();
 }
 
+sub error_of
+{
+	my ($event) = @_;
+	my $query = "SELECT error_code, last_error FROM outbox.dead_letters WHERE event_id = '$event->{uuid}'";
+
+	wait_until(20, sub { $holder->sql($query) }) or die "$event->{marker} is no dead letter";
+	return $holder->sql($query);
+}
+
+# The stream refuses an event of one sidecar, and the next sidecar is told to send it after all.
+sub make_dead_letter
+{
+	$nats->tool('update', 'OUTBOX', '--max-msg-size', 2000);
+	my $event = enqueue(session(), 'letter', $draws, padding => 3000, stuck => 1);
+
+	did("$event->{marker} fails with " . ($event->{error} = error_of($event)));
+	await_report();
+	$nats->tool('update', 'OUTBOX', '--max-msg-size', -1);
+	$event->{banned} = 'a dead letter';
+	$event->{overtaken} = $plan{policy} eq 'skip';
+	enqueue(session(), @$event{qw(type id)});
+	return settle();
+}
+
+sub redrive
+{
+	foreach my $event (grep { $_->{stuck} && $_->{type} eq 'letter' } ours())
+	{
+		complain('a dead letter has lost its error', error_of($event)) if error_of($event) ne $event->{error};
+		$oracle->hear;
+		@$event{qw(stuck banned)} = (0, 0);
+		operate("redrive('$event->{uuid}')");
+		settle();
+	}
+	return;
+}
+
 sub replay
 {
 	$nats->tool('create', 'COPIES', 'copies.>') if !$nats->info('COPIES');
@@ -320,7 +362,7 @@ sub judge_erasure
 {
 	my ($result, $may_be_late, @events) = @_;
 	my %left = map { /^([^|]*)\|(?!0\|)/ ? ($1 => 1) : () } split(/\n/, $result);
-	my $is_provable = $plan{keep} || $plan{own_source} && $plan{envelope} ne 'bare';
+	my @provable = grep { $plan{keep} && !$_->{forgotten} || $plan{own_source} && $plan{envelope} ne 'bare' } @events;
 
 	did('  ' . $result =~ s/\n/; /gr);
 	if (grep { !/^(?:stream|NATS files)/ } keys %left)
@@ -329,9 +371,10 @@ sub judge_erasure
 	}
 	$oracle->hear;
 	void('erased', @events);
-	foreach my $stream (grep { $is_provable || !$left{"stream $_"} } qw(OUTBOX BILLING PARTS_0 PARTS_1 COPIES))
+	foreach my $stream (qw(OUTBOX BILLING PARTS_0 PARTS_1 COPIES))
 	{
-		$_->{gone}{$stream} = $left{"stream $stream"} ? 'which was reported' : 'which was called clean' foreach @events;
+		$_->{gone}{$stream} = 'which was reported' foreach @provable;
+		$_->{gone}{$stream} = 'which was called clean' foreach $left{"stream $stream"} ? () : @events;
 	}
 	return 1;
 }
@@ -390,7 +433,8 @@ sub outage
 	write_some();
 	enqueue(session(), 'probe', 1);
 	spend(75);
-	wait_until(15, sub { source_health() !~ /^ok/ }) or complain('the source is ok in an outage', $side);
+	wait_until(20, sub { source_health() =~ /^critical\|(?!launcher)/ })
+	  or complain('the source does not tell of an outage', source_health());
 	$_->network($side => 'forward') foreach reverse @well;
 	spend(15);
 	return settle();
@@ -404,11 +448,11 @@ sub restore_source
 	set_aside($_)->stop foreach grep { $_ != $holder } @{ [@well] };
 	await_report();
 	my $dump = dump_of('--create', source_conninfo($source, 'owner'));
-	my @kept = events_of(@aggregate);
-	my $erases = !grep { !$_->{applied} && !$_->{optional} } @kept;
-	erase(@aggregate) if $erases;
+	my $dumped = $oracle->events;
+	erase(@aggregate) if !grep { !$_->{applied} && !$_->{optional} } events_of(@aggregate);
 	await_report();
 	did('the source is restored');
+	$_->{forgotten} = 1 foreach grep { $_->{n} >= $dumped } ours();
 	lift('long finished');
 	$holder->network(source => 'cut');
 	$source->safe_psql('postgres', "DROP DATABASE shop WITH (FORCE);\n$dump");
@@ -447,7 +491,7 @@ sub erase_in_trouble
 	if (my $spare = first { $_ != $holder } @well)
 	{
 		did("the spare $spare->{name}: erase @aggregate");
-		judge_erasure($spare->sql($call), 1, events_of(@aggregate));
+		complain('a spare erases', $spare->{name}) if $spare->try_sql($call);
 	}
 	else
 	{
@@ -465,6 +509,7 @@ sub erase_in_trouble
 my %FATES = (
 	'is stopped' => sub { $_[0]->stop },
 	'is replaced in a rolling deploy' => sub { add_spare(new_container()); write_some(); $_[0]->stop },
+	'restarts with a typo' => sub { $_[0]->stop; append_to_file($_[0]{typo}, "outbox.envelope = x\n"); $_[0]->start },
 	'is killed' => sub { $_[0]->stop('crash') },
 	'is frozen' => sub { $_[0]->freeze },
 	'loses the source' => sub { $_[0]->network(source => pick(qw(cut swallow))) },
@@ -518,7 +563,8 @@ sub set_up
 sub play_round
 {
 	my @steps = (\&change_route, \&change_route, \&pause_or_resume, \&pause_or_resume, \&get_stuck, \&discard, \&replay,
-		\&erase, \&erase_in_trouble, \&take_snapshot, \&take_snapshot, \&outage, \&restore_source, \&replay);
+		\&erase, \&erase_in_trouble, \&take_snapshot, \&take_snapshot, \&outage, \&restore_source, \&replay,
+		\&make_dead_letter, \&make_dead_letter);
 
 	foreach my $wait (\&settle, \&await_report)
 	{
@@ -528,6 +574,7 @@ sub play_round
 	}
 	replace_holder();
 	settle();
+	redrive();
 	deal(\&erase, \&erase, \&discard, \&write_some)->();
 	add_spare(pick($away[0], $away[-1], $away[-1])) if !one_in(4) && @away;
 	settle();
@@ -546,12 +593,28 @@ sub finish
 	write_some();
 	await_report();
 	check_tables();
-	wait_until(20, sub { spend(1); source_health() !~ /^critical/ }) or complain('the source is ill', source_health());
-	$_->stop foreach @well;
+	wait_until(20, sub { source_health() !~ /^critical/ }) or complain('the source is ill', source_health());
+	set_aside($_)->stop foreach grep { $_ != $holder } @{ [@well] };
 	return $oracle->consume;
 }
 
-eval { set_up(); play_round() foreach 1 .. $rounds; finish(); 1 } or do
+# A deploy must not hide a loss that the former sidecar has noticed.
+sub lose_stream
+{
+	my $alarm = sub { source_health() =~ /stream_lost_events/ };
+
+	did('the stream is lost before a deploy');
+	$nats->tool('delete', 'OUTBOX');
+	$_->{optional} = 1 foreach $oracle->events;
+	enqueue(session(), 'probe', 1);
+	wait_until(30, $alarm) or die 'the loss is not noticed';
+	set_aside($holder)->stop;
+	bring_up(new_container());
+	await_takeover();
+	return wait_until(30, $alarm) || complain('a lost stream is called healthy', source_health());
+}
+
+eval { set_up(); play_round() foreach 1 .. $rounds; finish(); lose_stream(); 1 } or do
 {
 	complain('the history ends early', $@);
 	did("$_->{name}: " . $_->check . $_->try_sql('TABLE outbox.bridge_status')) foreach @well;
