@@ -750,6 +750,8 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 -- ---- sql/install/relay/pending.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+COMMENT ON FUNCTION outbox.flush(interval) IS
+'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 
 -- ---- sql/install/relay/dead_letters.sql
@@ -916,6 +918,9 @@ SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight,
        CASE WHEN s.backlog IS NOT NULL THEN outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END)
        END AS scheduled
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
+COMMENT ON VIEW outbox.stream_status IS
+'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
+server. With many hundreds of routed streams, the state of some is unknown until you raise outbox.max_databases';
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
@@ -1078,6 +1083,8 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
 
 -- ---- sql/install/retention/archive.sql
 
+COMMENT ON VIEW outbox.archive_files IS
+'the files that were written to outbox.archive_directory';
 COMMENT ON COLUMN outbox.archive_files.range IS 'the range''s number, which grows by one with each range';
 COMMENT ON COLUMN outbox.archive_files.directory IS 'the directory to which the file was written';
 COMMENT ON COLUMN outbox.archive_files.file IS 'the file''s name';
@@ -1180,6 +1187,10 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', '
 
 CALL outbox.fix_settings('outbox.replay_query');
 CALL outbox.fix_settings('outbox.replay_for');
+COMMENT ON FUNCTION outbox.replay IS
+'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
+With `dry_run => true`, the call only counts, and returns one row for the total and one for each event type.
+It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -1329,6 +1340,10 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+COMMENT ON FUNCTION outbox.verify IS
+'reads the streams, compares them with the published events of the log, and returns one row for each stream.
+Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
+have room. See docs/verify.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2201,6 +2216,19 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 -- ---- sql/install/consume/subscribe.sql
 
 CALL outbox.fix_settings('outbox.subscribe_for');
+COMMENT ON FUNCTION outbox.subscribe IS
+'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
+
+- `durable` names the NATS consumer, which the subscription creates.
+- `handler` is a function that takes one outbox.message.
+- `subject` is a filter for the messages.
+- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
+- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
+- `max_attempts` is the number of failures after which a message is parked.
+- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
+- `batch_size` is the most messages in one transaction.
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2233,6 +2261,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 
 -- ---- sql/install/consume/missed.sql
 
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
     remedy => 'Replay the messages from their source, then call outbox.forget_missed().');

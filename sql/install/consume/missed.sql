@@ -13,29 +13,7 @@ COMMENT ON FUNCTION outbox.forget_missed_for IS 'what outbox.forget_missed() doe
 
 CREATE FUNCTION outbox.forget_missed(stream text, durable text) RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
-COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record.
-
-The record is in two columns of outbox.subscriptions:
-
-- `missed` counts certain losses: messages that vanished after they were received, and, for a subscription without a
-  `subject` filter, every gap in the stream''s sequence. That includes deliberate removals, such as a scheduled
-  message that has fired.
-- `doubts` counts possible losses. The stream was recreated or restored, or it removed messages while a subscription
-  with `subject` was stopped or behind. A mirror''s losses are always doubts.
-
-In a key-value bucket, a replaced value is no loss. If the bucket''s values expire, it can be a doubt.
-
-Some losses cannot be detected:
-
-- a purge of a bucket that then gets new values;
-- removals from the middle of a bucket, or of a mirror while the subscription is stopped;
-- with `subject`, messages that a burst pushes out of a small stream;
-- with `subject`, removals from the middle of a stream that has more than 10,000 gaps in its sequence, while the
-  subscription is stopped or behind;
-- with `subject` on an interest or work-queue stream, removals from the middle, and expiry or a purge while the
-  subscription is stopped;
-- a restore of the stream, if the subscription had not yet received any of the lost messages;
-- a restore of the stream, if the stream has since removed the messages that would show it';
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
 
 CREATE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

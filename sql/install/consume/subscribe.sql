@@ -129,14 +129,7 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `max_attempts` is the number of failures after which a message is parked.
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
 - `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it.
-
-A subscription holds up to three times `batch_size` messages (at least 64). If half that many, or 64 MB, wait for
-retries, they move to a table. While a thousand failed messages wait there, it takes no more from the stream. A low
-`max_ack_pending` in NATS makes its transactions smaller.
-
-While a subscription recreates its consumer on an `interest` stream, a second consumer named
-`<durable>_outbox_keeper` keeps the messages. `max_consumers` and the permissions must allow it';
+- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
 
 CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$

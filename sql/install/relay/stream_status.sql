@@ -45,8 +45,7 @@ SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight,
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
 COMMENT ON VIEW outbox.stream_status IS
 'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
-server. Shared memory holds 512 states, and 8 more for each of outbox.max_databases. Each relay takes one for each
-routed stream. Further streams work, but their state is unknown';
+server. With many hundreds of routed streams, the state of some is unknown until you raise outbox.max_databases';
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';

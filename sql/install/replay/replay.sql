@@ -254,22 +254,7 @@ RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', '
 COMMENT ON FUNCTION outbox.replay IS
 'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
 With `dry_run => true`, the call only counts, and returns one row for the total and one for each event type.
-It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md.
-
-- `target_url` does not use the configured login, domain, API prefix or outbox.tls_handshake_first.
-- `query` runs in UTC, and again after each interruption. Qualify its names with their schemas. It must return a unique
-  positive `position`, `event_id`, `aggregate_type`, `aggregate_id` and `event_type`. It must also return one of
-  `payload`, `payload_text` and `payload_bytes`, and `occurred_at` or `created_at`. It may add `subject`, `headers`,
-  `content_type`, `dataschema`, `aggregate_version` and `payload_kind`.
-
-An archive is refused as the work of two servers if its files have unrelated `id_keys`. It is also refused if their
-ranges overlap, and events after a jump of the positions are over ten minutes older than those before it.
-
-Only the database that wrote an archive can notice that its newest file or some ClickHouse rows are missing, and only
-if the call names the same directory or URL. After a failover, the command outbox-replay can also overlook a missing
-file if the former primary has archived a range with the same number.
-
-Jobs are not dumped. A superuser may delete finished jobs from the table outbox.replay_job';
+It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md';
 
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');

@@ -42,12 +42,7 @@ SELECT a.range, a.destination AS directory, a.file, a.first_position, a.last_pos
 FROM outbox.archives a
 WHERE a.kind = 'f' AND a.state = 'd' AND a.file IS NOT NULL;
 COMMENT ON VIEW outbox.archive_files IS
-'the files that were written to outbox.archive_directory.
-
-A range that changes before its removal is archived again. The new file replaces the old one, unless another database
-wrote that, or it is from before the server''s last start or promotion. Such a file stays behind, and
-outbox.verify_archive() reports it as unknown. After a restart, the new file has its events too.
-If both files would have the same name, the range stays until you change the directory or delete the old file';
+'the files that were written to outbox.archive_directory';
 COMMENT ON COLUMN outbox.archive_files.range IS 'the range''s number, which grows by one with each range';
 COMMENT ON COLUMN outbox.archive_files.directory IS 'the directory to which the file was written';
 COMMENT ON COLUMN outbox.archive_files.file IS 'the file''s name';

@@ -179,27 +179,7 @@ END $$;
 COMMENT ON FUNCTION outbox.verify IS
 'reads the streams, compares them with the published events of the log, and returns one row for each stream.
 Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
-have room. See docs/verify.md.
-
-An event is unverifiable in these cases:
-
-- Its stream has interest or work-queue retention. Such a stream is not read, because reading consumes.
-- It is absent, and the stream has `max_msgs_per_subject`.
-- It is absent, and so close to a limit that the log cannot tell whether the stream would still hold it.
-- It is absent, and its route now leads to a stream with interest or work-queue retention, or for which it is too
-  old.
-- It is absent, and an outside relay published it.
-- It is absent, and no stream is on record for it, because it was published before an update.
-- Its `event_id` was given, and the message with that id may be another producer''s.
-
-A message with a given `event_id` counts as the event''s copy in three cases. It has the event''s `ce-source` and
-`ce-sequence`. Or this database replayed it. Or it has the event''s subject, and was stored when the event was
-published.
-
-A stream that does not exist is judged by the limits with which it would be created, or by none if it is out of use.
-Other producers'' messages count against a limit only while the stream has them.
-
-A replicated stream whose last message is damaged may be unreadable until it stores another one';
+have room. See docs/verify.md';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');

@@ -18,7 +18,7 @@ cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words o
 my $root = checkout();
 my (undef, @older) = page_text('CHANGELOG.md') =~ /^## ([\d.]+),/mg;
 my $older = join('|', map { quotemeta } @older);
-my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
+my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,reference/}*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
 my @naming;
 
 foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' } @files)
@@ -29,12 +29,6 @@ foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' }
 	push @naming, map { "$file: $_" } $text =~ /(?<![\d.])($older)(?!\.?\d)/g;
 }
 is(join("\n", @naming), '', 'only upgrading.md and the changelog name older releases');
-
-my ($first, $common) = page_text('docs/reference.md') =~ /^## (.*?)\n(.*?)^## /ms;
-my @common = $common =~ /^\| \[`outbox\.(\w+)`\]/mg;
-
-is("$first: $common[0]", 'Common functions: enqueue', 'the reference begins with the common functions');
-cmp_ok(scalar(@common), '<=', 25, '... which are few');
 
 # Each relay's medians. One that falls behind has no latency.
 my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;

@@ -1,13 +1,12 @@
 # The documentation is true: every SQL example of README.md and docs/*.md runs, in order,
 # against a server and NATS; what it enqueues is published. Links and anchors lead
-# somewhere. docs/reference.md is what the catalog says. Messages, and outbox.health()'s remedies, name sections of
+# somewhere. Messages, and outbox.health()'s remedies, name sections of
 # docs/failures.md that exist. OutboxDocs.pm tells how an example says what it needs.
 # "prove test/t/manual/pages.pl :: docs/producing.md" runs only the examples of that page.
 
 use strict;
 use warnings;
 
-use IPC::Run;
 use OutboxDocs;
 use OutboxNode;
 use OutboxTest;
@@ -25,6 +24,7 @@ foreach my $page (@pages)
 {
 	my %seen;
 
+	$anchors{$page}{$_} = 1 foreach page_text($page) =~ /<a id="([^"]+)">/g;
 	foreach my $heading (headings($page))
 	{
 		my $anchor = anchor($heading->[1]);
@@ -54,8 +54,8 @@ foreach my $page (@pages)
 	is(join("\n", @broken), '', "$page: links lead somewhere");
 }
 cmp_ok(scalar(split(/\n/, page_text('README.md'))), '<=', 250, 'the README is short');
-my %linked = map { m{^(?:\./)?([^#]+)} ? ("docs/$1" => 1) : () } links('docs/README.md');
-is_deeply([ grep { m{^docs/} && $_ ne 'docs/README.md' && !$linked{$_} } @pages ], [], 'docs/README.md knows all pages');
+my %linked = map { s/#.*//r => 1 } links('README.md'), map { "docs/$_" } links('docs/reference.md');
+is_deeply([ grep { m{^docs/} && !$linked{$_} } @pages ], [], 'the table of contents leads to all pages');
 
 # ------------------------------------------------- messages and docs/failures.md
 
@@ -82,19 +82,9 @@ max_prepared_transactions = 10
 outbox.retry_max_delay = 500ms
 CONF
 
-SKIP:
 {
-	skip 'docs/reference.md is of PostgreSQL 15', 1 if $node->safe_psql('postgres', 'SHOW server_version_num') !~ /^15/;
-	local @ENV{qw(PGHOST PGPORT PGDATABASE)} = ($node->host, $node->port, 'reference');
-	my ($made, $errors) = ('', '');
-
 	$node->safe_psql('postgres', 'CREATE DATABASE reference');
 	$node->safe_psql('reference', 'CREATE EXTENSION outbox');
-	IPC::Run::run([ qw(psql -XAtq -v ON_ERROR_STOP=1 -f), "$root/test/docs/reference.sql" ],
-		'<', "$root/sql/public.list", '>', \$made, '2>', \$errors);
-	my $committed = page_text('docs/reference.md');
-	ok($made eq $committed, 'docs/reference.md is what the catalog says')
-	  or diag("Run scripts/generate.\n$errors" . differences($committed, $made));
 
 	my %internal = map { $_ => 1 } split(/\n/, $node->safe_psql('reference',
 		q{SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace}));
@@ -104,15 +94,6 @@ SKIP:
 	is_deeply([ grep { $internal{$_} } map { page_text($_) =~ /\boutbox\.(\w+)\(/g } @for_users ],
 		[], 'the manual, the exporters and the commands name only functions of sql/public.list');
 	$node->safe_psql('postgres', 'DROP DATABASE reference WITH (FORCE)');
-}
-
-sub differences
-{
-	my ($old, $new) = @_;
-	my %old = map { $_ => 1 } split(/\n/, $old);
-	my %new = map { $_ => 1 } split(/\n/, $new);
-
-	return join('', map { "$_\n" } (map { "- $_" } grep { !$new{$_} } split(/\n/, $old)), (map { "+ $_" } grep { !$old{$_} } split(/\n/, $new)));
 }
 
 # ---------------------------------------------------------------- examples
@@ -189,7 +170,7 @@ my %elsewhere = ('docs/wire-format.md' => 'manual/wire_format', 'docs/capture.md
 	'docs/managed.md' => 'manual/managed');
 like(slurp_file("$root/test/t/$elsewhere{$_}.pl"), qr/\Q$_\E/, "$_ is tested by t/$elsewhere{$_}.pl") foreach sort keys %elsewhere;
 my %only = map { $_ => 1 } @ARGV;
-foreach my $page (grep { m{^(README\.md|docs/)} && !$elsewhere{$_} && (!%only || $only{$_}) } @pages)
+foreach my $page (grep { m{^(README\.md|docs/(?!reference))} && !$elsewhere{$_} && (!%only || $only{$_}) } @pages)
 {
 	my $default = lc(($page =~ m{([^/]+)\.md$})[0]) =~ tr/-/_/r;
 	my @blocks = blocks($page);

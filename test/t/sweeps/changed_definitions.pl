@@ -73,7 +73,7 @@ sub locks_out_writers
 	return $out =~ /^locks: [1-9]/m;
 }
 
-my %is_documented = map { $_ => 1 } page_text('docs/reference.md') =~ /^### `?outbox\.(\w+)/mg;
+my %is_documented = map { $_ => 1 } page_text('docs/reference.md') =~ /<a id="outbox(\w+)">/g;
 my @public = grep { !$_->{reads} && ($_->{is_exposed} || $is_documented{ $_->{name} }) } all_calls($node);
 my @changes = grep { locks_out_writers($_) } uniq(map { variants($_->{usual}) } @public);
 

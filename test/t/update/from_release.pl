@@ -225,7 +225,7 @@ my $stored_query = stored_query('dumped');
 my %stored = map { $_ => sql_in($_, $stored_query) } qw(library_first sql_first dumped upgraded);
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
 my $released_privileges = sql_in('dumped', "$privileges ORDER BY 1, 2, 3");
-my @public = slurp_file("$ENV{OUTBOX_RELEASES}/$release/docs/reference.md") =~ /^### outbox\.(\w+)$/mg;
+my @public = slurp_file("$ENV{OUTBOX_RELEASES}/$release/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
 my @unlisted = map { split } slurp_file("$ENV{OUTBOX_CHECKOUT}/sql/public.list") =~ /^\+ (.*)/mg;
 my $signatures = "SELECT format('%s(%s) %s', proname, pg_get_function_arguments(oid), pg_get_function_result(oid))
 	FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace AND proname = ANY (string_to_array('@public @unlisted', ' '))
@@ -321,7 +321,7 @@ cmp_ok(scalar(@$fresh), '>', 1000, 'the catalog of a new installation');
 is(join("\n", @{ differences(catalog($node, $_), $fresh) }), '', "$_: the catalog is the same") foreach qw(library_first sql_first);
 is(sql_in('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
 my %kept = map { $_ => 1 } split(/\n/, sql_in('fresh', $signatures)),
-	slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference.md") =~ /^### outbox\.(\w+)$/mg;
+	slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
 @released_signatures or die "the reference of $release names no function";
 is(join("\n", grep { !$kept{$_} } @public, @released_signatures),
 	'', 'what was public still is, with the same arguments and results');

@@ -1,0 +1,92 @@
+# The reference is what the catalog and its templates say. Each example runs as a role that has only the access
+# which the entry names, and gives the result that it prints.
+
+use strict;
+use warnings;
+
+use OutboxDocs;
+use OutboxNode;
+use OutboxSource;
+use OutboxSql;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my @kinds = qw(producer consumer relay reader monitor operator);
+my @pages = grep { m{^docs/reference/} } pages();
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms\n");
+
+use_node($node);
+add_source($node);
+sql(join('', map { "CREATE ROLE $_ LOGIN;" } @kinds, 'bridge'));
+sql('CREATE DATABASE kit OWNER owner');
+run_kit($node, 'kit');
+source_sql($node, 'owner', "SELECT outbox.grant_$_('$_')", 'kit') foreach qw(producer consumer monitor bridge);
+
+SKIP:
+{
+	skip 'the reference is that of PostgreSQL 15', 2 if sql('SHOW server_version_num') !~ /^15/;
+	my $made = PostgreSQL::Test::Utils::tempdir();
+
+	command_ok([ checkout() . '/scripts/reference', $node->connstr('postgres'), $node->connstr('kit'), $made ],
+		'the templates are complete');
+	is_deeply({ map { s/^docs//r => page_text($_) } 'docs/reference.md', @pages },
+		{ map { s/^\Q$made\E//r => slurp_file($_) } glob("$made/*.md $made/*/*.md") },
+		'the pages are what scripts/generate writes');
+}
+
+my $kit_page = page_text('docs/reference/kit.md');
+my @granted = split(/\n/, sql_in('kit', q{
+	SELECT object FROM outbox.privileges WHERE privilege = 'EXECUTE' AND object !~ '^source_'
+	UNION SELECT verb || kind FROM outbox.privileges, unnest('{grant_, revoke_}'::text[]) verb}));
+my @reasons = sql_in('kit', q{SELECT pg_get_functiondef('outbox.health'::regproc)}) =~ /'(?:warning|critical)', '(\w+)'/g
+  or die 'the kit has no reasons';
+is_deeply([ grep { $kit_page !~ /\b$_\(/ } @granted ], [], "the kit's page has its functions");
+is_deeply([ grep { $kit_page !~ /`$_`/ || page_text('docs/failures.md') !~ /`$_`/ } @reasons ],
+	[], 'that page and failures.md have its reasons');
+
+sub run_example
+{
+	my ($page, $db, $block) = @_;
+	my @login = $db eq 'kit' ? qw(-U owner) : ();
+	my $example = $block->{text} =~ s/host=db\.example\.com[^']*/source_conninfo($node)/er;
+	my ($result) = $example =~ /^-- Result: (.*)/m;
+
+	foreach my $directive (@{ $block->{directives} })
+	{
+		my ($word, $rest) = @$directive;
+
+		return if $word eq 'not';
+		@login = ('-U', $rest) if $word eq 'role';
+		sql_in($db, $rest) if $word eq 'setup';
+		wait_for_query($node, $db, $rest) or die "$page: $rest" if $word eq 'after';
+	}
+	my ($code, $out, $err) = $node->psql($db, $example, extra_params => \@login);
+	is($code == 0 ? '' : $err, '', "$page, line $block->{line}");
+	is((split(/\n/, $out))[-1], $result =~ s/ \| /|/gr, "$page, line $block->{line}: the result") if defined $result;
+	return;
+}
+
+# The server's own relays are turned off for the last page.
+foreach my $page ((grep { !/outside-relays/ } @pages), 'docs/reference/outside-relays.md')
+{
+	my @examples = grep { $_->{language} eq 'sql' } blocks($page) or next;
+	my $db = $page =~ m{/kit\.md$} ? 'kit' : 'examples';
+
+	if ($page =~ /outside-relays/)
+	{
+		$node->append_conf('postgresql.conf', 'outbox.workers = 0');
+		$node->restart;
+	}
+	if ($db ne 'kit')
+	{
+		sql("CREATE DATABASE $db");
+		sql_in($db, 'CREATE EXTENSION outbox; GRANT CREATE ON SCHEMA public TO producer, consumer;'
+			  . join('', map { "SELECT outbox.grant_$_('$_');" } @kinds));
+	}
+	run_example($page, $db, $_) foreach @examples;
+	sql("DROP DATABASE $db WITH (FORCE)");
+}
+check_no_crash($node);
+done_testing();
