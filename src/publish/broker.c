@@ -234,6 +234,7 @@ broker_publish(Broker *broker, const BrokerMessage *message, void *cookie,
 	result = broker_message_publish(broker->link, &broker->trash, message, (uint32_t) slot,
 									broker->flight.slots[slot].generation, error_text);
 	broker->flight.slots[slot].size = broker->link->last_size;
+	broker->flight.slots[slot].wire_size = broker->link->last_wire_size;
 	if (result == BROKER_PUBLISH_REFUSED && broker_watch_doubts_line(broker))
 		result = BROKER_PUBLISH_FULL;
 	if (result == BROKER_PUBLISH_OK)

@@ -85,6 +85,7 @@ check_line(BrokerLink *link, const BrokerMessage *message, const char *subject, 
 	int			line = subject_len + link->prefix_len + BROKER_TOKEN_LEN + digits(size - message->data_len) + digits(size) + 3;
 	int			too_long = link->stream.too_long_line;
 
+	link->last_wire_size = size;
 	link->last_size = size + subject_len + RECORD_OVERHEAD;
 	link->line_refused = too_long != 0 && line >= too_long;
 	if (link->line_refused)

@@ -74,7 +74,7 @@ report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 			broker_mark_acked(broker, broker->flight.slots[slot].number, outcome);
 	}
 	else if (outcome->kind == BROKER_REFUSED && outcome->code != JSStreamNotMatchErr)
-		broker_watch_refused(broker, size, outcome);
+		broker_watch_refused(broker, size, broker->flight.slots[slot].wire_size, outcome);
 	else
 	{
 		broker_watch_foreign_answer(broker);

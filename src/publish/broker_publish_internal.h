@@ -101,6 +101,7 @@ typedef struct BrokerSlot
 	void	   *cookie;
 	int64_t		sent_us;
 	int64_t		size;			/* what storing a single message takes, in bytes */
+	int64_t		wire_size;		/* its payload and headers */
 	int			count;			/* messages: more than 1 if it is a batch */
 	char	   *subject;		/* of the last message; a buffer that stays with the slot */
 	uint64_t	subject_hash;
@@ -203,6 +204,7 @@ typedef struct BrokerLink
 	int			longest_line;	/* of the messages that were taken */
 	bool		line_refused;	/* the last message was refused for the length of its line */
 	int64_t		last_size;		/* what storing the last message takes */
+	int64_t		last_wire_size;
 	bool		queued;			/* pumped links: wake the pump in broker_flush() */
 
 	/* constant once the link is open */
@@ -289,7 +291,7 @@ extern void broker_outcome_discard_replies(Broker *broker);
 extern bool broker_watch_note(Broker *broker, const BrokerAttempt *attempt);
 extern void broker_watch_glance_soon(Broker *broker);
 extern void broker_watch_acked(Broker *broker, int64_t size);
-extern void broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome);
+extern void broker_watch_refused(Broker *broker, int64_t size, int64_t wire_size, BrokerOutcome *outcome);
 extern void broker_watch_foreign_answer(Broker *broker);
 extern bool broker_watch_doubts_line(Broker *broker);
 

@@ -123,7 +123,7 @@ broker_watch_foreign_answer(Broker *broker)
  * that would not fit into empty storage. The second is the message's own fault.
  */
 void
-broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome)
+broker_watch_refused(Broker *broker, int64_t size, int64_t wire_size, BrokerOutcome *outcome)
 {
 	const OutboxStreamFacts *facts = &broker->stream.facts;
 	bool over_stream = outcome->code == JSStreamStoreFailedErr && facts->max_bytes != 0 && size > facts->max_bytes;
@@ -134,6 +134,12 @@ broker_watch_refused(Broker *broker, int64_t size, BrokerOutcome *outcome)
 		(outcome->code == JSStreamStoreFailedErr && strstr(outcome->text, "closed") != NULL);
 	if (outcome->count > 1)
 		return;
+	/* The limit may have been lowered since the last glance, and the answer does not name it. */
+	if (outcome->code == JSStreamMessageExceedsMaximumErr && facts->max_message_size != 0 && wire_size > facts->max_message_size)
+		broker_text(outcome->text, "%lld bytes with headers are over the stream's max_msg_size of %lld", (long long) wire_size,
+					(long long) facts->max_message_size);
+	else if (outcome->code == JSStreamMessageExceedsMaximumErr)
+		broker_text(outcome->text, "%lld bytes with headers are over the stream's max_msg_size", (long long) wire_size);
 	if (over_account || (over_stream && strstr(outcome->text, "maximum bytes") != NULL))
 		broker_text(outcome->text, "%lld bytes can never be stored: the %s is %lld (JetStream error %d: %s)", (long long) size,
 					over_stream ? "stream's max_bytes" : "account's limit", (long long) (over_stream ? facts->max_bytes : facts->account_max_bytes),

@@ -162,6 +162,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->duplicate_window_ns = number(config, "duplicate_window");
 	facts->max_age_ns = number(config, "max_age");
 	facts->max_bytes = number(config, "max_bytes");
+	facts->max_message_size = number(config, "max_msg_size");
 	facts->max_messages = number(config, "max_msgs");
 	facts->max_per_subject = number(config, "max_msgs_per_subject");
 	facts->bytes = number(state, "bytes");

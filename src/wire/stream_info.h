@@ -28,6 +28,7 @@ typedef struct OutboxStreamFacts
 	int64_t duplicate_window_ns;
 	int64_t max_age_ns;
 	int64_t max_bytes;
+	int64_t max_message_size;
 	int64_t max_messages;
 	int64_t max_per_subject;
 	int64_t bytes;

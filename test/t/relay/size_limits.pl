@@ -86,8 +86,17 @@ ok(wait_for_query($node, $db, q{SELECT count(*) = 3 FROM outbox.dead_letters WHE
 # the second wall
 $nats->tool('update', 'OUTBOX', '--max-msg-size', 10_000);
 around('strm_m', 10_000 - $headers - length('strm_m0000') * 2 + length('probe0') * 2, $connections);
-like($node->safe_psql($db, q{SELECT string_agg(DISTINCT attempts || ' ' || error_code || ' ' || last_error, ',') FROM outbox.dead_letters WHERE aggregate_id LIKE 'strm%'}),
-	qr/^1 10054 JetStream error 10054: [^,]+$/, 'stream: after one attempt');
+is($node->safe_psql($db, q{SELECT DISTINCT attempts, error_code FROM outbox.dead_letters WHERE aggregate_id ^@ 'strm'}),
+	'1|10054', 'stream: after one attempt');
+my $error = q{SELECT last_error FROM outbox.dead_letters WHERE aggregate_id = 'strm_m0100'};
+like($node->safe_psql($db, $error), qr/\b10100 bytes.*max_msg_size/, 'stream: naming the size');
+# The limit is newer than the relay's last look at the stream.
+ok(wait_until(20, sub {
+	return 1 if $node->safe_psql($db, $error) =~ /\b10100 bytes.*\b10000\b/;
+	$node->safe_psql($db, q{SELECT outbox.redrive(aggregate_id => 'strm_m0100')});
+	wait_for_query($node, $db, "SELECT EXISTS ($error)");
+	return 0;
+}), 'stream: and the limit, once the relay has read it');
 
 # both raised; nats-server tells clients of the new limit when they connect
 $nats->tool('update', 'OUTBOX', '--max-msg-size', -1);
