@@ -64,14 +64,23 @@ add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 	Parts		parts = {.width = frame->width};
 	char		database[256];
 	const char *name = top_value(now, TOP_SUMMARY, 0, 0);
+	const char *source = top_value(now, TOP_SOURCE, 0, 3);
+	PQconninfoOption *options = source == NULL ? NULL : PQconninfoParse(source, NULL);
 
+	/* A sidecar goes by its source's name. libpq lists the user, which is the default for it, before dbname. */
+	for (const PQconninfoOption *option = options; option != NULL && option->keyword != NULL; option++)
+	{
+		if (option->val != NULL && (strcmp(option->keyword, "user") == 0 || strcmp(option->keyword, "dbname") == 0))
+			name = option->val;
+	}
 	top_clean(name == NULL ? "" : name, database, sizeof(database));
+	PQconninfoFree(options);
 	put(&parts, TOP_BOLD "outbox-top");
 	if (state->trouble != NULL)
 		put(&parts, TOP_BAD "NO DATA");
 	else if (state->paused)
 		put(&parts, TOP_WARN "PAUSED");
-	put(&parts, TOP_BOLD "%s", database);
+	put(&parts, TOP_BOLD "%s%s", database, source == NULL ? "" : " (sidecar)");
 	put(&parts, "%s", top_value(now, TOP_SUMMARY, 0, 1));
 	if (state->interactive)
 		put(&parts, "every %gs", (double) state->interval_ms / 1000);

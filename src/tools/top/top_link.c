@@ -63,7 +63,7 @@ static const char common_query[] =
 	"SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
 	"SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput ORDER BY minute DESC LIMIT 121;";
 static const char source_query[] =
-	"SELECT extract(epoch FROM pg_catalog.clock_timestamp() - last_contact_at), extract(epoch FROM lag), state FROM outbox.bridge_status;";
+	"SELECT extract(epoch FROM pg_catalog.clock_timestamp() - last_contact_at), extract(epoch FROM lag), state, conninfo FROM outbox.bridge_status;";
 static const char no_source_query[] = "SELECT WHERE false;";
 
 static void

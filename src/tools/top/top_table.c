@@ -3,6 +3,7 @@
  *	  The lower part of outbox-top: the table of a view, fitted into the width
  *	  there is, or all that is known of one of its rows.
  */
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,6 +12,7 @@
 
 #define GAP 2
 #define PLAIN_TEXT 60
+#define REMEDY_LINES 7
 
 typedef struct Layout
 {
@@ -190,47 +192,18 @@ scroll(TopState *state, int count, int page)
 		state->first = 0;
 }
 
-void
-top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
-{
-	Layout		layout = {.view = &top_views[now->view]};
-	int			count;
-	TopRow	   *rows = top_rows(now, before, state->sort[state->view], state->down[state->view], &count);
-	int			page = frame->height == 0 ? count : frame->height - frame->count - 2;
-
-	layout.columns = top_view_columns(layout.view);
-	if (!state->interactive)
-	{
-		/* a pipe has no width: nothing is dropped, but long texts are */
-		for (int i = 0; i < count; i++)
-		{
-			for (int j = 0; j < layout.columns; j++)
-			{
-				char		cut[TOP_CELL];
-
-				top_clip(rows[i].cells[j].text, cut, sizeof(cut), PLAIN_TEXT);
-				strcpy(rows[i].cells[j].text, cut);
-			}
-		}
-	}
-	fit(&layout, rows, count, frame->width);
-	add_head(frame, state, &layout);
-	scroll(state, count, page > 0 ? page : 0);
-	for (int i = state->first; i < count && i < state->first + state->page; i++)
-		add_row(frame, &layout, &rows[i], state->interactive && i == state->chosen);
-	if (count == 0)
-		top_frame_add(frame, TOP_DIM "(none)");
-	state->chosen_source = count > 0 ? rows[state->chosen].source : -1;
-	free(rows);
-}
-
 /* "name: text", wrapped between words where that can be. */
 static void
-add_wrapped(TopFrame *frame, const char *name, const char *text, int *skip)
+add_wrapped(TopFrame *frame, const char *name, const char *value, int *skip)
 {
 	int			room = frame->width - 16;
 	bool		first = true;
+	char *clean = strdup(value);
+	const char *text = clean;
 
+	if (clean == NULL)
+		return;
+	top_clean(value, clean, strlen(value) + 1);
 	while (first || *text != '\0')
 	{
 		char		part[TOP_LINE];
@@ -256,12 +229,65 @@ add_wrapped(TopFrame *frame, const char *name, const char *text, int *skip)
 		text += used;
 		first = false;
 	}
+	free(clean);
+}
+
+/* A remedy is to be copied, so it stands below its row, where it is not cut. */
+static void
+add_remedy(TopFrame *frame, const TopSnapshot *now, int row)
+{
+	const char *remedy = top_value(now, TOP_ROWS, row, PQfnumber(now->results[TOP_ROWS], "remedy"));
+	int skip = 0;
+
+	if (remedy != NULL)
+		add_wrapped(frame, "remedy", remedy, &skip);
+}
+
+void
+top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
+{
+	Layout		layout = {.view = &top_views[now->view]};
+	int			count;
+	TopRow	   *rows = top_rows(now, before, state->sort[state->view], state->down[state->view], &count);
+	int			page = frame->height == 0 ? count : frame->height - frame->count - 2;
+
+	layout.columns = top_view_columns(layout.view);
+	if (now->view == TOP_HEALTH && state->interactive && page > REMEDY_LINES)
+		page -= REMEDY_LINES;
+	if (!state->interactive)
+	{
+		/* a pipe has no width: nothing is dropped, but long texts are */
+		for (int i = 0; i < count; i++)
+		{
+			for (int j = 0; j < layout.columns; j++)
+			{
+				char		cut[TOP_CELL];
+
+				top_clip(rows[i].cells[j].text, cut, sizeof(cut), PLAIN_TEXT);
+				strcpy(rows[i].cells[j].text, cut);
+			}
+		}
+	}
+	fit(&layout, rows, count, frame->width);
+	add_head(frame, state, &layout);
+	scroll(state, count, page > 0 ? page : 0);
+	for (int i = state->first; i < count && i < state->first + state->page; i++)
+	{
+		add_row(frame, &layout, &rows[i], state->interactive && i == state->chosen);
+		if (now->view == TOP_HEALTH && (!state->interactive || i == state->chosen))
+			add_remedy(frame, now, rows[i].source);
+	}
+	if (count == 0)
+		top_frame_add(frame, TOP_DIM "(none)");
+	state->chosen_source = count > 0 ? rows[state->chosen].source : -1;
+	free(rows);
 }
 
 /* All columns of the chosen row's result. */
 void
 top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 {
+	const TopView *view = &top_views[now->view];
 	const PGresult *rows = now->results[TOP_ROWS];
 	int			skip = state->scroll;
 
@@ -273,11 +299,14 @@ top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 	for (int i = 0; i < PQnfields(rows); i++)
 	{
 		const char *text = top_value(now, TOP_ROWS, state->chosen_source, i);
-		char	   *clean = text == NULL ? NULL : malloc(strlen(text) + 1);
+		char age[32];
 
-		if (clean != NULL)
-			top_clean(text, clean, strlen(text) + 1);
-		add_wrapped(frame, PQfname(rows, i), clean == NULL ? "-" : clean, &skip);
-		free(clean);
+		top_age(fmax(top_double(now, TOP_ROWS, state->chosen_source, i), 0), age, sizeof(age));
+		for (int j = 0; j < top_view_columns(view); j++)
+		{
+			if (text != NULL && view->columns[j].source == i && view->columns[j].kind == TOP_AGE)
+				text = age;
+		}
+		add_wrapped(frame, PQfname(rows, i), text == NULL ? "-" : text, &skip);
 	}
 }

@@ -92,7 +92,7 @@ const TopView top_views[TOP_VIEWS] = {
 			{"STATE", 2, TOP_TEXT, 12, 0},
 			{"SINCE", 3, TOP_AGE, 0, 2},
 			{"WAITING", 4, TOP_COUNT, 0, 1},
-			{"FLYING", 5, TOP_COUNT, 0, 1},
+			{"IN FLIGHT", 5, TOP_COUNT, 0, 1},
 			{"PUB/S", 6, TOP_RATE, 0, 1},
 			{"FAIL/S", 7, TOP_RATE, 0, 3},
 			{"SLOTS", 8, TOP_COUNT, 0, 4},

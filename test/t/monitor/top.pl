@@ -123,6 +123,11 @@ ok(wait_for_query($node, $db, q{SELECT (SELECT sum(published) = 322 FROM outbox.
 	like((run_top(@there, '-v', $_, '-i', '0.1', $db))[1], qr/ 10054 /, "view $_ shows an error code as it is") foreach qw(dead blocked);
 }
 
+my @remedies = split(/\n/, ask('SELECT remedy FROM outbox.health()'));
+my $piped = (run_top(@there, qw(-v health -i 0.1), $db))[1] =~ s/\s+/ /gr;
+like($piped, qr/\Q$_\E/, 'a pipe gets the whole remedy') foreach @remedies;
+is((run_top(@there, qw(-v relays -i 0.1 -s), $_, $db))[0], 0, "--sort $_") foreach 'flying', 'in flight';
+
 # --- a terminal
 my $terminal;
 
@@ -177,12 +182,22 @@ $terminal->type('page_up');
 screen_is(qr/row 2\d of 40/, 'a page up');
 $terminal->type('enter');
 screen_is(qr/^event_id +[0-9a-f-]{36}\n.*^last_error +NATS client/ms, 'all of one');
+screen_is(qr/^failed_ago +\d[\d.m]{0,5}s$/m, 'with times that people can read');
 $terminal->type('escape');
 screen_is(qr/^ *AGO/m, 'back');
 $terminal->type('escape');
 screen_is(qr/^SUBJECT.*type big/ms, 'and back');
 $terminal->type('escape');
 screen_is(qr/^TYPE/m, 'and back');
+
+$terminal->type('8');
+foreach my $remedy (@remedies)
+{
+	my $words = join('\s+', map { quotemeta } split(' ', $remedy));
+
+	screen_is(qr/$words/, "80 columns show the chosen finding's whole remedy");
+	$terminal->type('down');
+}
 
 # views, help
 my %head = (2 => 'STREAM', 3 => 'SUBJECT', 4 => 'RELAY', 5 => 'AGO', 6 => 'TYPE +ID', 7 => 'CLASS', 8 => 'VERDICT', 9 => 'SUBSCRIPTION');
@@ -265,6 +280,13 @@ is($terminal->finish, 130, 'ended by Ctrl-C');
 $terminal = OutboxTerminal->start([ $top, @there, $db ], term => 'dumb');
 is($terminal->finish, 1, 'a terminal that can\'t be drawn on');
 like($terminal->raw, qr/TERM is "dumb".*--plain/, 'says so');
+
+# --- a sidecar has the name of its source
+foreach my $source (q{dbname=''my shop'' user=x host=} . $node->host, 'postgresql:///my%20shop?host=' . $node->host)
+{
+	ask("SELECT outbox.bridge('$source')");
+	like((run_top(@there, qw(-U monitor -i 0.1), $db))[1], qr/\Aoutbox-top  my shop \(sidecar\) /, "title for $source");
+}
 
 check_no_crash($node);
 done_testing();
