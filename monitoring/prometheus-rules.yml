@@ -23,7 +23,8 @@ groups:
           summary: "stream {{ $labels.stream }} may have lost events of database {{ $labels.datname }}"
           description: "SELECT remedy FROM outbox.stream_losses there gives the call that verifies and repairs it."
       - alert: OutboxWarning
-        expr: outbox_health_status == 1
+        # A healthy standby has the verdict warning.
+        expr: outbox_health_status == 1 unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"}
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -75,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "events of database {{ $labels.datname }} for stream {{ $labels.stream }} became dead letters"
-          description: "See outbox.dead_letters; outbox.redrive() sends them again."
+          description: "SELECT * FROM outbox.dead_letters there lists them, and SELECT outbox.redrive() sends them again."
       - alert: OutboxNoMetrics
         expr: absent(outbox_health_status)
         for: 5m
