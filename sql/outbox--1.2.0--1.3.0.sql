@@ -272,9 +272,27 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
 -- ---- sql/install/log/citus.sql
 
+CREATE OR REPLACE FUNCTION outbox.citus_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.citus_tables() t WHERE NOT t.is_local) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT 'citus_not_atomic', NULL::text, NULL::text WHERE NOT outbox.citus_is_used()
+        UNION
+        SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
+               format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
+               format('As a superuser, run SET citus.enable_unsafe_triggers = on; SELECT outbox.un%s(%L%s); '
+                      'then enqueue in the transactions that write the table.',
+                      r.kind, r.target, ', ' || quote_literal(nullif(r.name, 'main')))
+        FROM (SELECT u.kind, u.target, u.name FROM outbox.rules u
+              UNION ALL SELECT 'adopt', a."table", NULL FROM outbox.adoptions a) r
+        JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
+END $$;
 CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
     section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
-    remedy => 'As a superuser on the coordinator, call outbox.use_citus().');
+    remedy => 'As a superuser on the coordinator, run SELECT outbox.use_citus();');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -543,13 +561,15 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
-        FROM outbox.adoptions a WHERE NOT a.enabled;
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog.',
+                      c.relowner::regrole, a."table")
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
-    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
+    remedy => 'Enable the trigger outbox_adopted.');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
@@ -778,6 +798,61 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE OR REPLACE FUNCTION outbox.discard(
+    reason text,
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    positions bigint[];
+    dead bigint;
+    pending bigint := 0;
+BEGIN
+    IF coalesce(reason, '') = '' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
+    END IF;
+    IF num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before) = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
+    END IF;
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    WITH chosen AS MATERIALIZED (
+        SELECT d.position AS pos, d.agg_hash AS agg, d.state AS was
+        FROM outbox.delivery d
+        WHERE d.state IN ('f', 'b', 'p') AND d.position = ANY (positions)
+        ORDER BY d.position FOR UPDATE
+    ), changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'x', next_attempt_at = NULL, discarded_at = pg_catalog.clock_timestamp(), discarded_by = session_user, discard_reason = reason
+        WHERE d.position IN (SELECT pos FROM chosen WHERE was IN ('f', 'p'))
+    ), asked AS (
+        -- The aggregate waits for this one: its relay must know.
+        INSERT INTO outbox.request (kind, agg_hash, position, reason) SELECT 'x', agg, pos, reason FROM chosen WHERE was = 'b'
+        UNION ALL
+        -- The aggregate may have been parked because of this one.
+        SELECT 'x', agg, min(pos), reason FROM chosen WHERE was = 'p' GROUP BY agg
+    )
+    SELECT count(*) INTO dead FROM chosen;
+    IF dead = 0 AND event_id IS NOT NULL THEN
+        INSERT INTO outbox.request (kind, agg_hash, position, reason)
+        SELECT 'x', outbox.aggregate_hash(l.aggregate_type, l.aggregate_id), l.position, reason
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position = (SELECT outbox.position_of(event_id)) AND (aggregate_type IS NULL OR l.aggregate_type = aggregate_type)
+          AND (aggregate_id IS NULL OR l.aggregate_id = aggregate_id) AND (event_type IS NULL OR l.event_type = event_type)
+          AND num_nonnulls(error_code, failed_after, failed_before) = 0
+          AND (d.state = 'r' OR d.position IS NULL AND outbox.settled_at(l.position) IS NULL);
+        GET DIAGNOSTICS pending = ROW_COUNT;
+    END IF;
+    IF dead + pending > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN dead + pending;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -785,16 +860,52 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_rela
 
 -- ---- sql/install/relay/failures.sql
 
+CREATE OR REPLACE FUNCTION outbox.failure_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    n bigint;
+    aggregates bigint;
+    example bigint;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
+        'SELECT outbox.redrive(); to give up one event instead, run '
+        'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
+BEGIN
+    SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)),
+                   format(advice, 'blocked_aggregates', example)
+            FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
+                SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
+    END IF;
+    SELECT count(*) INTO n FROM (SELECT FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
+                                            (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
+    END IF;
+    SELECT count(*), min(x.position) INTO n, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
+                   format(advice, 'dead_letters', example);
+    END IF;
+END $$;
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
     section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
-    remedy => 'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with '
-              'outbox.discard().');
+    remedy => 'Repair the cause and redrive the failed events, or discard them.');
 CALL outbox.declare_reason('events_retried', 'warning', found_by => 'outbox.failure_findings',
     section => 'Events are retried', meaning => 'failed events wait for another attempt',
-    remedy => 'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.');
+    remedy => 'If the error lasts, check the stream or the permission that it names. To list the events, run SELECT '
+              '* FROM outbox.blocked_aggregates;');
 CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failure_findings',
     section => 'Dead letter', meaning => 'events have become dead letters',
-    remedy => 'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().');
+    remedy => 'Repair the cause and redrive the events, or discard them.');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);
 
@@ -802,8 +913,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, fail
 
 CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox.duplicate_findings',
     section => 'Event id used before', meaning => 'the stream recently dropped a new event as a duplicate',
-    remedy => 'Give each event its own event_id, and enqueue the missing events again. outbox.reset_stats() ends '
-              'this warning.');
+    remedy => 'Give each event its own event_id, and enqueue the missing events again. To end this warning, run '
+              'SELECT outbox.reset_stats();');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
@@ -897,7 +1008,7 @@ CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outb
               'aggregates.');
 CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
     section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
-    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE;');
+    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE; -- Run it as a superuser.');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
 
 -- ---- sql/install/relay/streams.sql
@@ -970,7 +1081,7 @@ BEGIN
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
         SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
-               format('SELECT pg_terminate_backend(%s);', s.pid)
+               format('SELECT pg_terminate_backend(%s); -- Run it as a superuser.', s.pid)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
         UNION ALL
         SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
@@ -981,7 +1092,7 @@ BEGIN
 END $$;
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'When the original database has stopped publishing, call outbox.arm().');
+    remedy => 'When the original database has stopped publishing, run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
@@ -997,8 +1108,7 @@ CALL outbox.declare_reason('relay_starting', 'warning', found_by => 'outbox.rela
     remedy => 'Wait. If this lasts, the relay is reading a large backlog.');
 CALL outbox.declare_reason('relay_frozen', 'critical', found_by => 'outbox.relay_findings',
     section => 'Relay starts or hangs', meaning => 'a relay hangs, and its lease has expired',
-    remedy => 'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end '
-              'it with pg_terminate_backend().');
+    remedy => 'Another relay takes over. If the process remains, have a superuser terminate it.');
 CALL outbox.declare_reason('not_connected', 'critical', found_by => 'outbox.relay_findings',
     section => 'NATS unreachable', meaning => 'a relay has no connection to NATS',
     remedy => 'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.');
@@ -1026,6 +1136,14 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/retention/dumps.sql
 
+CREATE OR REPLACE FUNCTION outbox.dump_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'retention_held_up', format('events are due for removal, but a dump is under way (process %s, since %s)', d.pid, d.started),
+               format('Wait for the dump. If it hangs, as a superuser run SELECT pg_terminate_backend(%s);', d.pid)
+        FROM outbox.awaited_dumps d, LATERAL pg_stat_get_activity(d.pid) a WHERE a.xact_start = d.started ORDER BY d.started LIMIT 1;
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
 -- ---- sql/install/retention/ranges.sql
@@ -1052,8 +1170,8 @@ COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for ou
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
-    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
-              'aggregates.');
+    remedy => 'End the sessions that use the range, or resolve its dead letters and blocked aggregates. To list the '
+              'ranges, run SELECT * FROM outbox.ranges();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
@@ -1113,7 +1231,7 @@ COMMENT ON FUNCTION outbox.archive_findings() IS 'ranges that cannot be archived
 CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
     section => 'Range not archived', meaning => 'old events cannot be archived',
     remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
-              'by itself; to try now, call outbox.purge().');
+              'by itself. To try now, run SELECT * FROM outbox.purge();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
@@ -1163,7 +1281,9 @@ BEGIN
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
                                         coalesce(j.updated_at, j.requested_at),
                                         ': ' || outbox.without_source_text(j.last_error)),
-               CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
+               format(CASE j.state WHEN 'stopped' THEN 'Repair the cause, then run SELECT outbox.replay_resume(%1$L);'
+                                   ELSE 'See the server log, and check that one of max_worker_processes is free;' END
+                      || ' to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id)
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
           AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
@@ -1171,8 +1291,7 @@ END $$;
 COMMENT ON FUNCTION outbox.replay_findings() IS 'replays that have stopped, for outbox.health()';
 CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.replay_findings',
     section => 'Replay stopped', meaning => 'a replay has stopped, or has no worker',
-    remedy => 'See the server log, and check that one of max_worker_processes is free. outbox.replay_cancel() ends '
-              'the replay.');
+    remedy => 'See the server log, and check that one of max_worker_processes is free.');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
@@ -2229,6 +2348,36 @@ A second call changes these options and ends a pause. outbox.alter_subscription(
 - `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
 - `batch_size` is the most messages in one transaction.
 - `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+BEGIN
+    -- A consumer locks its row here before it writes to any of the other tables.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    IF forget THEN
+        PERFORM outbox.discard_messages(own, NULL, true);
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'They were taken from the stream, and would not come again.',
+            HINT = 'Repair the handler, or say forget => true.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
+            HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
+                          stream, durable);
+    END IF;
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2248,6 +2397,18 @@ SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_
 -- ---- sql/install/consume/partitions.sql
 
 CALL outbox.fix_settings('outbox.subscribe_partitions_for');
+CREATE OR REPLACE FUNCTION outbox.partition_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
+               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Repeat the call that created the subscription.'
+                    ELSE 'Wait until the subscription has handled all its messages, then unsubscribe and subscribe again.' END
+        FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t) g,
+             unnest(outbox.routed_streams(g.name)) s
+        WHERE NOT EXISTS (SELECT FROM outbox.subscription t WHERE t.stream = s COLLATE "C" AND t.durable = g.durable)
+        GROUP BY g.name, g.durable, g.partitioned;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
@@ -2264,10 +2425,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a subscription may have missed messages',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
@@ -2285,6 +2446,13 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/policies.sql
 
+CREATE OR REPLACE FUNCTION outbox.consumer_warn_parked(message outbox.message, error text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE WARNING 'message % of stream "%" can''t be handled and is parked', message.stream_sequence, message.stream
+        USING DETAIL = error, HINT = 'The subscription''s role lists it with '
+            'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
@@ -2336,7 +2504,11 @@ BEGIN
                   FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format('List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s);', s.stream, s.durable, min(p.id))
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
@@ -2353,7 +2525,7 @@ CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox
               'acknowledged.');
 CALL outbox.declare_reason('subscription_paused', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Paused', meaning => 'a subscription is paused',
-    remedy => 'SELECT outbox.resume_subscription(...);');
+    remedy => 'Resume the subscription.');
 CALL outbox.declare_reason('subscription_failing', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Handler fails', meaning => 'a handler fails, and is retried',
     remedy => 'Repair the handler, which is called again automatically. Its role sees the whole error in '
@@ -2364,8 +2536,7 @@ CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.s
               'NATS, and make the handler faster.');
 CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Message parked', meaning => 'a subscription has parked messages',
-    remedy => 'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with '
-              'outbox.discard_parked().');
+    remedy => 'Repair the handler and retry the messages, or discard them.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
 
 -- ---- sql/install/bridge/configuration.sql
@@ -3314,10 +3485,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, 
 
 CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'a relay waits for a table lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.worker_findings',
     section => 'Launcher not running', meaning => 'the launcher does not run or hangs, so no worker starts',
     remedy => 'If the launcher does not return within seconds, see the server log.');
@@ -3330,6 +3501,45 @@ SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::n
 
 -- ---- sql/install/monitor/transactions.sql
 
+CREATE OR REPLACE FUNCTION outbox.transaction_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    moment timestamptz := clock_timestamp();
+    lag interval := outbox.lag_limit();
+BEGIN
+    -- pg_locks stops the lock manager for a moment: only when there is something to see.
+    IF NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) a WHERE a.xact_start < moment - lag)
+        AND NOT EXISTS (SELECT FROM pg_prepared_xact() p WHERE p.prepared < moment - lag) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        WITH writer AS (
+            SELECT l.pid, l.virtualtransaction FROM pg_locks l
+            JOIN pg_class c ON c.oid = l.relation AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$'
+            WHERE l.locktype = 'relation' AND l.granted AND l.mode = 'RowExclusiveLock' AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
+        ), open AS (
+            SELECT format('the transaction of process %s (%s, %s)', a.pid, a.usename, a.application_name) AS who, a.xact_start AS since, coalesce(a.backend_xmin, a.backend_xid) IS NOT NULL AS holds,
+                   format('End the transaction in its session, or as a superuser run SELECT pg_terminate_backend(%s);',
+                          a.pid) AS remedy,
+                   EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
+            FROM pg_stat_activity a
+            WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
+            UNION ALL
+            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
+                   format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',
+                          coalesce('role ' || quote_ident(p.owner), 'a superuser'), p.gid),
+                   EXISTS (SELECT FROM writer w JOIN pg_locks x ON x.virtualtransaction = w.virtualtransaction AND x.pid IS NULL AND x.locktype = 'transactionid'
+                           WHERE w.pid IS NULL AND x.transactionid = p.transaction)
+            FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < moment - lag
+        )
+        SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
+               'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+        FROM open o WHERE o.writes
+        UNION ALL
+        SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy
+        FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
+END $$;
 CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction',
     meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
@@ -3344,8 +3554,54 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
-CALL outbox.fix_settings('outbox.lint');
+CREATE FUNCTION outbox.lint_attributes(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
+    token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
+BEGIN
+    RETURN QUERY
+    SELECT 'setting outbox.cloudevents_source', 'is not a URI reference', harm,
+           'Use a value such as ''/shop'', and percent-encode spaces and special characters.', 'warning'
+    WHERE current_setting('outbox.cloudevents_source', true) !~ ('^' || uri)
+    UNION
+    SELECT format('events of type "%s"', e.event_type), format('have a %s that is not %s', a.name, a.form), harm,
+           format('Pass a value such as %s => %L.', a.name, a.example), 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
+        ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
+    ) a (name, form, example, is_valid)
+    WHERE NOT a.is_valid;
+END $$;
+COMMENT ON FUNCTION outbox.lint_attributes() IS 'part of outbox.lint(): attributes that CloudEvents forbids';
+CREATE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes()) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
+COMMENT ON FUNCTION outbox.lint_for IS 'what outbox.lint() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.lint_for');
+CREATE OR REPLACE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.lint() IS
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or
+info). A monitor sees all findings, and a producer sees those on its own tables';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
@@ -3413,13 +3669,14 @@ CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
 CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
-    remedy => 'Run ALTER EXTENSION outbox UPDATE, and restart the server if it still has the old library loaded.');
+    remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
     section => 'Standby', meaning => 'this server publishes nothing',
     remedy => 'Connect to the primary.');
 CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
     section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
-    remedy => 'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.');
+    remedy => 'End the transaction that holds the lock. To find it, run SELECT pid, relation::regclass, mode FROM '
+              'pg_locks WHERE granted AND mode = ''AccessExclusiveLock'' AND relation IS NOT NULL;');
 CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);

@@ -20,7 +20,7 @@ sub statement_of
 	my ($remedy) = @_;
 
 	return $remedy if $remedy =~ /^SELECT /;
-	return $1 if $remedy =~ /\b(SELECT .*?;)/;
+	return $1 if $remedy =~ /\b(SELECT (?:\* FROM )?outbox\.\w+\(.*?;)/;
 	return "SELECT $1;" if $remedy =~ /\b(outbox\.\w+\(\))/;
 	die "this remedy has nothing to run: $remedy\n";
 }

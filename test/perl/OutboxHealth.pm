@@ -12,7 +12,7 @@ use Exporter 'import';
 use OutboxTest;
 use Test::More;
 
-our @EXPORT = qw(create_health_waits reasons healthy reason remedy);
+our @EXPORT = qw(create_health_waits reasons healthy reason remedy remedy_statements follow_remedy);
 
 my ($node, $db);
 
@@ -64,13 +64,41 @@ sub reason
 	return _wait("verdict = '$verdict' AND reason = '$reason' AND detail ~ \$d\$$detail\$d\$ AND remedy <> ''", "$verdict: $reason");
 }
 
-# The remedy of a reason; with run => 1, it is a statement, and done.
+# The SQL that a reader finds in a remedy: whole statements, and calls or commands that stand in a sentence.
+sub remedy_statements
+{
+	my ($remedy) = @_;
+	my $text = qr/'[^']*'|"[^"]*"|[^'";]/;
+	my $statement = qr/(?:SELECT|ALTER|COMMIT|ROLLBACK|SET) $text*;?/;
+
+	return map { /^[A-Z]/ ? $_ : "SELECT $_" } $remedy =~ /\b($statement|(?:outbox\.|pg_)\w+\($text*?\))/g;
+}
+
+# Runs those statements, or the ones that match, as an operator or as the role that the remedy names.
+# Returns their output.
+sub follow_remedy
+{
+	my ($remedy, $choice) = @_;
+	my ($role) = $remedy =~ /\bas role ("[^"]+"|\w+)/i;
+	my @statements = grep { !$choice || $_ =~ $choice } remedy_statements($remedy);
+
+	$role //= $remedy =~ /\bas a superuser/i ? 'NONE' : 'on_call';
+	$node->safe_psql($db, q{CREATE ROLE on_call; SELECT outbox.grant_operator('on_call')})
+	  if $role eq 'on_call' && $node->safe_psql($db, q{SELECT to_regrole('on_call')}) eq '';
+	my ($code, $out, $err) = $node->psql($db, join(";\n", "SET ROLE $role", @statements));
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	ok(@statements && $code == 0, "this can be run: $remedy") or diag($err);
+	return $out;
+}
+
+# The remedy of a reason; with run => 1, it is also followed.
 sub remedy
 {
 	my ($reason, %opt) = @_;
 	my $remedy = $node->safe_psql($db, "SELECT remedy FROM outbox.health() WHERE reason = '$reason'");
 
-	$node->safe_psql($db, $remedy) if $opt{run};
+	follow_remedy($remedy) if $opt{run};
 	return $remedy;
 }
 

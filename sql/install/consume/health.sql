@@ -44,7 +44,11 @@ BEGIN
                   FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format('List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s);', s.stream, s.durable, min(p.id))
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
@@ -61,7 +65,7 @@ CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox
               'acknowledged.');
 CALL outbox.declare_reason('subscription_paused', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Paused', meaning => 'a subscription is paused',
-    remedy => 'SELECT outbox.resume_subscription(...);');
+    remedy => 'Resume the subscription.');
 CALL outbox.declare_reason('subscription_failing', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Handler fails', meaning => 'a handler fails, and is retried',
     remedy => 'Repair the handler, which is called again automatically. Its role sees the whole error in '
@@ -72,7 +76,6 @@ CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.s
               'NATS, and make the handler faster.');
 CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Message parked', meaning => 'a subscription has parked messages',
-    remedy => 'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with '
-              'outbox.discard_parked().');
+    remedy => 'Repair the handler and retry the messages, or discard them.');
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');

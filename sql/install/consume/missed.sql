@@ -29,10 +29,10 @@ END $$;
 COMMENT ON FUNCTION outbox.loss_findings() IS 'messages that subscriptions have missed, for outbox.health()';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a subscription may have missed messages',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');

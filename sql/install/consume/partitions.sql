@@ -121,7 +121,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
-               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Call outbox.subscribe() again.'
+               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Repeat the call that created the subscription.'
                     ELSE 'Wait until the subscription has handled all its messages, then unsubscribe and subscribe again.' END
         FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t) g,
              unnest(outbox.routed_streams(g.name)) s

@@ -74,7 +74,8 @@ CREATE FUNCTION outbox.consumer_warn_parked(message outbox.message, error text) 
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RAISE WARNING 'message % of stream "%" can''t be handled and is parked', message.stream_sequence, message.stream
-        USING DETAIL = error, HINT = 'See outbox.parked_messages. See docs/failures.md, "Message parked".';
+        USING DETAIL = error, HINT = 'The subscription''s role lists it with '
+            'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
 END $$;
 COMMENT ON FUNCTION outbox.consumer_warn_parked IS 'for a subscription''s worker: logs that a message is parked';
 

@@ -194,7 +194,8 @@ BEGIN
             HINT = 'Repair the handler, or say forget => true.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
-            HINT = 'Deal with them by outbox.retry_parked() or outbox.discard_parked(), or say forget => true.';
+            HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
+                          stream, durable);
     END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);

@@ -331,13 +331,15 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
-        FROM outbox.adoptions a WHERE NOT a.enabled;
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog.',
+                      c.relowner::regrole, a."table")
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
-    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
+    remedy => 'Enable the trigger outbox_adopted.');
 
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',

@@ -98,15 +98,17 @@ BEGIN
         UNION
         SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
                format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
-               format('Run SET citus.enable_unsafe_triggers = on, and call outbox.un%s(). '
-                      'Enqueue in the transactions that write the table.', r.kind)
-        FROM (SELECT u.kind, u.target FROM outbox.rules u UNION ALL SELECT 'adopt', a."table" FROM outbox.adoptions a) r
+               format('As a superuser, run SET citus.enable_unsafe_triggers = on; SELECT outbox.un%s(%L%s); '
+                      'then enqueue in the transactions that write the table.',
+                      r.kind, r.target, ', ' || quote_literal(nullif(r.name, 'main')))
+        FROM (SELECT u.kind, u.target, u.name FROM outbox.rules u
+              UNION ALL SELECT 'adopt', a."table", NULL FROM outbox.adoptions a) r
         JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
 END $$;
 COMMENT ON FUNCTION outbox.citus_findings() IS 'what Citus endangers in this database, for outbox.health()';
 CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
     section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
-    remedy => 'As a superuser on the coordinator, call outbox.use_citus().');
+    remedy => 'As a superuser on the coordinator, run SELECT outbox.use_citus();');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';

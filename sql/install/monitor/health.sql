@@ -81,13 +81,14 @@ CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
 CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
-    remedy => 'Run ALTER EXTENSION outbox UPDATE, and restart the server if it still has the old library loaded.');
+    remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
     section => 'Standby', meaning => 'this server publishes nothing',
     remedy => 'Connect to the primary.');
 CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
     section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
-    remedy => 'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.');
+    remedy => 'End the transaction that holds the lock. To find it, run SELECT pid, relation::regclass, mode FROM '
+              'pg_locks WHERE granted AND mode = ''AccessExclusiveLock'' AND relation IS NOT NULL;');
 CALL outbox.fix_settings('outbox.health');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');

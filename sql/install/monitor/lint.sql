@@ -118,27 +118,58 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.lint_periods() IS 'part of outbox.lint(): periods that are so short that a unit may be missing';
 
-CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
-RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log() UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+-- enqueue() accepts these values, because released versions did.
+CREATE FUNCTION outbox.lint_attributes(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
+    token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
+BEGIN
+    RETURN QUERY
+    SELECT 'setting outbox.cloudevents_source', 'is not a URI reference', harm,
+           'Use a value such as ''/shop'', and percent-encode spaces and special characters.', 'warning'
+    WHERE current_setting('outbox.cloudevents_source', true) !~ ('^' || uri)
+    UNION
+    SELECT format('events of type "%s"', e.event_type), format('have a %s that is not %s', a.name, a.form), harm,
+           format('Pass a value such as %s => %L.', a.name, a.example), 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
+        ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
+    ) a (name, form, example, is_valid)
+    WHERE NOT a.is_valid;
+END $$;
+COMMENT ON FUNCTION outbox.lint_attributes() IS 'part of outbox.lint(): attributes that CloudEvents forbids';
+
+CREATE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
-                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()) f
-    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem
-$$;
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes()) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
+COMMENT ON FUNCTION outbox.lint_for IS 'what outbox.lint() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.lint_for');
+
+CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.lint() IS
-'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or info). A monitor may call it. It reports:
-
-- disabled or broken captures and guards, and unsuitable keys;
-- triggers and rules that suppress changes;
-- functions that publish directly, or that enqueue and catch all errors;
-- publications, triggers and row-level security on the extension''s tables;
-- periods of retention below a minute, which may lack a unit;
-- unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
-
-It judges functions by their text, so it can be wrong';
-CALL outbox.fix_settings('outbox.lint');
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or
+info). A monitor sees all findings, and a producer sees those on its own tables';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');

@@ -20,12 +20,15 @@ BEGIN
             WHERE l.locktype = 'relation' AND l.granted AND l.mode = 'RowExclusiveLock' AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
         ), open AS (
             SELECT format('the transaction of process %s (%s, %s)', a.pid, a.usename, a.application_name) AS who, a.xact_start AS since, coalesce(a.backend_xmin, a.backend_xid) IS NOT NULL AS holds,
-                   format('End the transaction in its session, or run SELECT pg_terminate_backend(%s);', a.pid) AS remedy,
+                   format('End the transaction in its session, or as a superuser run SELECT pg_terminate_backend(%s);',
+                          a.pid) AS remedy,
                    EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
             FROM pg_stat_activity a
             WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
             UNION ALL
-            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true, format('Run COMMIT PREPARED %L; or ROLLBACK PREPARED %1$L;', p.gid),
+            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
+                   format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',
+                          coalesce('role ' || quote_ident(p.owner), 'a superuser'), p.gid),
                    EXISTS (SELECT FROM writer w JOIN pg_locks x ON x.virtualtransaction = w.virtualtransaction AND x.pid IS NULL AND x.locktype = 'transactionid'
                            WHERE w.pid IS NULL AND x.transactionid = p.transaction)
             FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < moment - lag

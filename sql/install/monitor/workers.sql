@@ -34,10 +34,10 @@ END $$;
 COMMENT ON FUNCTION outbox.lock_findings() IS 'workers that stay away until a lock is available, for outbox.health()';
 CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'a relay waits for a table lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 
 -- A replay process also starts only to find that there is no job, which nobody waits for.
 CREATE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)

@@ -49,7 +49,7 @@ CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outb
               'aggregates.');
 CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
     section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
-    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE;');
+    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE; -- Run it as a superuser.');
 
 CREATE FUNCTION outbox.records_changed() RETURNS trigger LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_records_changed';
 COMMENT ON FUNCTION outbox.records_changed() IS 'trigger of the ledger, outbox.delivery and outbox.ring: when rows are removed by hand, relays restart and audit the log again';

@@ -159,7 +159,10 @@ BEGIN
     END IF;
     IF num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before) = 0 THEN
         RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
-            HINT = 'Give an event_id, an aggregate, an event type, an error code or a time range.';
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
     END IF;
     positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
     WITH chosen AS MATERIALIZED (

@@ -38,12 +38,17 @@ DECLARE
     most CONSTANT integer := 1000;
     n bigint;
     aggregates bigint;
+    example bigint;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
+        'SELECT outbox.redrive(); to give up one event instead, run '
+        'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
 BEGIN
-    SELECT count(*), count(DISTINCT x.agg_hash) INTO n, aggregates
-    FROM (SELECT d.agg_hash FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
+    SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
     IF n > 0 THEN
         RETURN QUERY
-            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)), NULL::text
+            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)),
+                   format(advice, 'blocked_aggregates', example)
             FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
                 SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
     END IF;
@@ -54,23 +59,25 @@ BEGIN
                                             (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
                                              ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
     END IF;
-    SELECT count(*) INTO n FROM (SELECT FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
+    SELECT count(*), min(x.position) INTO n, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
     IF n > 0 THEN
         RETURN QUERY
-            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')), NULL::text;
+            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
+                   format(advice, 'dead_letters', example);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.failure_findings() IS 'events that have failed, for outbox.health(): up to 1,000 of each kind are counted';
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
     section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
-    remedy => 'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with '
-              'outbox.discard().');
+    remedy => 'Repair the cause and redrive the failed events, or discard them.');
 CALL outbox.declare_reason('events_retried', 'warning', found_by => 'outbox.failure_findings',
     section => 'Events are retried', meaning => 'failed events wait for another attempt',
-    remedy => 'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.');
+    remedy => 'If the error lasts, check the stream or the permission that it names. To list the events, run SELECT '
+              '* FROM outbox.blocked_aggregates;');
 CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failure_findings',
     section => 'Dead letter', meaning => 'events have become dead letters',
-    remedy => 'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().');
+    remedy => 'Repair the cause and redrive the events, or discard them.');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);

@@ -28,7 +28,7 @@ BEGIN
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
         SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
-               format('SELECT pg_terminate_backend(%s);', s.pid)
+               format('SELECT pg_terminate_backend(%s); -- Run it as a superuser.', s.pid)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
         UNION ALL
         SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
@@ -40,7 +40,7 @@ END $$;
 COMMENT ON FUNCTION outbox.relay_findings() IS 'what is wrong with this database''s relays, for outbox.health()';
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'When the original database has stopped publishing, call outbox.arm().');
+    remedy => 'When the original database has stopped publishing, run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
@@ -56,8 +56,7 @@ CALL outbox.declare_reason('relay_starting', 'warning', found_by => 'outbox.rela
     remedy => 'Wait. If this lasts, the relay is reading a large backlog.');
 CALL outbox.declare_reason('relay_frozen', 'critical', found_by => 'outbox.relay_findings',
     section => 'Relay starts or hangs', meaning => 'a relay hangs, and its lease has expired',
-    remedy => 'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end '
-              'it with pg_terminate_backend().');
+    remedy => 'Another relay takes over. If the process remains, have a superuser terminate it.');
 CALL outbox.declare_reason('not_connected', 'critical', found_by => 'outbox.relay_findings',
     section => 'NATS unreachable', meaning => 'a relay has no connection to NATS',
     remedy => 'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.');

@@ -167,7 +167,9 @@ BEGIN
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
                                         coalesce(j.updated_at, j.requested_at),
                                         ': ' || outbox.without_source_text(j.last_error)),
-               CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
+               format(CASE j.state WHEN 'stopped' THEN 'Repair the cause, then run SELECT outbox.replay_resume(%1$L);'
+                                   ELSE 'See the server log, and check that one of max_worker_processes is free;' END
+                      || ' to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id)
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
           AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
@@ -175,8 +177,7 @@ END $$;
 COMMENT ON FUNCTION outbox.replay_findings() IS 'replays that have stopped, for outbox.health()';
 CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.replay_findings',
     section => 'Replay stopped', meaning => 'a replay has stopped, or has no worker',
-    remedy => 'See the server log, and check that one of max_worker_processes is free. outbox.replay_cancel() ends '
-              'the replay.');
+    remedy => 'See the server log, and check that one of max_worker_processes is free.');
 
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);

@@ -121,7 +121,7 @@ COMMENT ON FUNCTION outbox.archive_findings() IS 'ranges that cannot be archived
 CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
     section => 'Range not archived', meaning => 'old events cannot be archived',
     remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
-              'by itself; to try now, call outbox.purge().');
+              'by itself. To try now, run SELECT * FROM outbox.purge();');
 
 -- Where the files are is as hidden as the setting that says so.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',

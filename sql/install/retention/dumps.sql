@@ -40,7 +40,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'retention_held_up', format('events are due for removal, but a dump is under way (process %s, since %s)', d.pid, d.started),
-               format('They are removed after the dump. If the dump hangs, run SELECT pg_terminate_backend(%s);', d.pid)
+               format('Wait for the dump. If it hangs, as a superuser run SELECT pg_terminate_backend(%s);', d.pid)
         FROM outbox.awaited_dumps d, LATERAL pg_stat_get_activity(d.pid) a WHERE a.xact_start = d.started ORDER BY d.started LIMIT 1;
 END $$;
 COMMENT ON FUNCTION outbox.dump_findings() IS 'the dump that retention waits for, for outbox.health()';

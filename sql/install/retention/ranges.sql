@@ -175,8 +175,8 @@ COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for ou
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
-    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
-              'aggregates.');
+    remedy => 'End the sessions that use the range, or resolve its dead letters and blocked aggregates. To list the '
+              'ranges, run SELECT * FROM outbox.ranges();');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',

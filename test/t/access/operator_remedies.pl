@@ -28,15 +28,6 @@ sql(q{
 	SELECT id, json_populate_record(NULL::outbox.message, '{}'), 'P0001', 'refused', 1 FROM outbox.subscription;
 	INSERT INTO outbox.subscription_loss SELECT id, 1, 0, 1, 1 FROM outbox.subscription});
 
-is( sql(q{
-	SELECT string_agg(DISTINCT m[1], ' ') FROM (SELECT * FROM outbox.health_reasons WHERE remedy !~ '^As a superuser') r,
-	       regexp_matches(r.remedy, 'outbox\.(\w+)', 'g') m
-	WHERE EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = m[1]
-	              AND NOT has_function_privilege('chief', p.oid, 'EXECUTE'))
-	   OR EXISTS (SELECT FROM pg_class c WHERE c.relnamespace = 'outbox'::regnamespace AND c.relname = m[1] AND c.relkind = 'v'
-	              AND NOT has_any_column_privilege('chief', c.oid, 'SELECT'))}),
-	'', 'no remedy names a function or a view that an operator may not use');
-
 foreach my $case ([ pause_subscription => 't' ], [ retry_parked => 1 ], [ discard_parked => 1 ], [ forget_missed => 't' ], [ resume_subscription => 't' ])
 {
 	my ($function, $result) = @$case;

@@ -69,8 +69,8 @@ sql(q{
 	SELECT outbox.capture('items');
 	SET citus.enable_unsafe_triggers = on;
 	SELECT create_distributed_table('items', 'id')});
-my ($setting) = sql(q{SELECT remedy FROM outbox.health() WHERE detail ~ 'items: Citus'}) =~ /(SET \S+ = on)/;
-is(error_of(($setting // '') . q{; SELECT outbox.uncapture('items')}), '', 'the remedy for a captured table that was distributed works');
+my ($statements) = sql(q{SELECT remedy FROM outbox.health() WHERE detail ~ 'items: Citus'}) =~ /(SET .*;)/;
+is(error_of($statements // 'no remedy'), '', 'the remedy for a captured table that was distributed works');
 is(sql($broken), '', 'and ends the finding');
 
 check_no_crash($_) foreach $node, $worker;

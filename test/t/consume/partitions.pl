@@ -80,7 +80,7 @@ foreach my $call (q{pause_subscription('ORDERS', 'd')}, q{unsubscribe('ORDERS', 
 
 is(health(), '', 'health() misses no partition');
 sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 3)});
-like(health(), qr/^subscription ORDERS\/d does not read ORDERS_2,.*\|Call outbox.subscribe\(\) again/, 'until the route gets another one');
+like(health(), qr/^subscription ORDERS\/d does not read ORDERS_2,.*\|Repeat the call/, 'until the route gets another one');
 place_orders(20, 'shipped');
 my $batch = sql(q{SELECT batch_id FROM outbox.replay(event_type => 'placed', dry_run => false)});
 ok(wait_for_query($node, $db, "SELECT state FROM outbox.replays WHERE batch_id = '$batch'", expected => 'done'), 'old events are sent again, many to other partitions');

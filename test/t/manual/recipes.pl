@@ -117,6 +117,11 @@ replay("from_time => '$from', to_time => '$to', subject => 'outbox.order.>', tar
 my %tuesday = map { $_->{payload} => 1 } $nats->dump('TUESDAY');
 ok(!(grep { !$tuesday{$_} } 701 .. 800), 'last Tuesday is in a stream of its own');
 is(scalar(keys %tuesday), $node->safe_psql($db, "SELECT count(*) FROM outbox.events WHERE created_at BETWEEN '$from' AND '$to'"), 'and nothing else');
+my ($inbox) = page_text('docs/replay.md') =~ /inbox_accept\('([^']+)'/;
+my $ids = join(',', map { $_->{headers}{'ce-id'} } $nats->dump('TUESDAY'));
+$node->safe_psql($db, q{SELECT count(outbox.inbox_accept('billing', event_id)) FROM outbox.events});
+is($node->safe_psql($db, "SELECT true = ANY (outbox.inbox_accept_many('billing', '{$ids}')),
+	true = ALL (outbox.inbox_accept_many('$inbox', '{$ids}'))"), 'f|t', "they are new only under the recipe's inbox name");
 
 # ---------------------------------------------------------------- from the archive to live
 

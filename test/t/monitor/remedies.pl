@@ -1,0 +1,124 @@
+# The SQL in each remedy of outbox.health() runs as it is printed: as an operator, or as the role that the remedy
+# names. Remedies with the arguments of a case are provoked, and must end their reason.
+
+use strict;
+use warnings;
+
+use OutboxHealth;
+use OutboxLife;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start(max_payload => 4096);
+my $node = new_cluster('main', nats => $nats, extra => "max_prepared_transactions = 2\noutbox.retry_max_delay = 200ms\n");
+
+use_node($node);
+create_health_waits($node, 'postgres');
+sql(q{
+	CREATE ROLE "The App" LOGIN; GRANT CREATE ON SCHEMA public TO "The App";
+	SELECT outbox.grant_producer('The App'), outbox.grant_consumer('The App')});
+healthy('at the start');
+
+sub as_app { my ($query) = @_; return sql(qq{SET ROLE "The App"; $query}) }
+
+sub await
+{
+	my ($reason, $count) = @_;
+
+	return ok(wait_for_query($node, 'postgres', "SELECT count(*) = $count FROM outbox.health() WHERE reason = '$reason'"),
+		$count ? "$reason is reported" : "$reason has ended");
+}
+
+# Runs all statements of the remedy, or those that match. Returns their output.
+sub cure
+{
+	my ($reason, $choice) = @_;
+
+	await($reason, 1);
+	my $output = follow_remedy(remedy($reason), $choice);
+	await($reason, 0);
+	return $output;
+}
+
+# --- the general remedy of every reason; t/citus runs the one that needs Citus
+my @general = split(/\n/, sql(q{SELECT DISTINCT remedy FROM outbox.health_reasons WHERE reason <> 'citus_not_atomic'}));
+follow_remedy($_) foreach grep { remedy_statements($_) } @general;
+
+# --- events
+sql(q{SELECT outbox.pause('it''s; odd', 'outbox.>')});
+cure('paused');
+sql('SELECT outbox.disarm()');
+cure('not_armed');
+sql('ALTER SEQUENCE outbox.position CYCLE');
+cure('sequence_altered');
+
+foreach my $case ([ skip => 'dead_letters' ], [ block => 'aggregates_blocked' ], [ park => 'aggregates_blocked' ])
+{
+	my ($policy, $reason) = @$case;
+
+	$node->append_conf('postgresql.conf', "outbox.poison_policy = $policy");
+	$node->restart;
+	my $id = as_app("SELECT outbox.enqueue_text('order', '$policy', 'placed', repeat('x', 9000))");
+	await($reason, 1);
+	like(follow_remedy(remedy($reason), qr/^(?!.*discard)/), qr/$id.*\n1$/, "$policy: it lists and redrives the event");
+	is(cure($reason, qr/discard/), 1, "$policy: or it discards the event");
+}
+
+my $log = -s $node->logfile;
+my $id = as_app(q{SELECT outbox.enqueue_text('order', '72', 'placed', repeat('x', 9000))});
+my $logged = qr/becomes a dead letter\n.*\n.*HINT: (.*)\n/;
+$node->wait_for_log($logged, $log);
+is(follow_remedy(PostgreSQL::Test::Utils::slurp_file($node->logfile, $log) =~ $logged), 1, "the log's hint redrives it");
+await('dead_letters', 1);
+is(follow_remedy(error_of("SELECT outbox.discard('$id')") =~ /HINT: (.*)/), 1, 'an id in place of a reason gets a hint');
+await('dead_letters', 0);
+
+sql(q{SELECT outbox.replay(query => 'TABLE nothing', target_stream => 'OUTBOX')});
+cure('replay_stopped');
+
+# --- subscriptions
+as_app(q{
+	CREATE FUNCTION handle(outbox.message) RETURNS void LANGUAGE plpgsql AS 'BEGIN RAISE $$refused$$; END';
+	SELECT outbox.subscribe('OUTBOX', 'it''s', 'public.handle', max_attempts => 1)});
+$id = as_app(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
+await('messages_parked', 1);
+$logged = qr/is parked\n.*\n.*HINT: (.*)\n/;
+my ($listing) = remedy_statements(PostgreSQL::Test::Utils::slurp_file($node->logfile, $log) =~ $logged);
+like(as_app($listing // ''), qr/$id/, "the log's hint shows the consumer its parked message");
+as_app(q{SELECT outbox.pause_subscription('OUTBOX', 'it''s')});
+like(cure('messages_parked'), qr/$id.*\n1\n1$/, 'the remedy lists, retries and discards it');
+cure('subscription_paused');
+foreach my $case ([ messages_missed => '1, 0' ], [ messages_in_doubt => '0, 1' ])
+{
+	sql("INSERT INTO outbox.subscription_loss SELECT id, $case->[1], 1, 1 FROM outbox.subscription");
+	cure($case->[0]);
+}
+as_app(q{SELECT outbox.unsubscribe('OUTBOX', 'it''s', forget => true)});
+
+# --- tables
+as_app(q{
+	CREATE TABLE "Old" (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb);
+	SELECT outbox.adopt('"Old"', 'debezium', backlog => 'false');
+	ALTER TABLE "Old" DISABLE TRIGGER outbox_adopted});
+cure('adoption_disabled');
+
+my $session = $node->background_psql('postgres', extra_params => [ '-U', 'The App' ]);
+my $locker = $node->background_psql('postgres');
+my $pid = $locker->query_safe('BEGIN; LOCK TABLE outbox.pauses; SELECT pg_backend_pid()');
+like(follow_remedy(remedy('tables_locked')), qr/^$pid\|/m, 'tables_locked: the remedy finds the holder');
+$locker->quit;
+
+# --- transactions
+alter_system($node, q{outbox.lag_warning = '20ms'});
+foreach my $choice (qr/COMMIT/, qr/ROLLBACK/)
+{
+	as_app(q{BEGIN; SELECT outbox.enqueue('order', '2', 'placed', '{}'); PREPARE TRANSACTION 'it''s'});
+	cure('transaction_open', $choice);
+}
+$session->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+cure('snapshot_held');
+$session->{run}->kill_kill;
+
+check_no_crash($node);
+done_testing();
