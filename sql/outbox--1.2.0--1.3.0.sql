@@ -174,8 +174,8 @@ BEGIN
     WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
-            DETAIL = 'What comes by it would be published by both sides, or missed here.',
-            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other side publishes no more.', writer);
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
     END IF;
     -- Numbers that are in use: sequences aren't replicated.
     FOR item IN
@@ -209,7 +209,7 @@ BEGIN
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.identify(), outbox.tell_armed();
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
-        DETAIL = format('It was not, because %s.', reason);
+        DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
 END $$;
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
@@ -371,7 +371,7 @@ BEGIN
     marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
     IF marking IS NOT NULL AND key IS NULL THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
-            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
     END IF;
     -- A table that was swapped, copied or dropped may have left its function behind.
     LOOP
@@ -451,7 +451,7 @@ BEGIN
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
     IF owner IS NOT NULL THEN
         RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
-            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
             HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
     END IF;
     -- The same holds for a member of the owner's role, which may have further rights.
@@ -480,10 +480,10 @@ BEGIN
     FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
     WHERE expression IS NULL;
     IF missing IS NOT NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
             DETAIL = CASE WHEN preset IS NULL THEN ''
                      ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
-            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     condition := coalesce(condition, 'true');
@@ -503,8 +503,8 @@ BEGIN
                 EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
                 IF taken > 0 THEN
                     RAISE invalid_parameter_value USING
-                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
-                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
@@ -535,7 +535,7 @@ DECLARE
 BEGIN
     SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
     IF NOT FOUND THEN
-        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
     END IF;
     -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
     PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
@@ -748,6 +748,8 @@ COMMENT ON COLUMN outbox.stat_errors.count IS 'how often the error occurred';
 COMMENT ON COLUMN outbox.stat_errors.last_at IS 'when it last occurred';
 COMMENT ON COLUMN outbox.stat_errors.last_error IS 'the source, code and text of the last failure';
 COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
+COMMENT ON VIEW outbox.latency IS
+'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles are accurate to 12.5 %';
 COMMENT ON COLUMN outbox.latency.stage IS
 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
 'is recorded)';
@@ -1158,7 +1160,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
-                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
                    CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
@@ -1194,6 +1196,69 @@ COMMENT ON COLUMN outbox.purges.carried_over IS
 'the number of events that had to be kept, and moved to the current range';
 COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
 COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
+CREATE OR REPLACE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so outbox.purge() needs a time',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 10000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
+END $$;
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
@@ -1241,6 +1306,29 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, 
 
 -- ---- sql/install/replay/jobs.sql
 
+CREATE OR REPLACE FUNCTION outbox.replay_resume(batch_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    PERFORM outbox.require_armed();
+    IF EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id AND j.source = 'verify') THEN
+        RAISE NOTICE USING MESSAGE = 'a verify cannot be resumed',
+            DETAIL = 'What it has found may no longer be true.', HINT = 'Call outbox.verify() again.';
+        RETURN false;
+    END IF;
+    UPDATE outbox.replay_job j SET state = 'queued', finished_at = NULL
+    WHERE j.batch_id = batch_id AND j.state IN ('stopped', 'cancelled') RETURNING j.* INTO job;
+    IF NOT FOUND THEN
+        PERFORM outbox.require_replay(batch_id);
+        RETURN false;
+    END IF;
+    RAISE NOTICE USING MESSAGE = format('the replay continues after position %s', job.position_reached),
+        DETAIL = format('%s later events are already stored, and are sent again with the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
+    PERFORM outbox.tell_replayers();
+    RETURN true;
+END $$;
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -1305,6 +1393,56 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', '
 -- ---- sql/install/replay/replay.sql
 
 CALL outbox.fix_settings('outbox.replay_query');
+CREATE OR REPLACE FUNCTION outbox.check_replay(job outbox.replay_job, caller oid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given text;
+BEGIN
+    FOREACH given IN ARRAY ARRAY[job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.target_url, job.target_stream, job.target_prefix, job.source_text] LOOP
+        IF given = '' THEN
+            RAISE invalid_parameter_value USING MESSAGE = 'an argument of a replay must not be empty',
+                HINT = 'Leave it out, or give null.';
+        END IF;
+    END LOOP;
+    IF job.from_time > job.to_time THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the time range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_time, job.to_time);
+    END IF;
+    IF job.from_position > job.to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the position range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_position, job.to_position);
+    END IF;
+    IF job.aggregate_id IS NOT NULL AND job.aggregate_type IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
+            DETAIL = 'Ids are unique within a type only.';
+    END IF;
+    IF job.subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND job.subject <> '>' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', job.subject),
+            DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
+    END IF;
+    IF job.target_prefix !~ E'^[^\\s.*>$]+(\\.[^\\s.*>]+)*$' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('target_prefix "%s" is not the beginning of a subject', job.target_prefix),
+            DETAIL = 'It consists of tokens without blanks and wildcards, with dots between them and none at the end.';
+    END IF;
+    IF job.target_stream !~ '^[!-~]{1,255}$' OR job.target_stream ~ E'[.*>/\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', job.target_stream);
+    END IF;
+    IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
+    END IF;
+    IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',
+            HINT = 'Example: https://clickhouse.example.com:8443/database/table';
+    END IF;
+    IF job.rate < 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message per second', HINT = 'Leave it out for no limit.';
+    END IF;
+    -- What reads files, calls other servers or runs SQL does so with the server's rights.
+    IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 COMMENT ON FUNCTION outbox.replay IS
 'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
@@ -1459,6 +1597,28 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.check_verify(from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint, stream text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF from_time > to_time OR from_position > to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the range to verify ends before it begins',
+            DETAIL = CASE WHEN from_time > to_time THEN format('It goes from %s to %s.', from_time, to_time)
+                          ELSE format('It goes from position %s to %s.', from_position, to_position) END,
+            HINT = 'Swap the two arguments.';
+    END IF;
+    IF least(from_position, to_position) < 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a position must not be negative', DETAIL = 'Positions begin at 1.', HINT = 'Leave it out for no limit.';
+    END IF;
+    IF stream COLLATE "C" !~ '^[!-~]{1,255}$' OR translate(stream, '.*>/' || chr(92), '') <> stream THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', stream),
+            DETAIL = 'A name has 1 to 255 ASCII characters without spaces, dots, wildcards and slashes.', HINT = 'Leave the argument out to verify all streams.';
+    END IF;
+    IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
+        RAISE feature_not_supported USING MESSAGE = 'outbox.verify() needs isolation level READ COMMITTED',
+            DETAIL = 'An older snapshot would hide the results, which a worker writes.', HINT = 'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+    PERFORM outbox.require_armed();
+END $$;
 COMMENT ON FUNCTION outbox.verify IS
 'reads the streams, compares them with the published events of the log, and returns one row for each stream.
 Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
@@ -2224,6 +2384,16 @@ END $$;
 
 -- ---- sql/install/consume/inbox.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_inbox_arguments(consumer text, has_null boolean) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF has_null OR consumer IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'the arguments must not be null',
+            DETAIL = 'A null result could be mistaken for "duplicate".';
+    ELSIF octet_length(consumer) NOT BETWEEN 1 AND 255 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a consumer''s name must have 1 to 255 bytes';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
@@ -2233,6 +2403,33 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 -- ---- sql/install/consume/inbox_retention.sql
 
 CALL outbox.fix_settings('outbox.inbox_warning');
+CREATE OR REPLACE FUNCTION outbox.inbox_configure(
+    consumer text, retention interval DEFAULT NULL, stream_age interval DEFAULT NULL, retry_cap interval DEFAULT NULL,
+    replay_range interval DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    c record;
+    reason text;
+BEGIN
+    PERFORM outbox.check_inbox_arguments(consumer, false);
+    IF least(retention, stream_age, retry_cap, replay_range) <= '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'times must be positive';
+    END IF;
+    INSERT INTO outbox.inbox_consumer AS t (consumer, retention, stream_age, retry_cap, replay_range)
+    VALUES (consumer, retention, stream_age, retry_cap, replay_range)
+    ON CONFLICT ON CONSTRAINT inbox_consumer_pkey DO UPDATE SET
+        retention = coalesce(EXCLUDED.retention, t.retention), stream_age = coalesce(EXCLUDED.stream_age, t.stream_age),
+        retry_cap = coalesce(EXCLUDED.retry_cap, t.retry_cap), replay_range = coalesce(EXCLUDED.replay_range, t.replay_range)
+    RETURNING t.retention, t.stream_age, t.retry_cap, t.replay_range INTO c;
+    reason := outbox.inbox_warning(c.retention, c.stream_age, c.retry_cap, c.replay_range);
+    IF reason <> '' THEN
+        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may accept a duplicate as new', consumer),
+            DETAIL = format('It remembers an event for %s, but %s.', coalesce(c.retention, outbox.inbox_default_retention()), reason),
+            HINT = 'Raise the consumer''s retention.';
+    END IF;
+    PERFORM outbox.note_inbox(true);
+END $$;
 CALL outbox.fix_settings('outbox.inbox_configure');
 COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
 COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
@@ -2334,6 +2531,41 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 
 -- ---- sql/install/consume/subscribe.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
+        OR length(stream) + length(durable) > 250 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
+            DETAIL = 'Together they may have at most 250 characters.';
+    END IF;
+    IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
+    END IF;
+    -- libnats writes these into JSON without escaping them.
+    IF concat(stream, durable, subject) ~ E'["\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream, durable and subject must not contain a double quote or a backslash',
+            DETAIL = 'The NATS client cannot send them to the server.', HINT = 'In a subject, match such a token with *.';
+    END IF;
+    IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
+            DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.check_handler_role(caller oid, run_as name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.may_act_as(caller, run_as) THEN
+        RAISE insufficient_privilege
+            USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
+    END IF;
+    IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE invalid_authorization_specification
+            USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
+            HINT = 'The handler runs in a session of that role. Choose another role with run_as.';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
@@ -2366,7 +2598,7 @@ BEGIN
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
             DETAIL = 'They were taken from the stream, and would not come again.',
-            HINT = 'Repair the handler, or say forget => true.';
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
@@ -2390,12 +2622,107 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/alter.sql
 
+CREATE OR REPLACE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
+                             WHEN from_now IS NULL THEN s.from_time END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF altered.from_time IS DISTINCT FROM was.from_time
+            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'The subscription has already started, and keeps its position.',
+                HINT = 'To begin elsewhere, subscribe with another durable consumer.';
+        END IF;
+    END LOOP;
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/partitions.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscribe_partitions_for(
+    caller oid, stream text, durable text, handler regproc, partitions integer, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    streams text[];
+    route text;
+    from_time timestamptz;
+    member text;
+    members integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.route = stream AND s.durable = durable);
+BEGIN
+    IF num_nulls(stream, durable, handler, from_now, ordered, max_attempts, ack_wait, batch_size) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'only subject and run_as may be null';
+    END IF;
+    streams := outbox.streams_to_subscribe(stream, durable, partitions);
+    route := CASE WHEN streams <> ARRAY[stream] THEN stream END;
+    -- A partition that is added later begins when the others began, or it would skip what was published since the route changed.
+    SELECT s.from_time INTO from_time FROM outbox.subscription s WHERE s.route = route AND s.durable = durable LIMIT 1;
+    IF NOT FOUND AND from_now THEN
+        from_time := clock_timestamp();
+    END IF;
+    FOREACH member IN ARRAY streams LOOP
+        PERFORM outbox.subscribe_stream(caller, member, durable, handler, coalesce(outbox.partition_filter(subject, route, member), subject),
+                                        from_time, ordered, max_attempts, ack_wait, batch_size, run_as, route);
+    END LOOP;
+    IF route IS NOT NULL THEN
+        -- A partition that is added later gets the options that only alter_subscription() sets.
+        UPDATE outbox.subscription s SET poison_policy = m.poison_policy, inbox = m.inbox, skip_markers = m.skip_markers
+        FROM outbox.subscription m
+        WHERE m.id = members[1] AND s.route = route AND s.durable = durable AND s.id <> ALL (members);
+        PERFORM outbox.check_room_for_partitions();
+    END IF;
+    PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
+    PERFORM outbox.tell_consumers(true);
+    IF outbox.not_armed_because() IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = 'the subscription will start once outbox is armed in this database',
+            HINT = 'See outbox.arm().';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_partitions_for');
 CREATE OR REPLACE FUNCTION outbox.partition_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -2415,6 +2742,9 @@ SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room
 
 -- ---- sql/install/consume/parked.sql
 
+COMMENT ON FUNCTION outbox.retry_parked IS
+'retries one parked message of a subscription, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
@@ -3554,6 +3884,78 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
+CREATE OR REPLACE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
+    tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
+           'If a trigger is disabled or skips a change, the change is committed without an event.',
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
+      AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
+    UNION ALL
+    SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',
+           'The row is then not written, and there is no event, without an error.',
+           'Raise an error in ' || f.name || ' instead, if the writer should know.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgtype & 3 = 3
+         JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
+    UNION ALL
+    SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
+           'A command that does not reach the table creates no event.', 'Use a trigger instead of the rule.', 'warning'
+    FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
+    UNION ALL
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
+    UNION ALL
+    SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
+           'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
+           || 'server, go unnoticed.',
+           'Call outbox.' || r.kind || '() on the server that stores the rows, and here only for the local partitions.',
+           'warning'
+    FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+         JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
+    UNION ALL
+    SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
+           'A subscriber that receives rows of the log stops publishing until outbox.arm() is called.',
+           'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
+    FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
+    UNION ALL
+    SELECT 'event trigger outbox_follow_ddl', 'is disabled', 'Captures don''t follow renamed columns, and TRUNCATE of new partitions goes unnoticed.',
+           'ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_ddl' AND e.evtenabled <> 'A'
+    UNION ALL
+    SELECT 'event trigger outbox_follow_triggers', 'is disabled', 'Conditions of new captures run with the rights of the writer.',
+           'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
+$$;
+CREATE OR REPLACE FUNCTION outbox.lint_code(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT f.name, 'publishes by ' || w.how, w.reason, 'Call outbox.enqueue(), or let outbox.capture() make the event.', w.severity
+    FROM outbox.lint_functions f JOIN (VALUES
+        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'A client that is not listening at that moment misses the notification.', 'warning'),
+        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself, even if this transaction rolls back.', 'warning'),
+        ('HTTP', E'(\\mhttp(_get|_post|_put|_delete|_patch|_head)?\\s*\\()|(\\mnet\\.http_\\w+\\s*\\()|(\\murllib)|(\\mrequests\\.(get|post|put|patch|delete)\\s*\\()|(\\mLWP::)',
+         'The request isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('another broker''s functions', E'(\\mamqp\\.publish\\s*\\()|(\\mkafka\\w*\\.\\w*produce\\w*\\s*\\()|(\\mpublish_to_(kafka|rabbitmq)\\w*\\s*\\()',
+         'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once, even if this transaction rolls back.', 'warning')
+    ) w (how, pattern, reason, severity) ON f.source ~* w.pattern
+    UNION ALL
+    SELECT f.name, 'catches all errors around outbox.enqueue()', 'An event that is refused is lost, and the transaction goes on without it.',
+           'Let the error through, or catch only what you can deal with.', 'error'
+    FROM outbox.lint_functions f
+    WHERE f.source ~* E'\\moutbox\\.(enqueue\\w*\\s*\\(|events\\M)' AND f.source ~* E'\\mexception\\M.*\\mwhen\\s+others\\M'
+$$;
 CREATE FUNCTION outbox.lint_attributes(
     OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -3692,14 +4094,14 @@ CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATI
 BEGIN ATOMIC
     WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
     SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
-                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
                       ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
                   coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
                                 outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
                                 CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
                                      ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
                             FROM h r WHERE r.reason IS NOT NULL),
-                           '<p>No relay, stream, aggregate or transaction is in the way of anything.</p>'))
+                           '<p>No problem was found.</p>'))
     FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
 END;
 CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -3733,6 +4135,112 @@ BEGIN
         outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
             CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
 END $$;
+CREATE OR REPLACE FUNCTION outbox.html_flow() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    minutes timestamptz[];
+    enqueued bigint[];
+    published bigint[];
+    failed bigint[];
+    first integer;
+    n integer;
+    top double precision;
+    lines text[] := '{}';
+    ticks text;
+BEGIN
+    SELECT array_agg(t.minute ORDER BY t.minute), array_agg(t.enqueued ORDER BY t.minute), array_agg(t.published ORDER BY t.minute), array_agg(t.failed ORDER BY t.minute)
+    INTO minutes, enqueued, published, failed
+    FROM outbox.throughput t WHERE t.minute < date_trunc('minute', clock_timestamp());
+    n := cardinality(minutes);
+    IF n IS NULL OR n < 2 THEN
+        RETURN '<p class="none">There are no counts yet. The server has just started, or the library is not preloaded.</p>';
+    END IF;
+    first := greatest(1, least(n - 59, coalesce((SELECT min(i) - 5 FROM generate_subscripts(minutes, 1) i WHERE enqueued[i] + published[i] + failed[i] > 0), n)));
+    SELECT outbox.html_scale(max(greatest(enqueued[i], published[i], failed[i]))) INTO top FROM generate_series(first, n) i;
+    SELECT array_agg(path ORDER BY k) INTO lines
+    FROM (SELECT v.k, string_agg(CASE WHEN i = first THEN 'M' ELSE 'L' END || (i - first) || ' ' || round((100 - 100 * v.counts[i] / top)::numeric, 1), '' ORDER BY i) AS path
+          FROM (VALUES (1, enqueued), (2, published), (3, failed)) v(k, counts), generate_series(first, n) i
+          GROUP BY v.k) p;
+    SELECT string_agg(format('<span style="left:%s%%">%s</span>', round(100.0 * (i - first) / (n - first), 2), to_char(minutes[i], 'HH24:MI')), '' ORDER BY i) INTO ticks
+    FROM generate_series(first, n) i
+    WHERE extract(epoch FROM minutes[i])::bigint % (CASE WHEN n - first > 120 THEN 3600 ELSE 900 END) = 0 AND i - first BETWEEN (n - first) / 25 AND (n - first) * 24 / 25;
+    RETURN format('<ul class="legend"><li class="k1">enqueued</li><li class="k2">published</li><li class="k3">failed attempts</li></ul>'
+        '<div class="flow" data-from="%1$s" data-zone="%2$s" data-v="%3$s"><div class="scale"><span>%4$s</span><span>%10$s</span><span>0</span></div><div class="plot">'
+        '<svg viewBox="0 0 %5$s 100" preserveAspectRatio="none" role="img" aria-label="Events per minute: enqueued, published, failed">'
+        '<path class="grid" d="M0 0H%5$sM0 50H%5$sM0 100H%5$s"/><path class="area" d="%6$sV100H0Z"/><path class="k1" d="%7$s"/><path class="k2" d="%6$s"/><path class="k3" d="%8$s"/></svg>'
+        '<i class="cursor"></i></div><div class="ticks">%9$s</div><output>&nbsp;</output></div>',
+        extract(epoch FROM minutes[first])::bigint, extract(timezone FROM minutes[n])::integer,
+        (SELECT string_agg(concat_ws(',', enqueued[i], published[i], failed[i]), ';' ORDER BY i) FROM generate_series(first, n) i),
+        outbox.html_number(top), n - first, lines[2], lines[1], lines[3], coalesce(ticks, ''), outbox.html_number(top / 2));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.html_latency() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH bars AS (
+        SELECT b.stage, i, b.bucket[i] - CASE WHEN i > 1 THEN b.bucket[i - 1] ELSE 0 END AS n, b.le[i] AS le
+        FROM outbox.latency_buckets() b, generate_subscripts(b.le, 1) i
+        UNION ALL
+        SELECT b.stage, cardinality(b.le) + 1, b.count - b.bucket[cardinality(b.le)], NULL FROM outbox.latency_buckets() b
+    ), range AS (
+        SELECT greatest(least(coalesce(min(b.i) FILTER (WHERE b.n > 0), 1) - 1, 13), 1) AS lo, greatest(coalesce(max(b.i) FILTER (WHERE b.n > 0), 1) + 1, 11) AS hi FROM bars b
+    ), plots AS (
+        SELECT b.stage, greatest(max(b.n), 1) AS top, max(r.hi) - min(r.lo) + 1 AS width,
+               string_agg(format('<rect x="%s" y="%s" width="0.82" height="%s"><title>%s: %s</title></rect>', round(b.i - r.lo + 0.09, 2),
+                                 round(100 - 100.0 * b.n / greatest(m.top, 1), 1), round(100.0 * b.n / greatest(m.top, 1), 1),
+                                 coalesce('below ' || outbox.html_duration(b.le), 'above'), outbox.html_number(b.n)), '' ORDER BY b.i) AS rects,
+               string_agg(CASE WHEN b.i IN (r.lo, (r.lo + r.hi) / 2, r.hi) THEN '<span>' || coalesce(outbox.html_duration(b.le), '&infin;') || '</span>' END, '' ORDER BY b.i) AS ticks
+        FROM bars b CROSS JOIN range r JOIN (SELECT x.stage, max(x.n) AS top FROM bars x GROUP BY x.stage) m ON m.stage = b.stage
+        WHERE b.i BETWEEN r.lo AND r.hi GROUP BY b.stage
+    )
+    SELECT '<div class="stages">' || coalesce(string_agg(format(
+        '<div class="stage"><h3>%1$s</h3><svg viewBox="0 0 %2$s 100" preserveAspectRatio="none" role="img" aria-label="Histogram of %1$s">%3$s</svg><div class="ends">%4$s</div>'
+        '<dl><div><dt>p50</dt><dd>%5$s</dd></div><div><dt>p95</dt><dd>%6$s</dd></div><div><dt>p99</dt><dd>%7$s</dd></div><div><dt>max</dt><dd>%8$s</dd></div></dl>'
+        '<p class="note">%9$s</p></div>',
+        replace(l.stage, ' to ', ' &rarr; '), p.width, p.rects, p.ticks, outbox.html_duration(l.p50_ms / 1000), outbox.html_duration(l.p95_ms / 1000),
+        outbox.html_duration(l.p99_ms / 1000), outbox.html_duration(l.max_ms / 1000), CASE WHEN l.samples > 0 THEN outbox.html_number(l.samples) || ' samples' ELSE 'no samples yet' END),
+        '' ORDER BY array_position(ARRAY['enqueue to commit', 'commit to ack', 'ack to settle'], l.stage)), '<p class="none">There are no measurements yet.</p>') || '</div>'
+    FROM outbox.latency l JOIN plots p ON p.stage = l.stage;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_backlog() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH labels AS (SELECT '{Aggregate type,#Waiting,#Oldest,By age}'::text[] AS l,
+                           ARRAY['below 10 s', '10 s to 1 min', '1 to 10 min', '10 min to 1 h', '1 h to 1 day', 'over a day', 'not due yet'] AS names),
+    b AS (SELECT t.*, max(t.pending) OVER () AS most FROM outbox.report_backlog(2000) t LIMIT 30)
+    SELECT coalesce((SELECT '<ul class="legend">' || string_agg(format('<li class="a%s">%s</li>', i, a), '' ORDER BY i) || '</ul>'
+                     FROM labels, unnest(names) WITH ORDINALITY u(a, i) WHERE EXISTS (SELECT FROM b)), '') ||
+        outbox.html_table((SELECT l FROM labels),
+            (SELECT string_agg(outbox.html_row(l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_number(b.pending), outbox.html_age(b.oldest),
+                 (SELECT format('<span class="bar" style="width:%s%%">%s</span>', greatest(round(100.0 * b.pending / greatest(b.most, 1), 1), 1),
+                                string_agg(format('<i class="a%s" style="flex-grow:%s" title="%s: %s"></i>', i, n, names[i::integer], outbox.html_number(n)), '' ORDER BY i))
+                  FROM unnest(b.ages) WITH ORDINALITY u(n, i) WHERE n > 0)],
+                 ARRAY[NULL, b.pending, extract(epoch FROM clock_timestamp() - b.oldest), b.pending]::text[]), '' ORDER BY b.pending DESC) FROM b, labels),
+            'No event is waiting to be published.');
+END;
+CREATE OR REPLACE FUNCTION outbox.html_dead_letters() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT CASE WHEN NOT EXISTS (SELECT FROM outbox.dead_letters) THEN '<p class="none">There are none.</p>' ELSE
+        '<h3>Reasons</h3>' || outbox.html_table(x.r,
+            (SELECT string_agg(outbox.html_row(x.r, ARRAY[outbox.html_error(d.last_error), d.last_code::text, outbox.html_number(d.n), outbox.html_time(d.last_at)],
+                                   ARRAY[NULL, d.last_code, d.n, extract(epoch FROM d.last_at)]::text[]), '' ORDER BY d.n DESC)
+             -- the same but for sizes and other numbers is one reason
+             FROM (SELECT max(t.last_error) AS last_error, t.last_code, count(*) AS n, max(t.failed_at) AS last_at FROM outbox.delivery t
+                   WHERE t.state IN ('f', 'b', 'p') GROUP BY regexp_replace(t.last_error, '[0-9]+', '0', 'g'), t.last_code ORDER BY 3 DESC LIMIT 20) d), '') ||
+        '<h3>Most recent</h3>' || outbox.html_table(x.l,
+            (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_time(d.failed_at), outbox.html_name(d.aggregate_type), outbox.html_name(d.aggregate_id), outbox.html_name(d.event_type),
+                                   d.attempts::text, outbox.html_text(d.state), '<code>' || d.event_id || '</code>'],
+                                   ARRAY[extract(epoch FROM d.failed_at), NULL, NULL, NULL, d.attempts, NULL, NULL]::text[]), '' ORDER BY d.failed_at DESC NULLS LAST)
+             FROM outbox.report_dead_letters(50) d), '') END
+    FROM (SELECT '{Reason,#Code,#Events,@Last}'::text[] AS r, '{@Failed,Aggregate type,Id,Event type,#Attempts,State,Event id}'::text[] AS l) x;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_blocked() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_name(b.aggregate_id), outbox.html_age(b.since),
+                               CASE WHEN b.depth >= 10000 THEN '10,000 or more' ELSE outbox.html_number(b.depth) END, b.attempts::text,
+                               format('<b class="pill %s">%s</b>', CASE b.reason WHEN 'retrying' THEN 'warning' ELSE 'critical' END, b.reason),
+                               CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
+                               ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
+         FROM outbox.report_blocked(50) b), 'No aggregate waits for a failed event.')
+    FROM (SELECT '{Aggregate type,Id,#Age,#Behind it,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
+END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
@@ -3744,6 +4252,26 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/monitor/report_page.sql
 
+CREATE OR REPLACE FUNCTION outbox.report_html() RETURNS text LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+BEGIN ATOMIC
+    SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
+        '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
+        encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
+        outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
+        outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
+        outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
+        outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            outbox.html_subscriptions()),
+        outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
+        outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
+        outbox.html_script(), '</script></body></html>', E'\n');
+END;
 CALL outbox.fix_settings('outbox.report_html');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
@@ -3757,6 +4285,17 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes,
 COMMENT ON COLUMN outbox.grants.role IS 'the role';
 COMMENT ON COLUMN outbox.grants.kind IS 'producer, consumer, relay, reader, tenant, monitor, operator';
 COMMENT ON COLUMN outbox.grants.missing IS 'the privileges of this kind that the role lacks; null if it has all';
+CREATE OR REPLACE FUNCTION outbox.check_grantee(role name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF role IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'role must not be null';
+    ELSIF role = 'public' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'access to outbox cannot be granted to PUBLIC', HINT = 'Name a role.';
+    ELSIF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = role) THEN
+        RAISE undefined_object USING MESSAGE = format('role "%s" does not exist', role);
+    END IF;
+END $$;
 DO $$
 DECLARE
     kind record;

@@ -46,7 +46,7 @@ check_mode(int fd, const char *setting, bool secret, char *error)
 	if (!S_ISREG(status.st_mode))
 		broker_text(error, "%s is not a file", setting);
 	else if (secret && (status.st_mode & (status.st_uid == 0 ? S_IWGRP | S_IXGRP | S_IRWXO : S_IRWXG | S_IRWXO)) != 0)
-		broker_text(error, "%s is accessible for group or others: its mode must be 0600, or 0640 if root owns it", setting);
+		broker_text(error, "%s is accessible to group or others: its mode must be 0600, or 0640 if root owns it", setting);
 	else
 		return true;
 	return false;

@@ -90,7 +90,7 @@ broker_login_read(BrokerLogin *login, const char *path, bool blanks, char *error
 	while (end > begin && (text[end - 1] == ' ' || text[end - 1] == '\t'))
 		end--;
 	if (end == begin)
-		broker_text(error, "outbox.login_file has no line with user:password or a token at its beginning");
+		broker_text(error, "outbox.login_file does not begin with user:password or a token");
 	else if (strncmp(text + begin, "-----BEGIN ", strlen("-----BEGIN ")) == 0)
 		broker_text(error, "outbox.login_file has credentials or a key, and not user:password or a token");
 	else if (blanks)

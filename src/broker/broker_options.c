@@ -61,7 +61,7 @@ check_api(const BrokerSettings *settings, char *error)
 		broker_text(error, "outbox.jetstream_domain and outbox.jetstream_api_prefix exclude each other");
 	else if (strlen(domain) + strlen(prefix) > BROKER_MAX_API_PREFIX || strchr(domain, '.') != NULL || !broker_subject_valid(settings->api))
 		broker_text(error, "%s of 1 to %d bytes without wildcards",
-					domain[0] != '\0' ? "outbox.jetstream_domain is no single token" : "outbox.jetstream_api_prefix is no subject", BROKER_MAX_API_PREFIX);
+					domain[0] != '\0' ? "outbox.jetstream_domain is not a single token" : "outbox.jetstream_api_prefix is not a subject", BROKER_MAX_API_PREFIX);
 	else
 		return true;
 	return false;
@@ -79,7 +79,7 @@ check_settings(const BrokerConfig *config, char *error)
 	if (config->inbox_prefix[0] != '\0' &&
 		(strlen(config->inbox_prefix) > BROKER_MAX_INBOX_PREFIX || !broker_subject_valid(config->inbox_prefix)))
 	{
-		broker_text(error, "outbox.inbox_prefix is no subject of 1 to %d bytes without wildcards", BROKER_MAX_INBOX_PREFIX);
+		broker_text(error, "outbox.inbox_prefix is not a subject of 1 to %d bytes without wildcards", BROKER_MAX_INBOX_PREFIX);
 		return false;
 	}
 #if NATS_VERSION_NUMBER < 0x030900
@@ -91,7 +91,7 @@ check_settings(const BrokerConfig *config, char *error)
 #endif
 	if ((config->tls_cert_file[0] == '\0') != (config->tls_key_file[0] == '\0'))
 	{
-		broker_text(error, "outbox.tls_cert_file and outbox.tls_key_file need each other");
+		broker_text(error, "outbox.tls_cert_file and outbox.tls_key_file must be set together");
 		return false;
 	}
 	return check_pem(config->tls_ca_file, "outbox.tls_ca_file", false, error) &&
@@ -168,7 +168,7 @@ broker_options_error(const BrokerSettings *settings, natsStatus status, char *er
 	}
 	if (tls_silence(words))
 	{
-		broker_text(error, "TLS connection ended after the handshake, perhaps for want of a client certificate that the server trusts");
+		broker_text(error, "TLS connection ended after the handshake, perhaps because the client certificate is missing or not trusted");
 		return;
 	}
 	for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++)

@@ -37,18 +37,18 @@ static const Remedy connection_remedies[] = {
 	{" TLS", "Check \"outbox.tls_ca_file\", the name in the server's certificate, and the client's certificate." SEE("TLS refused")},
 	{" SSL", "Check \"outbox.tls_ca_file\", the name in the server's certificate, and the client's certificate." SEE("TLS refused")},
 	{" certificate", "Check \"outbox.tls_ca_file\", the name in the server's certificate, and the client's certificate." SEE("TLS refused")},
-	{NULL, "Check that a NATS server listens at \"outbox.nats_url\"; the relay goes on trying." SEE("NATS unreachable")},
+	{NULL, "Check that a NATS server listens at \"outbox.nats_url\"; the relay keeps trying." SEE("NATS unreachable")},
 };
 
 static const Remedy stream_remedies[] = {
 	{"\"no_ack\"", "Set \"no_ack\" to false in the stream's configuration." SEE("Stream without acknowledgements")},
-	{" outbox.stream_config", "Correct \"outbox.stream_config\" and reload, or create the stream by yourself." SEE("Stream not created")},
+	{" outbox.stream_config", "Correct \"outbox.stream_config\" and reload, or create the stream yourself." SEE("Stream not created")},
 	{"does not exist", "Restore or create it. The relay creates it if \"outbox.stream_create\" is on and publishing is not paused." SEE("Stream not found")},
 	{"JetStream is not", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
 	{"JetStream not enabled", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},
 	{"permissions violation", "Permit the NATS user to publish to the subject that the error names." SEE("Stream not permitted")},
 	{"no permission", "Permit the NATS user to publish to the subjects of the events, and to \"$JS.API.STREAM.INFO.*\"." SEE("Stream not permitted")},
-	{"could not create", "Correct what is in the way, or create the stream by yourself." SEE("Stream not created")},
+	{"could not create", "Correct what the error names, or create the stream yourself." SEE("Stream not created")},
 	{NULL, "Check that the stream exists, takes the events' subjects and has room." SEE("Stream unavailable")},
 };
 

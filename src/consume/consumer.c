@@ -199,7 +199,7 @@ start_connection(int64 now)
 	if (!outbox_consumer_load(&consumer, &config))
 	{
 		ereport(LOG,
-				(errmsg("outbox consumer leaves: its subscription has changed")));
+				(errmsg("outbox consumer exits: its subscription has changed")));
 		proc_exit(0);
 	}
 	if (!guarded)
@@ -247,7 +247,7 @@ note_running(const BrokerConsumeStatus *status)
 	if (status->stream_is_new)
 		ereport(LOG,
 				(errmsg("outbox consumer \"%s\" begins at the beginning of its stream", consumer.name),
-				 errdetail("The stream was made anew. What the inbox remembers is not handled again.")));
+				 errdetail("The stream was recreated. Events that are in the inbox are not handled again.")));
 }
 
 static void
@@ -268,7 +268,7 @@ end_connection(const char *reason, int64 now)
 	if (outbox_complaint_is_due(&complaint, reason, now, &failures))
 		ereport(LOG,
 				(errmsg("outbox consumer \"%s\" is not connected: %s", consumer.name, reason),
-				 errhint("The same settings as the relay's count, and it needs the stream. See docs/failures.md, \"Consumer not connected\".")));
+				 errhint("Check outbox.nats_url, and that the stream exists. See docs/failures.md, \"Consumer not connected\".")));
 }
 
 /* Messages that have arrived get into the queue; what is known already is only acknowledged. */

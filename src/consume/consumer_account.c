@@ -66,7 +66,7 @@ warn(const Consumer *consumer)
 			(errmsg("outbox consumer \"%s\" may have missed messages", consumer->name),
 			 errdetail("Between sequences %llu and %llu, the stream no longer has messages that were not handled; %lld are certainly missed.",
 					   (unsigned long long) account->first, (unsigned long long) account->last, (long long) account->missed),
-			 errhint("Replay them from where they come from. See docs/failures.md, \"Messages missed\".")));
+			 errhint("Replay them from the database that published them. See docs/failures.md, \"Messages missed\".")));
 }
 
 static void

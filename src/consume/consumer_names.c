@@ -150,7 +150,7 @@ check_object(const Kind *kind, Oid object, const Handler *handler)
 			 errmsg("%s %s.%s of role \"%s\" may stand in for another one of that name", kind->word,
 					get_namespace_name(DatumGetObjectId(field(kind->by_oid, tuple, kind->schema))), NameStr(*DatumGetName(name)),
 					GetUserNameFromId(owner, false)),
-			 errdetail("The handler has no search_path of its own, and that role lacks its rights."),
+			 errdetail("The handler sets no search_path, so that role could gain the handler's rights."),
 			 errhint("Use ALTER FUNCTION %s SET search_path.", guarded->handler)));
 }
 

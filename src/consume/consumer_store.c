@@ -69,7 +69,7 @@ outbox_consumer_leave_if_gone(bool here)
 	if (here)
 		return;
 	ereport(LOG,
-			(errmsg("outbox consumer leaves: the extension or its subscription has gone")));
+			(errmsg("outbox consumer exits: the extension or its subscription was removed")));
 	proc_exit(0);
 }
 

@@ -432,7 +432,7 @@ read_table(OutboxDatabase *database)
 		ereport(WARNING,
 				(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
 				 errmsg("%d outbox subscriptions are not served", left_out),
-				 errdetail("A database has %d at most.", OUTBOX_SUBSCRIPTIONS)));
+				 errdetail("A database can have at most %d subscriptions.", OUTBOX_SUBSCRIPTIONS)));
 }
 
 void

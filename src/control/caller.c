@@ -45,7 +45,7 @@ find_function(Oid function)
 		ereport(ERROR,
 				(errcode(ERRCODE_UNDEFINED_FUNCTION),
 				 errmsg("function outbox.%s does not exist", name_for),
-				 errhint("Library and extension are of different versions: ALTER EXTENSION outbox UPDATE.")));
+				 errhint("The library and the extension have different versions. Run ALTER EXTENSION outbox UPDATE.")));
 	return found;
 }
 

@@ -118,7 +118,7 @@ send_away(Oid dboid)
 		return;
 	ereport(WARNING,
 			(errmsg("processes of the extension \"%s\" don't leave the database", OUTBOX_EXTENSION),
-			 errdetail("Still there, by process number: %s.", list.data),
+			 errdetail("These processes are still running: %s.", list.data),
 			 errhint("They may be stopped or stuck. With \"outbox.workers = 0\" no new relay starts.")));
 }
 

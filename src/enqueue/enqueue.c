@@ -342,7 +342,7 @@ choose_payload(TriggerData *trigger, NullableDatum *payload)
 	if (given > 1 && filled != 1)
 		ereport(ERROR,
 				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
-				 errmsg("an event has one payload"),
+				 errmsg("an event cannot have more than one payload"),
 				 errhint("Set one of payload (jsonb), payload_text and payload_bytes.")));
 	return kind;
 }
@@ -409,7 +409,7 @@ check_trigger(FunctionCallInfo fcinfo)
 		!TRIGGER_FIRED_FOR_ROW(trigger->tg_event) || !is_events_view(trigger->tg_relation))
 		ereport(ERROR,
 				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
-				 errmsg("function serves as an INSTEAD OF trigger of the view outbox.events only")));
+				 errmsg("function must be called as an INSTEAD OF trigger of the view outbox.events")));
 }
 
 Datum
@@ -443,5 +443,5 @@ outbox_events_refuse(PG_FUNCTION_ARGS)
 	ereport(ERROR,
 			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 			 errmsg("an event can't be changed or deleted once it is enqueued"),
-			 errhint("Enqueue a further event that corrects it.")));
+			 errhint("Enqueue another event that corrects it.")));
 }

@@ -185,7 +185,7 @@ judge(ArchiveHttp *http, CURLcode result, ArchiveError *error)
 	else if (http->is_query)
 		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers a query with: %s", http->answer_length > 0 ? http->answer : "nothing");
 	else if (!http->rows_end || http->rows_left > 0)
-		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answers before it has everything");
+		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server answered before it had received all rows");
 	else
 		return ARCHIVE_HTTP_DONE;
 	return ARCHIVE_HTTP_FAILED;

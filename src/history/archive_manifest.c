@@ -159,7 +159,7 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 
 	memset(manifest, 0, sizeof(*manifest));
 	if (!read_object(text, fields, count))
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is not a JSON object with the keys of one");
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is not a JSON object with the expected keys");
 	manifest->has_previous = fields[0].found || fields[1].found || fields[2].found;
 	/* The last field is optional. */
 	for (size_t i = manifest->has_previous ? 0 : PREVIOUS_FIELDS; i < count - 1; i++)
@@ -173,7 +173,7 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 		manifest->events - 1 > manifest->last_position - manifest->first_position || manifest->text_bytes < 1 || manifest->file_bytes < 1)
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest's numbers contradict each other");
 	if (!is_sha256(manifest->sha256))
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest's \"sha256\" is none");
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest's \"sha256\" is not a valid checksum");
 	manifest->format_version = (int) version;
 	return true;
 }
@@ -237,7 +237,7 @@ static bool
 compare(const Sum *sum, const ArchiveManifest *manifest, const char *sha256, ArchiveError *error)
 {
 	if (strcmp(sha256, manifest->sha256) != 0)
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "its checksum is not the manifest's");
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "its checksum does not match the manifest");
 	if (sum->lines != manifest->events)
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "it has %" PRId64 " events, and the manifest says %" PRId64,
 									   sum->lines, manifest->events);

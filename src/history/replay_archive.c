@@ -328,7 +328,7 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 	if (!outbox_archive_manifest_read(path, &manifest, &error))
 		return !may_be_wanted || complain_of_file(source, path, error.text);
 	if (manifest.first_position != first || manifest.last_position != last || manifest.range < 1)
-		return !may_be_wanted || complain_of_file(source, path, "the manifest is that of another file");
+		return !may_be_wanted || complain_of_file(source, path, "the manifest belongs to another file");
 	spans = realloc(source->spans, sizeof(OutboxFileSpan) * ((size_t) source->span_count + 1));
 	if (spans == NULL)
 		return complain(&source->base, "out of memory");
@@ -380,7 +380,10 @@ take_name(ArchiveSource *source, const char *directory, const char *name, char *
 	{
 		if (given)
 			return true;
-		return complain(&source->base, "the directory has archive files of several databases, and it isn't said of which one they are wanted");
+		snprintf(source->base.error, sizeof(source->base.error),
+				 "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
+				 prefix, (int) length, name);
+		return false;
 	}
 	if ((size_t) snprintf(path, sizeof(path), "%s/%s", directory, name) >= sizeof(path))
 		return complain(&source->base, "the path of an archive file is too long");

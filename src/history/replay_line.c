@@ -179,10 +179,10 @@ outbox_replay_line_read(OutboxLine *line, char *text, size_t len, OutboxRow *row
 			read_member(&parts, &json, key);
 	}
 	if (!outbox_json_ended(&json))
-		return "it is not a JSON object as the archive has them";
+		return "it is not a JSON object in the archive's format";
 	if (!parts.has_position || !parts.has_id || !parts.has_occurred || row->aggregate_type == NULL ||
 		row->aggregate_id == NULL || row->event_type == NULL || row->payload == NULL)
-		return "it lacks what an event consists of";
+		return "it lacks a required field";
 	if (!parts.has_created)
 		row->created_at = row->occurred_at;
 	if (row->payload_kind == PAYLOAD_BYTES && parts.hex != NULL)

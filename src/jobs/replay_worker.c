@@ -84,9 +84,9 @@ outbox_job_worker_finish(OutboxJobWorker *worker, const OutboxReplayFigures *fig
 				(errmsg("outbox verify %s is %s: %lld events repaired", job->id, state, (long long) figures->done)));
 	else if (figures->error != NULL)
 		ereport(LOG,
-				(errmsg("outbox replay %s is %s behind position %lld: %s", job->id, state,
+				(errmsg("outbox replay %s is %s after position %lld: %s", job->id, state,
 						(long long) figures->reached, figures->error),
-				 errhint("outbox.replay_resume() lets it go on. See docs/failures.md, \"Replay stopped\".")));
+				 errhint("outbox.health() prints the call that resumes a stopped replay. See docs/failures.md, \"Replay stopped\".")));
 	else
 		ereport(LOG,
 				(errmsg("outbox replay %s is %s: %lld events", job->id, state, (long long) figures->done)));

@@ -122,7 +122,7 @@ prepare_slot(OutboxDatabase *database, bool anew)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("sequence outbox.position has a cache"),
-				 errdetail("Positions drawn ahead would break the order of an aggregate's events."),
+				 errdetail("Cached positions would break the order of an aggregate's events."),
 				 errhint("Run ALTER SEQUENCE outbox.position CACHE 1.")));
 	assigned = outbox_database_query(OUTBOX_LAST_DRAWN);
 	/* Another extension's life may have left a higher value: set, don't raise. */

@@ -154,7 +154,7 @@ say_why(const Identity *identity, char *reason)
 	else if (OidIsValid(identity->other) || identity->own > 1)
 		strlcpy(reason, "this database is a copy of another one, or was restored from a dump", OUTBOX_TEXT_SIZE);
 	else
-		strlcpy(reason, "nothing says that it isn't a copy", OUTBOX_TEXT_SIZE);
+		strlcpy(reason, "no record shows that this database is the original", OUTBOX_TEXT_SIZE);
 }
 
 bool
@@ -248,7 +248,7 @@ outbox_standing_hint(OutboxStanding standing)
 {
 	if (standing == OUTBOX_STANDING_NOT_ARMED)
 		return "If no other database publishes these events, SELECT outbox.arm() lets this one do so.";
-	return "Both must be of the same version, see docs/upgrading.md.";
+	return "Both must have the same version. See docs/upgrading.md.";
 }
 
 void

@@ -106,7 +106,7 @@ check_message(BrokerLink *link, const BrokerMessage *message, int64_t size, char
 	link->line_refused = false;
 	if (!broker_subject_valid(subject) || (subject != message->subject && !broker_subject_valid(message->subject)))
 	{
-		broker_text(error_text, "\"%.200s\" is no subject one can publish to", subject);
+		broker_text(error_text, "\"%.200s\" is not a valid subject for publishing", subject);
 		return false;
 	}
 	if (max_payload > 0 && size > max_payload)

@@ -157,7 +157,7 @@ read_answer(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *out
 	if (ack.kind == ACK_ERROR)
 		read_error(link, &ack, outcome);
 	else if (ack.kind == ACK_MALFORMED)
-		broker_text(outcome->text, "the answer is no JetStream acknowledgement");
+		broker_text(outcome->text, "the answer is not a JetStream acknowledgement");
 	else if (strcmp(ack.stream, link->settings->config.stream) != 0)
 		broker_text(outcome->text, "acknowledged by another stream, \"%s\"", ack.stream);
 	else if (!is_accepted(link, &ack, reply->at_us))

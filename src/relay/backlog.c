@@ -83,7 +83,7 @@ watch_lag(OutboxRelay *relay, int64 now, TimestampTz oldest, int64 pending)
 	else
 		ereport(LOG,
 				(errmsg("outbox events are no longer late"),
-				 errdetail("The oldest of those that were had waited since %lld s ago.", (long long) ((time - since) / USECS_PER_SEC))));
+				 errdetail("The oldest late event began to wait %lld s ago.", (long long) ((time - since) / USECS_PER_SEC))));
 }
 
 /* A relay may hang, or never call again. So it leaves the time from which something is due, even if that is to come. */

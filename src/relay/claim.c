@@ -311,8 +311,8 @@ outbox_fail(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
 				 errmsg("too many failures in one transaction"),
-				 errdetail("There may be %d.", OUTBOX_FAILURE_BATCH),
-				 errhint("Commit, and go on.")));
+				 errdetail("The limit is %d.", OUTBOX_FAILURE_BATCH),
+				 errhint("Commit, and report the other failures in a new transaction.")));
 	event = outbox_session_take_back(PG_GETARG_INT64(0));
 	if (event == NULL)
 		PG_RETURN_BOOL(false);

@@ -31,7 +31,7 @@ void
 outbox_membership_renew(OutboxRelay *relay)
 {
 	if (!outbox_ownership_renew(&relay->member))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 	checked_at = renewed_at = outbox_clock_now();
 }
 
@@ -42,14 +42,14 @@ outbox_membership_check(OutboxRelay *relay)
 	int64		now = outbox_clock_now();
 
 	if (now - checked_at > outbox_lease_us() / 2)
-		outbox_relay_leave(relay, "it stood still for half its lease");
+		outbox_relay_leave(relay, "it was stalled for half its lease");
 	if (now - renewed_at >= outbox_lease_us() / 8)
 	{
 		outbox_membership_renew(relay);
 		return;
 	}
 	if (!outbox_ownership_is_valid(&relay->member))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 	checked_at = now;
 }
 
@@ -74,7 +74,7 @@ outbox_membership_rest(OutboxRelay *relay)
 	if (pg_atomic_exchange_u32(&relay->self->rests, 1) == 0)
 		return false;
 	if (!outbox_ownership_rest(&relay->member))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 	rests = true;
 	return true;
 }
@@ -95,7 +95,7 @@ void
 outbox_membership_fence(OutboxRelay *relay)
 {
 	if (!outbox_ownership_fence(&relay->member))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 }
 
 /*
@@ -108,6 +108,6 @@ outbox_membership_watermark(OutboxRelay *relay, int64 own)
 	int64		common;
 
 	if (!outbox_ownership_say_watermark(&relay->member, own, &common))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 	return common;
 }

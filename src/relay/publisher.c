@@ -340,9 +340,9 @@ warn_of_ttl(OutboxDestination *destination)
 	destination->warned.ttl = true;
 	ereport(WARNING,
 			(errcode(ERRCODE_WARNING),
-			 errmsg("stream \"%s\" takes no time to live of messages", destination->stream),
-			 errdetail("Events are published without their header \"%s\", and stay as long as the stream keeps any.", OUTBOX_TTL_HEADER),
-			 errhint("nats-server 2.11 or newer has it, with \"allow_msg_ttl\" in the stream's configuration. See docs/failures.md, \"No time to live\".")));
+			 errmsg("stream \"%s\" does not allow a time to live for messages", destination->stream),
+			 errdetail("Events are published without their header \"%s\", so only the stream's limits remove them.", OUTBOX_TTL_HEADER),
+			 errhint("Use nats-server 2.11 or newer, and set \"allow_msg_ttl\" in the stream's configuration. See docs/failures.md, \"No time to live\".")));
 }
 
 /* Sends ready heads until the window is full or none is left. */

@@ -109,11 +109,11 @@ warn_of_stream(OutboxDestination *destination, const BrokerStatus *broker)
 				 errmsg("duplicate window of stream \"%s\" is shorter than the time between an event's repetitions", destination->stream),
 				 errdetail("The window is %lld ms; \"outbox.ack_timeout\" and \"outbox.retry_max_delay\" are %lld ms together.",
 						   (long long) window_ms, (long long) gap),
-				 errhint("Make the window longer or the delay shorter, lest the stream store an event twice. See docs/failures.md, \"Duplicate window too short\".")));
+				 errhint("Make the window longer or the delay shorter, so that the stream does not store an event twice. See docs/failures.md, \"Duplicate window too short\".")));
 	if (broker->facts.interest_retention)
 		ereport(WARNING,
 				(errcode(ERRCODE_WARNING),
-				 errmsg("stream \"%s\" discards what nobody waits for", destination->stream),
+				 errmsg("stream \"%s\" discards events that have no consumer", destination->stream),
 				 errdetail("It has interest retention: it acknowledges an event and keeps it only while a consumer wants it."),
 				 errhint("Create the consumers first, or make the stream with another retention policy. See docs/failures.md, \"Stream discards\".")));
 }
@@ -264,7 +264,7 @@ outbox_report_start(OutboxRelay *relay)
 		ereport(WARNING,
 				(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
 				 errmsg("outbox relay has no shared memory to show the state of %d of its streams", missing),
-				 errdetail("It publishes to them all the same, but outbox.health() and outbox.lint() may miss their problems."),
+				 errdetail("It still publishes to them, but outbox.health() and outbox.lint() may miss their problems."),
 				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/routes.md.")));
 }
 

@@ -192,7 +192,7 @@ join(OutboxDatabase *database, Oid sequence)
 		ereport(ERROR,
 				(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
 				 errmsg("too many sessions claim outbox events in this database"),
-				 errdetail("There are places for %d.", OUTBOX_MAX_RELAYS - OUTBOX_SERVER_RELAYS)));
+				 errdetail("The limit is %d.", OUTBOX_MAX_RELAYS - OUTBOX_SERVER_RELAYS)));
 	session = memory;
 	show(session);
 	/* It has loaded nothing yet, so catch_up() must. */
@@ -253,7 +253,7 @@ check_transaction(void)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("cannot claim outbox events in a transaction that has enqueued some"),
-				 errhint("Use transactions of their own for both.")));
+				 errhint("Enqueue and claim in separate transactions.")));
 }
 
 /* Every function comes through here: a member whose memory is up to date and whose lease has begun anew. */
@@ -275,7 +275,7 @@ outbox_session_ready(bool may_join)
 		{
 			OutboxRelay	lost = {.session = true};
 
-			outbox_relay_leave(&lost, "the lease ran out, or relays were sent away");
+			outbox_relay_leave(&lost, "the lease expired, or the relays were told to stop");
 		}
 	}
 	if (session == NULL)

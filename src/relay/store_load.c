@@ -281,7 +281,7 @@ outbox_membership_change(OutboxRelay *relay)
 	seen_generation = *(volatile uint32 *) &relay->database->relays->slots.generation;
 	relay->reload_wanted = false;
 	if (!outbox_ownership_change(&relay->member, &relay->slots))
-		outbox_relay_leave(relay, "others have its aggregates");
+		outbox_relay_leave(relay, "other relays have taken over its aggregates");
 	outbox_claims_reset(relay);
 	outbox_store_unload(relay);
 	outbox_store_begin_reading(relay, 1, 1);

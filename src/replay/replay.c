@@ -365,7 +365,7 @@ replay_one(OutboxJobWorker *worker)
 		return;
 	}
 	ereport(LOG,
-			(errmsg("outbox replay %s begins behind position %lld", worker->job.id, (long long) worker->job.reached)));
+			(errmsg("outbox replay %s begins after position %lld", worker->job.id, (long long) worker->job.reached)));
 	(void) outbox_replay_prepare(worker);
 	state = outbox_replay_send(NULL, 0);
 	if (state != NULL)

@@ -466,7 +466,7 @@ report(const OutboxRetention *retention, int64 range)
 		ereport(WARNING,
 				(errmsg("outbox range %lld could not be archived: %s", (long long) range, trouble.data),
 				 errdetail("It stays in the database, and is tried again. Failures so far: %d.", failures),
-				 errhint("Repair what the reason names. See docs/failures.md, \"Range not archived\".")));
+				 errhint("Correct what the error names. See docs/failures.md, \"Range not archived\".")));
 }
 
 static void

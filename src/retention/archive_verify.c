@@ -90,10 +90,10 @@ static bool
 agrees(const Listed *row, const ArchiveManifest *manifest, ArchiveError *error)
 {
 	if (strcmp(manifest->file, row->file) != 0)
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is that of another file");
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest belongs to another file");
 	if (strcmp(manifest->sha256, row->sha256) != 0 || manifest->events != row->events || manifest->range != row->range ||
 		manifest->first_position != row->first_position || manifest->last_position != row->last_position)
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is not what outbox.archives knows of the file");
+		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest does not match the file's row in outbox.archives");
 	return true;
 }
 

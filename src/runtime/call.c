@@ -82,7 +82,7 @@ outbox_call_require_done(const char *function, const OutboxAnswer *answer)
 		ereport(ERROR,
 				(errcode(ERRCODE_OPERATOR_INTERVENTION),
 				 errmsg("the worker of %s ended before it was done", function),
-				 errdetail("What it has done stays done."),
+				 errdetail("Its finished work is not rolled back."),
 				 errhint("Call %s again.", function)));
 }
 

@@ -304,7 +304,7 @@ outbox_ownership_revoke_expired(OutboxDatabase *database)
 		if (revoked)
 		{
 			ereport(LOG,
-					(errmsg("outbox relay %d of database %u has not shown for its lease: its aggregates go to others",
+					(errmsg("outbox relay %d of database %u has not renewed its lease, so other relays take over its aggregates",
 							place, database->dboid)));
 			outbox_shmem_wake_relays(database);
 		}

@@ -243,7 +243,7 @@ outbox_shmem_claim(Oid dboid)
 		ereport(ERROR,
 				(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
 				 errmsg("too many databases use the extension \"%s\"", OUTBOX_EXTENSION),
-				 errdetail("All %d places are taken.", outbox_shared->database_count),
+				 errdetail("The limit is %d.", outbox_shared->database_count),
 				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/failures.md, \"Too many databases\".")));
 	return database;
 }

@@ -91,7 +91,7 @@ outbox_worker_check(int code)
 	if (ProcDiePending && MyBgworkerEntry != NULL)
 	{
 		ereport(DEBUG1,
-				(errmsg_internal("%s ends, as it was told to", MyBgworkerEntry->bgw_type)));
+				(errmsg_internal("%s exits on request", MyBgworkerEntry->bgw_type)));
 		proc_exit(code);
 	}
 	CHECK_FOR_INTERRUPTS();

@@ -208,7 +208,7 @@ outbox_attribute_check_tracestate(const char *value)
 
 /* --------------------------------------------------------------------- JSON */
 
-_Static_assert(OUTBOX_MAX_JSON_DEPTH <= OUTBOX_JSON_DEEPEST, "the reader of JSON can't go that deep");
+_Static_assert(OUTBOX_MAX_JSON_DEPTH <= OUTBOX_JSON_DEEPEST, "the JSON is nested too deeply");
 
 bool
 outbox_attribute_valid_json(const char *text, size_t length)

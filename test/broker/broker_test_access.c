@@ -235,7 +235,7 @@ test_login_file(void)
 	broker_configure(broker, &config);
 	ok(wait_text(broker, BROKER_OFFLINE, "outbox.login_file: No such file", 5000), "login file: none");
 	write_file(path, 0600, "\nrelay:relay\n");
-	ok(wait_text(broker, BROKER_OFFLINE, "outbox.login_file has no line", 5000), "login file: an empty line");
+	ok(wait_text(broker, BROKER_OFFLINE, "outbox.login_file does not begin", 5000), "login file: an empty line");
 	write_file(path, 0644, "relay:p@ss:%%41\"\n");
 	ok(wait_text(broker, BROKER_OFFLINE, "outbox.login_file is accessible", 5000), "login file: one that others can read");
 	chmod(path, 0600);

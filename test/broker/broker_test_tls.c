@@ -128,7 +128,7 @@ test_replaced(Broker *broker, BrokerConfig *config)
 		ok(wait_state(broker, BROKER_CONNECTING, 5000) && wait_state(broker, BROKER_OFFLINE, 5000), "certificates: another attempt");
 	broker_get_status(broker, &status);
 	/* Newer servers let us read why. */
-	ok(has_one_of(status.text, "ended after the handshake, perhaps for want of a client certificate|alert"),
+	ok(has_one_of(status.text, "ended after the handshake, perhaps because the client certificate|alert"),
 	   "certificates: it has hung up before we write: %s", status.text);
 	atomic_store(&delay_of_writes_ms, 0);
 	install("renewed");
@@ -157,7 +157,7 @@ test_files(Broker *broker, BrokerConfig *config)
 {
 	config->tls_cert_file = cert_file;
 	broker_configure(broker, config);
-	ok(wait_text(broker, BROKER_OFFLINE, "need each other", 5000), "files: a certificate without a key");
+	ok(wait_text(broker, BROKER_OFFLINE, "must be set together", 5000), "files: a certificate without a key");
 	config->tls_key_file = key_file;
 	chmod(key_file, 0644);
 	broker_configure(broker, config);

@@ -27,7 +27,7 @@ main(void)
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "", "NATS unreachable");
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect to nats://h:4222: Authorization Violation", "Login refused");
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect to nats://h:4222: 'User Authentication Expired'", "Login refused");
-	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect: outbox.login_file is accessible for group or others: its mode must be 0600", "Connection settings unusable");
+	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect: outbox.login_file is accessible to group or others: its mode must be 0600", "Connection settings unusable");
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect to tls://h: TLS connection ended: unknown ca", "TLS refused");
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect to tls://h: SSL Error", "TLS refused");
 	leads_to(OUTBOX_TROUBLE_CONNECTION, "could not connect to tls://h: certificate verify failed", "TLS refused");

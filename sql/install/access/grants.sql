@@ -53,7 +53,7 @@ BEGIN
     IF role IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'role must not be null';
     ELSIF role = 'public' THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'nothing of outbox is granted to PUBLIC', HINT = 'Name a role.';
+        RAISE invalid_parameter_value USING MESSAGE = 'access to outbox cannot be granted to PUBLIC', HINT = 'Name a role.';
     ELSIF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = role) THEN
         RAISE undefined_object USING MESSAGE = format('role "%s" does not exist', role);
     END IF;

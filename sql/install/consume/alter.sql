@@ -75,7 +75,7 @@ BEGIN
         IF altered.from_time IS DISTINCT FROM was.from_time
             AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
             RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
-                DETAIL = 'It has begun, and continues where it is.',
+                DETAIL = 'The subscription has already started, and keeps its position.',
                 HINT = 'To begin elsewhere, subscribe with another durable consumer.';
         END IF;
     END LOOP;

@@ -45,9 +45,9 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF has_null OR consumer IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'the arguments must not be null',
-            DETAIL = 'An answer to nothing would be null, which is easily taken for "duplicate".';
+            DETAIL = 'A null result could be mistaken for "duplicate".';
     ELSIF octet_length(consumer) NOT BETWEEN 1 AND 255 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'a consumer''s name has 1 to 255 bytes';
+        RAISE invalid_parameter_value USING MESSAGE = 'a consumer''s name must have 1 to 255 bytes';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_inbox_arguments(text, boolean) IS 'errors that all functions of the inbox share';

@@ -40,7 +40,7 @@ BEGIN
     RETURNING t.retention, t.stream_age, t.retry_cap, t.replay_range INTO c;
     reason := outbox.inbox_warning(c.retention, c.stream_age, c.retry_cap, c.replay_range);
     IF reason <> '' THEN
-        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may take a repetition for new', consumer),
+        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may accept a duplicate as new', consumer),
             DETAIL = format('It remembers an event for %s, but %s.', coalesce(c.retention, outbox.inbox_default_retention()), reason),
             HINT = 'Raise the consumer''s retention.';
     END IF;

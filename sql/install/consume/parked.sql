@@ -20,7 +20,7 @@ COMMENT ON FUNCTION outbox.retry_parked_for IS 'what outbox.retry_parked() does,
 CREATE FUNCTION outbox.retry_parked(stream text, durable text, id bigint DEFAULT NULL) RETURNS bigint
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.retry_parked IS
-'has a subscription handle one parked message again, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+'retries one parked message of a subscription, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
 Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
 
 CREATE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint

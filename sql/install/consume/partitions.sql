@@ -103,7 +103,7 @@ BEGIN
     PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
     PERFORM outbox.tell_consumers(true);
     IF outbox.not_armed_because() IS NOT NULL THEN
-        RAISE NOTICE USING MESSAGE = 'messages will be taken once outbox is armed in this database',
+        RAISE NOTICE USING MESSAGE = 'the subscription will start once outbox is armed in this database',
             HINT = 'See outbox.arm().';
     END IF;
 END $$;

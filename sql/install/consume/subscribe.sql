@@ -22,8 +22,8 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
         OR length(stream) + length(durable) > 250 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'streams and consumers have names of ASCII characters without blanks, dots, wildcards and slashes',
-            DETAIL = 'Both together have at most 250.';
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
+            DETAIL = 'Together they may have at most 250 characters.';
     END IF;
     IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
@@ -35,7 +35,7 @@ BEGIN
     END IF;
     IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
         RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
-            DETAIL = 'max_attempts: 1 and more; batch_size: 1 to 1000; ack_wait: 1 second to 1 hour.';
+            DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_subscription IS 'refuses the names and limits that a subscription cannot have';
@@ -50,7 +50,7 @@ BEGIN
     IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
         RAISE invalid_authorization_specification
             USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
-            HINT = 'The handler runs in a session of that role. Choose another one by run_as.';
+            HINT = 'The handler runs in a session of that role. Choose another role with run_as.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_handler_role IS 'refuses a role that the caller cannot choose for a handler';
@@ -191,7 +191,7 @@ BEGIN
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
             DETAIL = 'They were taken from the stream, and would not come again.',
-            HINT = 'Repair the handler, or say forget => true.';
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',

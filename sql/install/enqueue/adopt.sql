@@ -89,7 +89,7 @@ BEGIN
     marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
     IF marking IS NOT NULL AND key IS NULL THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
-            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
     END IF;
     -- A table that was swapped, copied or dropped may have left its function behind.
     LOOP
@@ -172,7 +172,7 @@ BEGIN
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
     IF owner IS NOT NULL THEN
         RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
-            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
             HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
     END IF;
     -- The same holds for a member of the owner's role, which may have further rights.
@@ -201,10 +201,10 @@ BEGIN
     FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
     WHERE expression IS NULL;
     IF missing IS NOT NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
             DETAIL = CASE WHEN preset IS NULL THEN ''
                      ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
-            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     condition := coalesce(condition, 'true');
@@ -224,8 +224,8 @@ BEGIN
                 EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
                 IF taken > 0 THEN
                     RAISE invalid_parameter_value USING
-                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
-                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
@@ -271,7 +271,7 @@ DECLARE
 BEGIN
     SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
     IF NOT FOUND THEN
-        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
     END IF;
     -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
     PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)

@@ -73,8 +73,8 @@ BEGIN
     WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
-            DETAIL = 'What comes by it would be published by both sides, or missed here.',
-            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other side publishes no more.', writer);
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
     END IF;
     -- Numbers that are in use: sequences aren't replicated.
     FOR item IN
@@ -108,7 +108,7 @@ BEGIN
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.identify(), outbox.tell_armed();
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
-        DETAIL = format('It was not, because %s.', reason);
+        DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.arm() IS

@@ -25,7 +25,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
     WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
     tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
     SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
-           'If a trigger is disabled or passes a change over, the change is committed without an event.',
+           'If a trigger is disabled or skips a change, the change is committed without an event.',
            format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
     -- A guard would refuse each change that the capture leaves out on purpose.
     FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
@@ -45,10 +45,10 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
     UNION ALL
     SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
-           'What the table doesn''t see makes no event.', 'Use a trigger instead of the rule.', 'warning'
+           'A command that does not reach the table creates no event.', 'Use a trigger instead of the rule.', 'warning'
     FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
     UNION ALL
-    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'What it did for the row, it doesn''t do any more; events tell what is stored.',
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
            'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
     FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
     UNION ALL
@@ -61,7 +61,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
     UNION ALL
     SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
-           'The log of one server means nothing to another, which publishes nothing any more once rows of it come: see outbox.arm().',
+           'A subscriber that receives rows of the log stops publishing until outbox.arm() is called.',
            'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
     FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
     UNION ALL
@@ -80,14 +80,14 @@ CREATE FUNCTION outbox.lint_code(OUT object text, OUT problem text, OUT reason t
 RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT f.name, 'publishes by ' || w.how, w.reason, 'Call outbox.enqueue(), or let outbox.capture() make the event.', w.severity
     FROM outbox.lint_functions f JOIN (VALUES
-        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'Who doesn''t listen at that moment never gets it.', 'warning'),
-        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself: it stays when this transaction rolls back.', 'warning'),
+        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'A client that is not listening at that moment misses the notification.', 'warning'),
+        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself, even if this transaction rolls back.', 'warning'),
         ('HTTP', E'(\\mhttp(_get|_post|_put|_delete|_patch|_head)?\\s*\\()|(\\mnet\\.http_\\w+\\s*\\()|(\\murllib)|(\\mrequests\\.(get|post|put|patch|delete)\\s*\\()|(\\mLWP::)',
-         'The request isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
-        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
+         'The request isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
         ('another broker''s functions', E'(\\mamqp\\.publish\\s*\\()|(\\mkafka\\w*\\.\\w*produce\\w*\\s*\\()|(\\mpublish_to_(kafka|rabbitmq)\\w*\\s*\\()',
-         'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
-        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once: it stays when this transaction rolls back.', 'warning')
+         'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once, even if this transaction rolls back.', 'warning')
     ) w (how, pattern, reason, severity) ON f.source ~* w.pattern
     UNION ALL
     SELECT f.name, 'catches all errors around outbox.enqueue()', 'An event that is refused is lost, and the transaction goes on without it.',

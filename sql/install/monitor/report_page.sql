@@ -148,8 +148,8 @@ BEGIN ATOMIC
         outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
         outbox.html_source(),
         outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
-        outbox.html_section('latency', 'Latency', 'Since the counters began; a percentile is at most an eighth too high.', outbox.html_latency()),
-        outbox.html_section('backlog', 'Backlog', 'Committed and not published yet; estimated from a sample where there is much of it.', outbox.html_backlog()),
+        outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
         outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
         outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
         outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
@@ -157,7 +157,7 @@ BEGIN ATOMIC
                             outbox.html_subscriptions()),
         outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
         outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
-        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is complete in itself; payloads are not in it.</footer><script>',
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
         outbox.html_script(), '</script></body></html>', E'\n');
 END;
 COMMENT ON FUNCTION outbox.report_html() IS

@@ -98,14 +98,14 @@ CREATE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET sear
 BEGIN ATOMIC
     WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
     SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
-                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Look at this'
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
                       ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
                   coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
                                 outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
                                 CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
                                      ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
                             FROM h r WHERE r.reason IS NOT NULL),
-                           '<p>No relay, stream, aggregate or transaction is in the way of anything.</p>'))
+                           '<p>No problem was found.</p>'))
     FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
 END;
 COMMENT ON FUNCTION outbox.html_health() IS 'outbox.health() as the page''s first section: verdict, reasons and advice';
@@ -175,7 +175,7 @@ BEGIN
     FROM outbox.throughput t WHERE t.minute < date_trunc('minute', clock_timestamp());
     n := cardinality(minutes);
     IF n IS NULL OR n < 2 THEN
-        RETURN '<p class="none">Nothing is counted: the library is not preloaded, or has just been.</p>';
+        RETURN '<p class="none">There are no counts yet. The server has just started, or the library is not preloaded.</p>';
     END IF;
     first := greatest(1, least(n - 59, coalesce((SELECT min(i) - 5 FROM generate_subscripts(minutes, 1) i WHERE enqueued[i] + published[i] + failed[i] > 0), n)));
     SELECT outbox.html_scale(max(greatest(enqueued[i], published[i], failed[i]))) INTO top FROM generate_series(first, n) i;
@@ -222,7 +222,7 @@ BEGIN ATOMIC
         '<p class="note">%9$s</p></div>',
         replace(l.stage, ' to ', ' &rarr; '), p.width, p.rects, p.ticks, outbox.html_duration(l.p50_ms / 1000), outbox.html_duration(l.p95_ms / 1000),
         outbox.html_duration(l.p99_ms / 1000), outbox.html_duration(l.max_ms / 1000), CASE WHEN l.samples > 0 THEN outbox.html_number(l.samples) || ' samples' ELSE 'no samples yet' END),
-        '' ORDER BY array_position(ARRAY['enqueue to commit', 'commit to ack', 'ack to settle'], l.stage)), '<p class="none">Nothing is timed.</p>') || '</div>'
+        '' ORDER BY array_position(ARRAY['enqueue to commit', 'commit to ack', 'ack to settle'], l.stage)), '<p class="none">There are no measurements yet.</p>') || '</div>'
     FROM outbox.latency l JOIN plots p ON p.stage = l.stage;
 END;
 COMMENT ON FUNCTION outbox.html_latency() IS 'the three latencies as histograms';
@@ -240,7 +240,7 @@ BEGIN ATOMIC
                                 string_agg(format('<i class="a%s" style="flex-grow:%s" title="%s: %s"></i>', i, n, names[i::integer], outbox.html_number(n)), '' ORDER BY i))
                   FROM unnest(b.ages) WITH ORDINALITY u(n, i) WHERE n > 0)],
                  ARRAY[NULL, b.pending, extract(epoch FROM clock_timestamp() - b.oldest), b.pending]::text[]), '' ORDER BY b.pending DESC) FROM b, labels),
-            'Nothing waits: all that was committed is published or failed.');
+            'No event is waiting to be published.');
 END;
 COMMENT ON FUNCTION outbox.html_backlog() IS 'what waits, by type and age';
 
@@ -264,7 +264,7 @@ BEGIN ATOMIC
              -- the same but for sizes and other numbers is one reason
              FROM (SELECT max(t.last_error) AS last_error, t.last_code, count(*) AS n, max(t.failed_at) AS last_at FROM outbox.delivery t
                    WHERE t.state IN ('f', 'b', 'p') GROUP BY regexp_replace(t.last_error, '[0-9]+', '0', 'g'), t.last_code ORDER BY 3 DESC LIMIT 20) d), '') ||
-        '<h3>The last of them</h3>' || outbox.html_table(x.l,
+        '<h3>Most recent</h3>' || outbox.html_table(x.l,
             (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_time(d.failed_at), outbox.html_name(d.aggregate_type), outbox.html_name(d.aggregate_id), outbox.html_name(d.event_type),
                                    d.attempts::text, outbox.html_text(d.state), '<code>' || d.event_id || '</code>'],
                                    ARRAY[extract(epoch FROM d.failed_at), NULL, NULL, NULL, d.attempts, NULL, NULL]::text[]), '' ORDER BY d.failed_at DESC NULLS LAST)
@@ -277,7 +277,7 @@ CREATE FUNCTION outbox.html_blocked() RETURNS text LANGUAGE sql VOLATILE SET sea
 BEGIN ATOMIC
     SELECT outbox.html_table(x.l,
         (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_name(b.aggregate_id), outbox.html_age(b.since),
-                               CASE WHEN b.depth >= 10000 THEN '10,000 and more' ELSE outbox.html_number(b.depth) END, b.attempts::text,
+                               CASE WHEN b.depth >= 10000 THEN '10,000 or more' ELSE outbox.html_number(b.depth) END, b.attempts::text,
                                format('<b class="pill %s">%s</b>', CASE b.reason WHEN 'retrying' THEN 'warning' ELSE 'critical' END, b.reason),
                                CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
                                ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)

@@ -111,7 +111,7 @@ COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
 
 CREATE VIEW outbox.latency AS SELECT * FROM outbox.latency_figures();
 COMMENT ON VIEW outbox.latency IS
-'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles may be an eighth too high';
+'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles are accurate to 12.5 %';
 COMMENT ON COLUMN outbox.latency.stage IS
 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
 'is recorded)';

@@ -84,8 +84,8 @@ BEGIN
         PERFORM outbox.require_replay(batch_id);
         RETURN false;
     END IF;
-    RAISE NOTICE USING MESSAGE = format('the replay goes on behind position %s', job.position_reached),
-        DETAIL = format('%s events behind it are stored already and are sent again, under the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
+    RAISE NOTICE USING MESSAGE = format('the replay continues after position %s', job.position_reached),
+        DETAIL = format('%s later events are already stored, and are sent again with the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
     PERFORM outbox.tell_replayers();
     RETURN true;
 END $$;

@@ -100,7 +100,7 @@ BEGIN
             HINT = 'Example: https://clickhouse.example.com:8443/database/table';
     END IF;
     IF job.rate < 1 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message in a second', HINT = 'Leave it out for no limit.';
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message per second', HINT = 'Leave it out for no limit.';
     END IF;
     -- What reads files, calls other servers or runs SQL does so with the server's rights.
     IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN

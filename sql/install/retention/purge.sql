@@ -61,7 +61,7 @@ BEGIN
     END IF;
     before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
     IF before IS NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so it must be said what to remove',
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so outbox.purge() needs a time',
             HINT = 'Give older_than or before.';
     END IF;
     IF NOT dry_run THEN

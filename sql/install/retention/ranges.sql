@@ -163,7 +163,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
-                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
                    CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,

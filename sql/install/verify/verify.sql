@@ -118,7 +118,7 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = 'the range to verify ends before it begins',
             DETAIL = CASE WHEN from_time > to_time THEN format('It goes from %s to %s.', from_time, to_time)
                           ELSE format('It goes from position %s to %s.', from_position, to_position) END,
-            HINT = 'Exchange the two arguments.';
+            HINT = 'Swap the two arguments.';
     END IF;
     IF least(from_position, to_position) < 0 THEN
         RAISE invalid_parameter_value USING MESSAGE = 'a position must not be negative', DETAIL = 'Positions begin at 1.', HINT = 'Leave it out for no limit.';

@@ -138,7 +138,7 @@ cli_choose_topic(CliOptions *options, const OutboxEnvelope *envelope)
 		return;
 	options->filter = by_type;
 	if (!options->quiet)
-		fprintf(stderr, "outbox-replay: no subject matches \"%s\", so it is taken for an event type\n", by_type.subject);
+		fprintf(stderr, "outbox-replay: no subject matches \"%s\", so it is used as an event type\n", by_type.subject);
 }
 
 /* Each of these three prints the warning and returns true if its options are the cause. */
@@ -162,7 +162,7 @@ blame_times(const CliOptions *options, const OutboxEnvelope *envelope)
 	if (sample.events == 0 && filter.subject != NULL)
 		(void) take_sample(options, envelope, &filter, 1, &sample);
 	if (sample.events > 0)
-		fprintf(stderr, WARNING " between --from and --to; without them, the first is of %s. A time without an offset is UTC, and a date alone is its midnight\n",
+		fprintf(stderr, WARNING " between --from and --to; without them, the first is from %s. A time without an offset is UTC, and a date alone is its midnight\n",
 				sample.time);
 	return sample.events > 0;
 }

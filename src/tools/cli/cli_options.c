@@ -19,48 +19,48 @@ static const char help[] =
 	"\n"
 	"Usage: outbox-replay SOURCE [FILTER]... [--to-nats URL [--stream NAME]] [OPTION]...\n"
 	"\n"
-	"Where the events are:\n"
+	"Source:\n"
 	"  --from-archive DIR         files of outbox.archive_directory\n"
-	"  --from-database CONNINFO   a database with the extension, as libpq names it\n"
+	"  --from-database CONNINFO   connection string of a database with the extension\n"
 	"  --from-clickhouse URL      http[s]://[user[:password]@]host[:port]/[database/]table\n"
-	"  --database NAME            whose events, if the archive or the table has several databases\n"
+	"  --database NAME            database to replay, if the archive or the table has several\n"
 	"  --routes-from CONNINFO     a database with the routes and settings for an archive's events\n"
 	"\n"
-	"Which of them (all that is given must match, ranges include both ends):\n"
-	"  --topic PATTERN            their subject, with * and > as in NATS; if no subject matches, their type\n"
+	"Filters (an event must match all of them; ranges include both ends):\n"
+	"  --topic PATTERN            subject filter with * and >; used as an event type if no subject matches\n"
 	"  --event-type TYPE, --aggregate-type TYPE, --aggregate-id ID\n"
-	"  --from TIME, --to TIME     enqueued then: 2024-10-27T08:30:00+02:00; without an offset it is UTC,\n"
+	"  --from TIME, --to TIME     time of enqueueing, such as 2024-10-27T08:30:00+02:00; the default zone is UTC,\n"
 	"                             and a date alone is its midnight\n"
 	"  --from-position N, --to-position N\n"
 	"\n"
-	"Where to:\n"
-	"  --to-nats URL              nats:// or tls://, with user:password@ or token@ if need be;\n"
-	"                             without it, it is a dry run\n"
-	"  --stream NAME              the stream whose acknowledgement counts; also --nats-stream;\n"
+	"Target:\n"
+	"  --to-nats URL              nats:// or tls://, optionally with user:password@ or token@;\n"
+	"                             without this option, events are only counted\n"
+	"  --stream NAME              stream that must store the events; also --nats-stream;\n"
 	"                             without it, each event goes where its route leads\n"
-	"  --subject-prefix PREFIX    put before each subject, with a dot\n"
-	"  --create-stream            create it for these subjects if it is missing\n"
-	"  --stream-config JSON       of a created stream, as outbox.stream_config\n"
+	"  --subject-prefix PREFIX    put PREFIX and a dot before each subject\n"
+	"  --create-stream            create the stream if it is missing\n"
+	"  --stream-config JSON       configuration of a new stream, as in outbox.stream_config\n"
 	"  --creds FILE, --nkey FILE, --login-file FILE\n"
 	"  --tls-ca FILE, --tls-cert FILE, --tls-key FILE\n"
 	"  --tls-first                begin TLS before the server's greeting (handshake_first)\n"
 	"  --js-domain DOMAIN, --js-api-prefix PREFIX\n"
-	"                             where the stream is: in another domain, or in another account\n"
-	"  --inbox-prefix PREFIX      of the subjects of acknowledgements\n"
+	"                             reach a stream in another domain or account\n"
+	"  --inbox-prefix PREFIX      prefix of the reply subjects\n"
 	"\n"
-	"How:\n"
-	"  --rate N                   so many events in a second at most\n"
-	"  --dry-run                  only count them\n"
-	"  --batch-id UUID            the replay's id; with that of one before, what it has sent is not stored twice\n"
+	"Options:\n"
+	"  --rate N                   send at most N events per second\n"
+	"  --dry-run                  only count the events\n"
+	"  --batch-id UUID            reuse an earlier replay's id, so that the stream can drop duplicates\n"
 	"  --behind N                 continue after position N\n"
-	"  --subject-template T       of events without a subject of their own\n"
-	"  --cloudevents-source TEXT  ce-source\n"
+	"  --subject-template T       template for events without a subject of their own\n"
+	"  --cloudevents-source TEXT  value of the header ce-source\n"
 	"  --envelope MODE            binary, structured or bare\n"
 	"  --ack-timeout TIME, --connect-timeout TIME   such as 500ms, 5s or 2min\n"
 	"  --quiet                    print errors and warnings only\n"
 	"  --help, --version\n"
 	"\n"
-	"Exit codes: 0 all is sent, 1 wrong arguments, 2 the events can't be read, 3 NATS can't be reached,\n"
+	"Exit codes: 0 success, 1 wrong arguments, 2 the events can't be read, 3 NATS can't be reached,\n"
 	"4 an event was refused, 130 interrupted.\n";
 
 typedef enum OptionKind
@@ -233,7 +233,7 @@ check(const CliOptions *options)
 	if (options->subject_template != NULL && (complaint = outbox_encode_check_template(options->subject_template)) != NULL)
 		return cli_complain("--subject-template %s", complaint);
 	if (options->envelope != NULL && !outbox_envelope_mode(options->envelope, &mode))
-		return cli_complain("--envelope is binary, structured or bare");
+		return cli_complain("--envelope must be binary, structured or bare");
 	if (options->broker.url == NULL)
 		return true;
 	if (!outbox_url_check_list(options->broker.url))
@@ -274,7 +274,7 @@ cli_parse(int argc, char **argv, CliOptions *options, int *exit_code)
 			return false;
 	}
 	if (optind < argc)
-		return cli_complain("there is no argument \"%s\"; put a value with spaces in quotes", argv[optind]);
+		return cli_complain("unexpected argument \"%s\"; put a value with spaces in quotes", argv[optind]);
 	if (!check(options))
 		return false;
 	if (options->from_database != NULL)

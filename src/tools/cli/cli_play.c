@@ -67,7 +67,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 		if (cli_interrupted)
 			outbox_run_end(run, OUTBOX_RUN_CANCELLED, "interrupted");
 		else if (cli_now_us() > until_us)
-			outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, status.text[0] == '\0' ? "no connection in time" : status.text);
+			outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, status.text[0] == '\0' ? "the connection attempt timed out" : status.text);
 		else
 			wait_for_brokers(run, *broker, -1);
 	}
@@ -83,7 +83,7 @@ report(const OutboxRun *run, int64_t since_us)
 	if (!options->quiet)
 		printf("batch %s: %lld events, up to position %lld, in %.1f s%s\n", options->batch_id, (long long) player->done,
 			   (long long) player->reached, (double) (cli_now_us() - since_us) / 1e6,
-			   run->state == OUTBOX_RUN_DONE ? "" : ", not to the end");
+			   run->state == OUTBOX_RUN_DONE ? "" : ", stopped early");
 	if (!options->quiet && repeated > 0)
 		printf("%lld of them were sent twice\n", (long long) repeated);
 	if (run->state == OUTBOX_RUN_DONE)
@@ -93,7 +93,7 @@ report(const OutboxRun *run, int64_t since_us)
 		fprintf(stderr, "position %lld: ", (long long) player->trouble_position);
 	fprintf(stderr, "%s\n", run->text);
 	if (player->tail > 0 || options->behind > 0)
-		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld; up to %d events are sent twice then, under the same Nats-Msg-Id\n",
+		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld; up to %d events are then sent again with the same Nats-Msg-Id\n",
 				options->batch_id, (long long) player->reached, outbox_player_ahead(player) + outbox_player_in_flight(player));
 }
 

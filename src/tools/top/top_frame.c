@@ -102,7 +102,7 @@ add_health(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 
 	if (state->trouble != NULL)
 	{
-		snprintf(line, sizeof(line), TOP_BAD "It tries again; the figures are old. %s", state->trouble);
+		snprintf(line, sizeof(line), TOP_BAD "Reconnecting; the figures are old. %s", state->trouble);
 		top_frame_add(frame, line);
 		return;
 	}
@@ -271,7 +271,7 @@ add_spark(TopFrame *frame, const TopSnapshot *now)
 	}
 	top_spark(values, count < 0 ? 0 : count, bars, sizeof(bars));
 	top_number(top, number, sizeof(number));
-	snprintf(line, sizeof(line), "Published/min, to %-7s " TOP_GOOD "%s" TOP_PLAIN "|", number, bars);
+	snprintf(line, sizeof(line), "Published/min, max %-6s " TOP_GOOD "%s" TOP_PLAIN "|", number, bars);
 	top_frame_add(frame, line);
 }
 
@@ -309,27 +309,27 @@ static const char *const help_lines[] = {
 	TOP_BOLD "Keys",			/* NOLINT(bugprone-suspicious-missing-comma): one line, a mark and its text */
 	"1 to 9       types, streams, subjects, relays, dead letters, blocked,",
 	"             errors, health, subscriptions",
-	"Tab, arrows  the next view, the one before",
+	"Tab, arrows  next or previous view",
 	"up, down, PgUp, PgDn, Home, End, j, k   choose a row",
-	"Enter        types: its subjects; subjects: its dead letters; else all of a row",
+	"Enter        open a type's subjects, their dead letters, or a row's details",
 	"Esc          back",
-	"< >          sort by the column to the left, to the right",
-	"r            the other direction",
+	"< >          sort by the previous or next column",
+	"r            reverse the sort order",
 	"space        pause",
-	"+ -          look less often, more often",
-	"Ctrl-L       draw all anew",
+	"+ -          double or halve the refresh interval",
+	"Ctrl-L       redraw the screen",
 	"q            quit",
 	"",
 	TOP_BOLD "Figures",
 	"Waiting      committed and not published yet",
-	"scheduled    those of them that are not due yet",
+	"scheduled    waiting events that are not due yet",
 	"unhandled    messages that are known to wait for subscriptions",
-	"in, out      events committed, and published, in a second",
+	"in, out      events committed and published per second",
 	"Commit to ack, enqueue to commit, ack to settle: see outbox.latency",
 	"A large backlog is estimated from a sample.",
 	"*            in a subject: any aggregate's id",
-	"SLOTS        of 64 shares of the aggregates",
-	"DEPTH        events behind the failed one, 10,000 at most",
+	"SLOTS        how many of the 64 shares of the aggregates the relay owns",
+	"DEPTH        events that wait for the failed one, counted up to 10,000",
 };
 
 static void
@@ -363,7 +363,7 @@ add_keys(TopFrame *frame, const TopState *state)
 	put(&parts, "? help");
 	if (state->help || state->details || state->filter[0] != '\0')
 		put(&parts, "Esc back");
-	put(&parts, "space %s", state->paused ? "go on" : "pause");
+	put(&parts, "space %s", state->paused ? "resume" : "pause");
 	if (!state->help && !state->details)
 	{
 		put(&parts, "< > r sort");

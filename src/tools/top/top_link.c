@@ -262,7 +262,7 @@ top_link_work(TopLink *link)
 			if (poll(&ready, 1, 0) > 0)
 				go_on_connecting(link);
 			else if (late)
-				go_down(link, "no connection in time");
+				go_down(link, "the connection attempt timed out");
 			break;
 		}
 		case LINK_IDLE:

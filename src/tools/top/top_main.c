@@ -348,7 +348,7 @@ run_screen(Top *top)
 		return interrupted ? TOP_INTERRUPTED : TOP_DATABASE;
 	if (!top_screen_open())
 	{
-		fprintf(stderr, "outbox-top: this terminal (TERM is \"%s\") can't be drawn on: --plain prints lines\n",
+		fprintf(stderr, "outbox-top: this terminal (TERM is \"%s\") is not supported; use --plain\n",
 				getenv("TERM") == NULL ? "" : getenv("TERM"));
 		return TOP_USAGE;
 	}
@@ -421,7 +421,7 @@ run_plain(Top *top)
 				return TOP_USAGE;
 		}
 		if (top->state.trouble != NULL && !complained)
-			fprintf(stderr, "outbox-top: %s; tries again\n", top->state.trouble);
+			fprintf(stderr, "outbox-top: %s; retrying\n", top->state.trouble);
 		complained = top->state.trouble != NULL;
 	}
 	return interrupted ? TOP_INTERRUPTED : TOP_DONE;

@@ -11,22 +11,22 @@
 #include "tools/top/top.h"
 
 static const char help[] =
-	"outbox-top shows how the events of a database flow, on one screen that is refreshed.\n"
+	"outbox-top shows the live state of a database's outbox.\n"
 	"\n"
 	"Usage: outbox-top [OPTION]... [DBNAME | CONNINFO]\n"
 	"\n"
-	"  -d, --dbname NAME       the database, or a connection string of libpq\n"
+	"  -d, --dbname NAME       database name or connection string\n"
 	"  -h, --host HOST, -p, --port PORT, -U, --username USER\n"
-	"  -i, --interval TIME     between two looks, such as 0.5 or 500ms; default 2s\n"
-	"  -n, --count N           end after so many; 0: never\n"
+	"  -i, --interval TIME     refresh interval, such as 0.5 or 500ms; default 2s\n"
+	"  -n, --count N           exit after N refreshes; 0 means never\n"
 	"  -v, --view NAME         types, streams, subjects, relays, dead, blocked, errors, health or subscriptions\n"
-	"  -s, --sort COLUMN       the column of that view by which it is sorted at first, as in its head\n"
-	"      --plain             print lines, as when the output is no terminal\n"
-	"      --ascii             nothing beyond ASCII\n"
+	"  -s, --sort COLUMN       sort by the column with this title\n"
+	"      --plain             print plain text, even on a terminal\n"
+	"      --ascii             use only ASCII characters\n"
 	"      --help, --version\n"
 	"\n"
-	"On a terminal \"?\" tells the keys. In a pipe it prints one look, or --count of them. The user must be\n"
-	"a member of pg_monitor; libpq's environment variables and password file hold.\n"
+	"On a terminal, press \"?\" for help. In a pipe, it prints once, or --count times. The user must be\n"
+	"a member of pg_monitor. libpq's environment variables and password file are used.\n"
 	"\n"
 	"Exit codes: 0 done, 1 wrong arguments, 2 no connection or no extension in the database, 130 interrupted.\n";
 
@@ -146,6 +146,6 @@ top_parse(int argc, char **argv, TopOptions *options, int *exit_code)
 	if (optind < argc && options->dbname == NULL)
 		options->dbname = argv[optind++];
 	if (optind < argc)
-		return cli_complain("there is no argument \"%s\"; put a value with spaces in quotes", argv[optind]);
+		return cli_complain("unexpected argument \"%s\"; put a value with spaces in quotes", argv[optind]);
 	return sort == NULL || read_sort(sort, options);
 }

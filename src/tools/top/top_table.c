@@ -293,7 +293,7 @@ top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 
 	if (state->chosen_source < 0 || state->chosen_source >= PQntuples(rows))
 	{
-		top_frame_add(frame, TOP_DIM "It is gone. Esc leads back.");
+		top_frame_add(frame, TOP_DIM "This row no longer exists. Press Esc to go back.");
 		return;
 	}
 	for (int i = 0; i < PQnfields(rows); i++)

@@ -133,7 +133,7 @@ foreach my $attempts (10 .. 12)
 	$node->safe_psql('d', "SELECT outbox.subscribe('S', 'd', 'public.handle', max_attempts => $attempts); SELECT pg_terminate_backend(pid) FROM outbox.subscriptions");
 	shows('d', q{state = 'active'}, "changed and terminated: it works with $attempts attempts");
 }
-cmp_ok(scalar(log_lines($node, $mark, qr/outbox consumer leaves: its subscription has changed/)), '<=', 3, '... without processes that know nothing of it');
+cmp_ok(scalar(log_lines($node, $mark, qr/outbox consumer exits: its subscription has changed/)), '<=', 3, '... without processes that know nothing of it');
 
 # A fast shutdown, idle and with a handler that would take ten minutes, NATS frozen.
 $nats->tool('publish', 's.slow', '1');

@@ -37,7 +37,7 @@ ask('CREATE EXTENSION outbox', 'empty');
 wait_relay($node, 'empty');
 my $empty = report('empty', 'empty');
 like($empty, qr/^<!DOCTYPE html><html lang="en">.*<\/html>$/s, 'a page');
-like($empty, qr/Nothing waits: all that was committed/, 'of an empty database');
+like($empty, qr/No event is waiting/, 'of an empty database');
 ok(length($empty) < 60_000, length($empty) . ' characters');
 
 # --- hostile names, dead letters, blocked aggregates, a pause, errors
@@ -149,7 +149,7 @@ SKIP:
 	is($seen{trouble}{verdict}, 'verdict critical', 'verdict');
 	is($seen{empty}{verdict}, 'verdict ok', 'verdict of the empty one');
 	is($seen{large}{rows}{backlog}, 3, 'backlog by type');
-	like($text, qr/outbox\.discard\(\)/, 'advice');
+	like($text, qr/outbox\.discard\(/, 'advice');
 }
 
 check_no_crash($node);

@@ -43,7 +43,7 @@ foreach my $wrong (
 	[ [ '--count', '-1' ], qr/--count must be a number from 0 to 1000000000, not "-1"/ ],
 	[ [ '--view', 'all' ], qr/there is no view "all": types, streams/ ],
 	[ [ '--view', 'dead', '--sort', 'depth' ], qr/view "dead" has no column "depth"/ ],
-	[ [ 'one', 'two' ], qr/there is no argument "two"/ ])
+	[ [ 'one', 'two' ], qr/unexpected argument "two"/ ])
 {
 	my ($code, $out, $err) = run_top(@{ $wrong->[0] });
 
@@ -149,7 +149,7 @@ sub start_top
 
 start_top;
 screen_is(qr/^outbox-top  postgres  [\d:]+  every 0\.5s/, 'title');
-screen_is(qr/^Published\/min, to \d+ +[▁-█ ]+\|$/m, 'bars');
+screen_is(qr/^Published\/min, max \d+ +[▁-█ ]+\|$/m, 'bars');
 screen_is(qr/^1 Types 2 Streams 3 Subjects 4 Relays 5 Dead 6 Blocked 7 Errors 8 Health 9 Subs$/m, 'views');
 screen_is(qr/^order +0 /m, 'rows');
 is($terminal->restored, '', 'a screen of its own');
@@ -215,7 +215,7 @@ screen_is(qr/^TYPE/m, 'no help');
 
 # pause: nothing moves, and then it does
 $terminal->type(' ');
-screen_is(qr/PAUSED.*space go on/s, 'paused');
+screen_is(qr/PAUSED.*space resume/s, 'paused');
 wait_for_query($node, $db, q{SELECT bool_and(state = 'idle' AND state_change < now() - interval '0.5 s') FROM pg_stat_activity
 	WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()})
   or die 'the last query before the pause does not end';
@@ -244,7 +244,7 @@ screen_is(qr/^outbox-top(?:.*\n){23}q quit/, 'as before');
 
 # --- the server goes and comes back
 $node->stop('fast');
-screen_is(qr/^outbox-top  NO DATA.*^It tries again; the figures are old\. connection .*^order +0 /ms, 'the server is gone, the figures stay');
+screen_is(qr/^outbox-top  NO DATA.*^Reconnecting; the figures are old\. connection .*^order +0 /ms, 'the server is gone, the figures stay');
 $terminal->type('4');
 $terminal->type('1');
 $node->start;

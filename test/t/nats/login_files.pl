@@ -53,7 +53,7 @@ IPC::Run::run([ qw(openssl pkey -aes128 -passout pass:secret -in), $own->{key} ]
 refused(
 	map { [ $_->[0], qr/could not connect: outbox\.$_->[3]/, $plain->url, $_->[1], secret_file($_->[2]), @$_[ 4 .. $#$_ ] ] }
 	  [ 'a login in UTF-16', '--login-file', utf16("app:pass word\r\n"), 'login_file is UTF-16' ],
-	[ 'a login of blanks', '--login-file', "$bom \r\n", 'login_file has no line' ],
+	[ 'a login of blanks', '--login-file', "$bom \r\n", 'login_file does not begin' ],
 	[ 'credentials as a login', '--login-file', $credentials, 'login_file has credentials or a key' ],
 	[ 'credentials in UTF-16', '--creds', utf16($credentials), 'credentials_file is UTF-16' ],
 	[ 'credentials without a JWT', '--creds', "$user->{seed}\n", 'credentials_file contains no JWT' ],

@@ -14,7 +14,7 @@ use Test::More;
 my $nats = OutboxNats->start;
 my $db = 'postgres';
 my $too_short = qr/WARNING:  duplicate window of stream "(\w+)" is shorter than the time between an event's repetitions/;
-my $interest = qr/WARNING:  stream "(\w+)" discards what nobody waits for/;
+my $interest = qr/WARNING:  stream "(\w+)" discards events that have no consumer/;
 my $mark = 0;
 
 $nats->tool('create', 'SHORT', 'short.>', '--dup-window', 30_000);

@@ -37,7 +37,7 @@ sub messages_of
 	# before the relay makes one, which a newer server would let take them
 	$nats->tool('create', 'OUTBOX', 'outbox.>');
 	my $node = new_cluster('plain', nats => $nats);
-	my $complaint = qr/stream "OUTBOX" takes no time to live of messages/;
+	my $complaint = qr/stream "OUTBOX" does not allow a time to live for messages/;
 	my $log;
 
 	ok(wait_relay($node, $db), 'a stream that takes none');

@@ -60,8 +60,8 @@ like($_->[1], qr/WebSocket/, 'a WebSocket URL is refused by name')
 
 my @refusals = (
 	[ 'a domain and a prefix', qr/outbox\.jetstream_domain and outbox\.jetstream_api_prefix exclude each other/, $plain->url, qw(--js-domain a --js-api-prefix b) ],
-	[ 'a subject as a domain', qr/outbox\.jetstream_domain is no single token/, $plain->url, qw(--js-domain $JS.a.API) ],
-	[ 'a prefix with a wildcard', qr/outbox\.jetstream_api_prefix is no subject/, $plain->url, qw(--js-api-prefix a.>) ]);
+	[ 'a subject as a domain', qr/outbox\.jetstream_domain is not a single token/, $plain->url, qw(--js-domain $JS.a.API) ],
+	[ 'a prefix with a wildcard', qr/outbox\.jetstream_api_prefix is not a subject/, $plain->url, qw(--js-api-prefix a.>) ]);
 my $optional = tls_server(files($by_address), config => 'allow_non_tls: true');
 
 if (libnats_is_at_least(3, 8)) { connects('a server where TLS is optional', $optional->url, @trust) }

@@ -175,7 +175,7 @@ foreach my $name (sort keys %answers)
 	$node->safe_psql($db, sprintf(q{ALTER SYSTEM SET outbox.ack_timeout = '%s'}, $name eq 'mute' ? '300ms' : '5s'));
 	$node->reload;
 
-	row($name, subject => $subject, class => 'unknown', text => $texts{$name} // 'the answer is no JetStream acknowledgement',
+	row($name, subject => $subject, class => 'unknown', text => $texts{$name} // 'the answer is not a JetStream acknowledgement',
 		heal => sub { stop_responding($responder); $responder = respond($nats, $subject, positive('OUTBOX')) });
 	# The responder answers first, and then notes what has arrived.
 	wait_until(10, sub { arrivals($responder) > 0 }) or die 'nothing has arrived';

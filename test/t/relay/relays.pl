@@ -181,7 +181,7 @@ foreach my $number (0 .. 2)
 	$node->safe_psql($db, "SELECT pg_terminate_backend($victim->{pid})");
 	my $condition = probe();
 	ok(wait_for_query($node, $db, $condition, timeout => 10), "relay $number is terminated: events of every slot are published");
-	unlike(slurp_file($node->logfile, $mark), qr/outbox relay $number of database \d+ has not shown for its lease/, 'before a lease has run out');
+	unlike(slurp_file($node->logfile, $mark), qr/outbox relay $number of database \d+ has not renewed its lease/, 'before a lease has run out');
 	ok(wait_shares(3), 'and it is replaced');
 }
 
@@ -206,8 +206,8 @@ foreach my $number (0, 2)
 	ok(wait_until(10, sub { !is_alive($frozen->{pid}) }), 'when it wakes up it leaves');
 	ok(wait_shares(3), 'and the number of relays is right');
 }
-like(slurp_file($node->logfile), qr/outbox relay 0 of database \d+ has not shown for its lease/, 'the log says so');
-like(slurp_file($node->logfile), qr/outbox relay 0 leaves: it stood still/, 'and that it left');
+like(slurp_file($node->logfile), qr/outbox relay 0 of database \d+ has not renewed its lease/, 'the log says so');
+like(slurp_file($node->logfile), qr/outbox relay 0 leaves: it was stalled/, 'and that it left');
 
 # A freeze too short for others to notice, too long to go on as if nothing had been.
 my ($sleepy) = relays($db);

@@ -44,14 +44,14 @@ sub check_source
 	my (@source) = @_;
 	my $before = $nats->info('events')->{messages};
 	my @cases = (
-		[ [qw(--topic resource.*)], qr/taken for an event type.*^all +5 /ms ],
+		[ [qw(--topic resource.*)], qr/used as an event type.*^all +5 /ms ],
 		[ [qw(--topic outbox.own)], qr/event type +events.*^own +1 .*^all +1 /ms ],
 		[ [qw(--topic outbox.own --behind 9)], qr/no event matches after --behind 9/ ],
 		[ [qw(--topic outbox.order.*.resource.added)], qr/no event matches.*use --topic "outbox\.order\.\*\.resource%2Eadded"/ ],
 		[ [qw(--topic outbox.shop.user.>)], qr/no event matches.*use --topic "outbox\.shop%2Euser\.>"/ ],
 		[ [qw(--topic nothing)], qr/no event matches.*subjects look like "outbox\.order\.1\.resource%2Echanged"/ ],
 		[ [ '--from', $day, '--to', $day, @target, '--quiet' ], qr/no event matches.*same instant.*midnight/ ],
-		[ [qw(--topic resource.added --to 2001-01-01)], qr/no event matches between --from and --to.*the first is of \d{4}-/ ],
+		[ [qw(--topic resource.added --to 2001-01-01)], qr/no event matches between --from and --to.*the first is from \d{4}-/ ],
 		[ [qw(--event-type Joined)], qr/no event matches all of the filters/ ]);
 
 	like(replay_command(@source, @{ $_->[0] }), qr/^0: .*$_->[1]/s, "$source[0] @{ $_->[0] }[0, 1]") foreach @cases;
@@ -83,7 +83,7 @@ ok(wait_until(60, sub { arrivals($responder) > 1 }), 'an event whose answer has 
 stop_responding($responder);
 $command->signal('INT');
 $command->finish;
-like(($? >> 8) . ": $out", qr/^[1-9]\d*: batch \S+ 0 events, up to position 0.*not to the end/, 'and does not count as sent');
+like(($? >> 8) . ": $out", qr/^[1-9]\d*: batch \S+ 0 events, up to position 0.*stopped early/, 'and does not count as sent');
 
 check_no_crash($node);
 done_testing();

@@ -124,7 +124,7 @@ my @to_small = ('--from-archive', $directory, '--to-nats', $url, '--stream', 'SM
 ($code, $out, $err) = command(@to_small);
 is($code, 4, 'a refused event ends the command');
 my ($position) = $err =~ /^outbox-replay: position (\d+): JetStream error 10054/ or fail("with the reason: $err");
-my ($id, $behind) = $err =~ /to go on, add --batch-id (\S+) --behind (\d+); up to \d+ events are sent twice/ or fail("and how to go on: $err");
+my ($id, $behind) = $err =~ /to go on, add --batch-id (\S+) --behind (\d+); up to \d+ events are then sent again/ or fail("and how to go on: $err");
 is($behind, $position - 1, 'just before it');
 $nats->tool('delete', 'SMALL');
 $nats->tool('create', 'SMALL', 'small.>');
@@ -175,7 +175,7 @@ my @wrong = (
 	[ 1, qr/needs --stream/, '--from-archive', 'x', '--to-nats', 'nats://127.0.0.1' ],
 	[ 1, qr/not a valid pattern/, '--from-archive', 'x', '--topic', 'a.>.b' ],
 	[ 1, qr/unrecognized option/, '--from-nowhere' ],
-	[ 1, qr/no argument "x"/, '--from-archive', 'x', 'x' ],
+	[ 1, qr/unexpected argument "x"/, '--from-archive', 'x', 'x' ],
 	[ 2, qr/could not open archive directory ".*": No such file/, '--from-archive', "$directory/none" ],
 	[ 2, qr/no archive files/, '--from-archive', '/' ],
 	[ 2, qr/could not connect to the database/, '--from-database', 'host=/nowhere' ],

@@ -39,7 +39,7 @@ is(field($id, 'total'), 3000, 'the total is known');
 my $ahead = $node->safe_psql($db, "SELECT ahead FROM outbox.replay_job WHERE batch_id = '$id'");
 is($nats->info('SMALL')->{messages}, 1499 + $ahead, 'and so is what is stored behind it');
 my ($code, $out, $err) = $node->psql($db, "SELECT outbox.replay_resume('$id')");
-like($err, qr/goes on behind position 1499.*\n.*$ahead events behind it are stored already and are sent again/, 'a resume says what it repeats');
+like($err, qr/continues after position 1499.*\n.*$ahead later events are already stored, and are sent again/, 'a resume says what it repeats');
 ok(wait_until(60, sub { field($id, 'runs || state') eq '2stopped' }), 'and meets the same refusal');
 is(field($id, 'repeated'), $ahead, 'what was repeated is counted');
 $nats->tool('delete', 'SMALL');

@@ -170,11 +170,11 @@ sub change
 is_found('a file is missing', sub { unlink("$directory/$first") }, qr/^\Q$first\E: the file is missing$/);
 is_found('a manifest is missing', sub { unlink(manifest_of($first)) }, qr/^\Q$first\E: the manifest is missing$/);
 is_found('a file is cut off', sub { truncate("$directory/$first", 100) }, qr/^\Q$first\E: it has 100 bytes, and the manifest says \d+$/);
-is_found('a byte has changed', sub { change("$directory/$first", sub { substr($_[0], 5000, 1) ^= "\1" }) }, qr/^\Q$first\E: (?:its checksum is not the manifest's|".*" is damaged near .*|line \d+ .*)$/);
-is_found('in another compression', sub { change("$directory/$second", sub { substr($_[0], 40, 1) ^= "\1" }) }, qr/^\Q$second\E: (?:its checksum is not the manifest's|".*" is damaged near .*|line \d+ .*)$/);
+is_found('a byte has changed', sub { change("$directory/$first", sub { substr($_[0], 5000, 1) ^= "\1" }) }, qr/^\Q$first\E: (?:its checksum does not match the manifest|".*" is damaged near .*|line \d+ .*)$/);
+is_found('in another compression', sub { change("$directory/$second", sub { substr($_[0], 40, 1) ^= "\1" }) }, qr/^\Q$second\E: (?:its checksum does not match the manifest|".*" is damaged near .*|line \d+ .*)$/);
 is_found('files are mixed up', sub { rename("$directory/$second", "$directory/$first"); append_to_file("$directory/$second", 'x') }, qr/^\Q$first\E: it has .*\n\Q$second\E: it has 1 bytes/);
-is_found('a manifest is another', sub { unlink(manifest_of($first)); append_to_file(manifest_of($first), slurp_file(manifest_of($second))) }, qr/^\Q$first\E: the manifest is that of another file$/);
-is_found('a manifest has changed', sub { change(manifest_of($first), sub { $_[0] =~ s/"events": \d+/"events": 2/ }) }, qr/^\Q$first\E: the manifest is not what outbox\.archives knows of the file$/);
+is_found('a manifest is another', sub { unlink(manifest_of($first)); append_to_file(manifest_of($first), slurp_file(manifest_of($second))) }, qr/^\Q$first\E: the manifest belongs to another file$/);
+is_found('a manifest has changed', sub { change(manifest_of($first), sub { $_[0] =~ s/"events": \d+/"events": 2/ }) }, qr/^\Q$first\E: the manifest does not match the file.s row in outbox\.archives$/);
 is_found('a manifest is no JSON', sub { change(manifest_of($first), sub { substr($_[0], 10, 1) = '"' }) }, qr/^\Q$first\E: the manifest is not a JSON object/);
 my $stranger = 'outbox-postgres-00000000000000000001-00000000000000000001.jsonl.gz';
 append_to_file("$directory/$stranger", 'x');

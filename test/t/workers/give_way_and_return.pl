@@ -245,7 +245,7 @@ like($err, qr/must be owner of extension/, 'somebody who may not drop the extens
 at_work('consumer relay replay', '... sends nobody away');
 
 $refused->{run}->finish;
-like($refused->{err}, qr/WARNING:  processes of the extension "outbox" don't leave the database\nDETAIL:  Still there, by process number: relay $stuck\.\nHINT: .*\nERROR:  database "stuck" is being accessed/,
+like($refused->{err}, qr/WARNING:  processes of the extension "outbox" don't leave the database\nDETAIL:  These processes are still running: relay $stuck\.\nHINT: .*\nERROR:  database "stuck" is being accessed/,
 	'a relay that can\'t give way: the command says so');
 my @dropped = oid_of('stuck');
 kill('CONT', $stuck);

@@ -45,8 +45,8 @@ my %setting = (
 	# what the server replies to, and nobody sees
 	inbox_prefix => { context => 'superuser', invalid => [ 'a b', 'a.', '.a', 'a..b', 'a.*', 'a.>', 'x' x 65 ], valid => [ '_INBOX_first', 'replies.second' ] },
 	tls_ca_file => { context => 'superuser', valid => [ '/does/not/exist', '/neither' ], effect => sub { unusable(qr/could not read outbox\.tls_ca_file/) } },
-	tls_cert_file => { context => 'superuser', valid => [ '/does/not/exist', '/neither' ], effect => sub { unusable(qr/need each other/) } },
-	tls_key_file => { context => 'superuser', valid => [ '/does/not/exist', '/neither' ], effect => sub { unusable(qr/need each other/) } },
+	tls_cert_file => { context => 'superuser', valid => [ '/does/not/exist', '/neither' ], effect => sub { unusable(qr/must be set together/) } },
+	tls_key_file => { context => 'superuser', valid => [ '/does/not/exist', '/neither' ], effect => sub { unusable(qr/must be set together/) } },
 	# the tests of deployments change these three while the relay runs
 	tls_handshake_first => { context => 'superuser', live => 0, invalid => [ 'maybe', '' ] },
 	jetstream_domain => { context => 'superuser', live => 0, invalid => [ 'a b', 'a.b', '$JS.hub.API', '*', '>', 'x' x 129 ] },
