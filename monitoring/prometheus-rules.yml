@@ -23,8 +23,10 @@ groups:
           summary: "stream {{ $labels.stream }} may have lost events of database {{ $labels.datname }}"
           description: "SELECT remedy FROM outbox.stream_losses there gives the call that verifies and repairs it."
       - alert: OutboxWarning
-        # A healthy standby has the verdict warning.
-        expr: outbox_health_status == 1 unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"}
+        # A healthy standby and a spare sidecar have the verdict warning.
+        expr: >-
+          outbox_health_status == 1
+          and ignoring (verdict, reason) outbox_health_reason_active{reason!~"standby|sidecar_spare"}
         for: 15m
         labels: {severity: warning}
         annotations:

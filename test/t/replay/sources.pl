@@ -190,6 +190,10 @@ foreach my $case (@wrong)
 	is($code, $expected, "outbox-replay @arguments");
 	like($err, $words, 'says why');
 }
+my $shared = PostgreSQL::Test::Utils::tempdir();
+append_to_file(sprintf('%s/outbox-%s-%020d-%020d.jsonl.gz', $shared, $_, 1, 2), '') foreach qw(app hr);
+like((command('--from-archive', $shared, '--from-position', 3))[2], qr/^(?=.*-app-)(?=.*-hr-).*--database/,
+	'an archive of two databases names both');
 ($code, $out, $err) = command('--help');
 is($code, 0, '--help');
 my $manual = slurp_file(PostgreSQL::Test::Utils::dirname(PostgreSQL::Test::Utils::dirname(__FILE__)) . '/../../docs/man/outbox-replay.1');
