@@ -526,6 +526,8 @@ BEGIN
                floor(extract(epoch FROM clock_timestamp())), taken));
     RETURN taken;
 END $$;
+COMMENT ON FUNCTION outbox.adopt IS
+'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md';
 CALL outbox.fix_settings('outbox.adopt');
 CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -709,13 +711,7 @@ SELECT 'owner', 'ALL', unnest('{relay_waits, first_late_event, waiting_findings}
 -- ---- sql/install/monitor/status.sql
 
 COMMENT ON FUNCTION outbox.status() IS
-'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
-
-- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
-  It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
-- `published` counts events since the server started.
-- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states';
 CREATE OR REPLACE VIEW outbox.stat_relays AS
 SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, c.settles, c.batches, c.connects, c.last_published,
        coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset,
@@ -994,6 +990,9 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+COMMENT ON FUNCTION outbox.route IS
+'sends the events of an aggregate type to a stream other than outbox.stream, or spreads its aggregates over several streams.
+It replaces an existing route of the type, and returns the names of the streams. See docs/routes.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -1051,6 +1050,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/relay/outside_relays.sql
 
+COMMENT ON FUNCTION outbox.error_counts() IS
+'counts the failed attempts to publish in this database since the server started, by class of error (see docs/delivery.md)';
 INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
@@ -1259,6 +1260,9 @@ BEGIN
     -- Only a preview can have a snapshot from before its locks.
     PERFORM outbox.require_complete() WHERE dry_run;
 END $$;
+COMMENT ON FUNCTION outbox.purge IS
+'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
+It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing';
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
@@ -1470,6 +1474,8 @@ COMMENT ON COLUMN outbox.absence_losses.to_position IS
 COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
 COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
+COMMENT ON VIEW outbox.stream_losses IS 'the streams that may have lost events: they were recreated, reverted to an older state, or are gone and out of use.
+Retention keeps their events until they are verified. See docs/recovery.md';
 COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
 COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
 COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
@@ -2430,6 +2436,8 @@ BEGIN
     END IF;
     PERFORM outbox.note_inbox(true);
 END $$;
+COMMENT ON FUNCTION outbox.inbox_configure IS
+'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three periods';
 CALL outbox.fix_settings('outbox.inbox_configure');
 COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
 COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
@@ -2569,17 +2577,7 @@ END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
-A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
-
-- `durable` names the NATS consumer, which the subscription creates.
-- `handler` is a function that takes one outbox.message.
-- `subject` is a filter for the messages.
-- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
-- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
-- `max_attempts` is the number of failures after which a message is parked.
-- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
-- `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md';
 CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2677,6 +2675,9 @@ BEGIN
         CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
     PERFORM outbox.tell_consumers(true);
 END $$;
+COMMENT ON FUNCTION outbox.alter_subscription IS
+'changes the given options of a subscription, or of all its partitions. Its progress and a pause stay.
+An empty `subject` or `inbox` restores the default';
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
@@ -2765,6 +2766,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for,
 
 -- ---- sql/install/consume/handled_by.sql
 
+COMMENT ON FUNCTION outbox.handled_by(uuid) IS
+'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
@@ -3762,13 +3765,7 @@ SELECT 'owner', 'ALL',
 -- ---- sql/install/log/reset.sql
 
 COMMENT ON FUNCTION outbox.reset() IS
-'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
-
-- It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
-- It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
-- It waits for open transactions that have used the extension''s tables or views. New ones wait until it commits.
-- Positions continue, and do not restart at 1.
-- Afterwards, an event whose id the caller gave has the header `Nats-Msg-Id: <position>:<event_id>`, so that the stream does not drop a reused id as a duplicate. Its `ce-id` is unchanged';
+'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
@@ -4239,7 +4236,7 @@ BEGIN ATOMIC
                                CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
                                ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
          FROM outbox.report_blocked(50) b), 'No aggregate waits for a failed event.')
-    FROM (SELECT '{Aggregate type,Id,#Age,#Behind it,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
+    FROM (SELECT '{Aggregate type,Id,#Age,#Later events,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
 END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
@@ -4314,7 +4311,7 @@ BEGIN
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
             BEGIN ATOMIC SELECT outbox.revoke_kind($1, %1$L); END', kind.name);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.grant_%1$s(name) IS %2$L', kind.name,
-            'permits a role ' || kind.meaning || '. The owner of the extension calls it');
+            'permits a role ' || kind.meaning);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
             'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
         INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);

@@ -155,7 +155,7 @@ BEGIN
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
             BEGIN ATOMIC SELECT outbox.revoke_kind($1, %1$L); END', kind.name);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.grant_%1$s(name) IS %2$L', kind.name,
-            'permits a role ' || kind.meaning || '. The owner of the extension calls it');
+            'permits a role ' || kind.meaning);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
             'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
         INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);

@@ -94,12 +94,7 @@ CREATE FUNCTION outbox.alter_subscription(
 RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.alter_subscription IS
 'changes the given options of a subscription, or of all its partitions. Its progress and a pause stay.
-An empty `subject` or `inbox` restores the default. It has the options of outbox.subscribe(), and these:
-
-- `poison_policy` is skip (the default), park or block. See docs/consuming.md.
-- `inbox` is the name in the inbox, by default `stream/durable`. The entries of the former name are copied to it.
-- `skip_markers` skips the messages with the header `Nats-Marker-Reason`, which NATS leaves for removed messages.
-  It also discards the markers that are already set aside';
+An empty `subject` or `inbox` restores the default';
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges

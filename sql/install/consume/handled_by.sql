@@ -57,12 +57,7 @@ LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog
     ORDER BY since, consumer
 $$;
 COMMENT ON FUNCTION outbox.handled_by(uuid) IS
-'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it.
-
-- `consumer` is the name in the inbox. A subscription''s name is the column `inbox` of outbox.subscriptions.
-- `state` is accepted, parked, discarded after it was parked, or waiting if the subscription has set it aside for a retry.
-- `since` is when that state began. An event that was accepted by a retry keeps the time when it was first set aside.
-- `parked_id` is the `id` in outbox.parked_messages';
+'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');

@@ -47,11 +47,7 @@ BEGIN
     PERFORM outbox.note_inbox(true);
 END $$;
 COMMENT ON FUNCTION outbox.inbox_configure IS
-'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three:
-
-- `stream_age` is how long the stream keeps messages.
-- `retry_cap` is the longest delay before the producer sends an event again. The default is this database''s outbox.retry_max_delay.
-- `replay_range` is how far back the producer can replay. The default is this database''s outbox.retention';
+'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three periods';
 CALL outbox.fix_settings('outbox.inbox_configure');
 
 -- The consumers are found by jumping from one to the next in the index.

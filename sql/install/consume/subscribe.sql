@@ -119,17 +119,7 @@ CREATE FUNCTION outbox.subscribe(
 RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
-A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
-
-- `durable` names the NATS consumer, which the subscription creates.
-- `handler` is a function that takes one outbox.message.
-- `subject` is a filter for the messages.
-- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
-- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
-- `max_attempts` is the number of failures after which a message is parked.
-- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
-- `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it';
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md';
 
 CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -248,19 +248,7 @@ BEGIN
     RETURN taken;
 END $$;
 COMMENT ON FUNCTION outbox.adopt IS
-'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md.
-
-The arguments after `preset` are SQL expressions over the table''s columns, or the whole row `r`. They run under the fixed settings of docs/capture.md.
-Most correspond to those of outbox.enqueue(), and a preset supplies those that are omitted.
-
-- `aggregate_id` decides the order. If a preset''s table has no aggregate, rows are unordered until you set this.
-- `payload` is sent unchanged if it is text, json or bytea. NULL becomes JSON null, or an empty bytea.
-- `event_id` is kept if it is a uuid, and a known id adds no event.
-- `occurred_at` and `not_before` take a timestamp without time zone as UTC.
-- `condition` selects the existing and new rows to forward.
-- `backlog` further restricts the existing rows. It is required if rows do not show whether they are published.
-- `sort` orders the existing rows. The default is their physical order.
-- `mark` holds the assignments with which a forwarded row is updated, or `delete` to delete it. Both need a primary key. An empty string leaves the row alone';
+'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md';
 CALL outbox.fix_settings('outbox.adopt');
 
 CREATE FUNCTION outbox.unadopt("table" regclass)

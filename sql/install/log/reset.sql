@@ -36,13 +36,7 @@ BEGIN
     PERFORM outbox.tell_armed(), outbox.reset_stats();
 END $$;
 COMMENT ON FUNCTION outbox.reset() IS
-'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
-
-- It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
-- It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
-- It waits for open transactions that have used the extension''s tables or views. New ones wait until it commits.
-- Positions continue, and do not restart at 1.
-- Afterwards, an event whose id the caller gave has the header `Nats-Msg-Id: <position>:<event_id>`, so that the stream does not drop a reused id as a duplicate. Its `ce-id` is unchanged';
+'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md';
 
 -- A clean-up that empties all tables would take the extension's own rows with it.
 CREATE FUNCTION outbox.refuse_emptying() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

@@ -282,7 +282,7 @@ BEGIN ATOMIC
                                CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
                                ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
          FROM outbox.report_blocked(50) b), 'No aggregate waits for a failed event.')
-    FROM (SELECT '{Aggregate type,Id,#Age,#Behind it,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
+    FROM (SELECT '{Aggregate type,Id,#Age,#Later events,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_blocked() IS 'aggregates that a failed event holds up';
 

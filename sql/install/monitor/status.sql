@@ -7,13 +7,7 @@ CREATE FUNCTION outbox.status(
     OUT relay integer, OUT slots integer)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_status';
 COMMENT ON FUNCTION outbox.status() IS
-'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
-
-- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
-  It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
-- `published` counts events since the server started.
-- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states';
 
 CREATE FUNCTION outbox.relay_counters(
     OUT relay integer, OUT pid integer, OUT late_since timestamptz, OUT published bigint, OUT bytes bigint, OUT failed bigint,

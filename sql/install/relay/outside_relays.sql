@@ -34,13 +34,7 @@ COMMENT ON FUNCTION outbox.release() IS
 CREATE FUNCTION outbox.error_counts(OUT class text, OUT count bigint)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_error_counts';
 COMMENT ON FUNCTION outbox.error_counts() IS
-'counts the failed attempts to publish in this database since the server started, by class of error (see docs/delivery.md). JetStream''s error code decides the class:
-
-- `unknown`: 10158.
-- `broker`: 10002, 10004 to 10009, 10023, 10028, 10035, 10039, 10041, 10047, 10076, 10120.
-- `stream`: 10051, 10053, 10059, 10060, 10063, 10077, 10096, 10109, 10118, 10166, 10167, 10169, 10188, 10190, 10194, and any unlisted code with status 5xx.
-- `event, permanent`: 10054, 10070, 10071, 10097, 10111, 10164, 10165, 10189, 10191. The codes 10002 and 10077 are also permanent if the event would not fit into empty storage.
-- `event, transient`: any other code';
+'counts the failed attempts to publish in this database since the server started, by class of error (see docs/delivery.md)';
 
 INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');

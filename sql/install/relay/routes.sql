@@ -212,14 +212,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.route IS
 'sends the events of an aggregate type to a stream other than outbox.stream, or spreads its aggregates over several streams.
-It replaces an existing route of the type, and returns the names of the streams. See docs/routes.md.
-
-It refuses a route in these cases:
-
-- Its subjects overlap with those of another stream, including `outbox.stream`.
-- It shares a stream with another route, and their templates begin with different tokens.
-- It has partitions, and `{partition}` is not the first placeholder of its template.
-- The routes would lead to more than 64 streams';
+It replaces an existing route of the type, and returns the names of the streams. See docs/routes.md';
 
 CREATE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

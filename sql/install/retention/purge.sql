@@ -99,14 +99,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.purge IS
 'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
-It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing.
-
-- It needs READ COMMITTED and a background worker, and a rollback does not undo it. If no worker is free within 5 seconds, it fails with SQLSTATE 53000.
-- If its worker fails, it raises the worker''s error. Ranges that were removed before are in outbox.purges.
-- It fails with SQLSTATE 55P03 if the worker waits a second for a lock, such as one of the calling transaction.
-- It waits up to a second for a range that another session is reading, and then keeps that range.
-- It returns when the disk space has been freed. If it is cancelled, the space of ranges that are already removed is freed at once.
-- `before` counts back from the clock as it is set now, so `now() - interval ''1 day''` means one day ago even if the clock is wrong';
+It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing';
 CALL outbox.fix_settings('outbox.purge');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');

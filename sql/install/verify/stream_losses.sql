@@ -67,7 +67,8 @@ SELECT DISTINCT ON (l.stream) l.stream, pg_catalog.min(l.noticed_at) OVER same A
 FROM (SELECT s.stream, s.life, s.noticed_at, s.evidence, s.to_position, s.unverifiable FROM outbox.stream_loss s
       UNION ALL SELECT a.*, NULL FROM outbox.absence_losses a) l
 WINDOW same AS (PARTITION BY l.stream) ORDER BY l.stream, l.life DESC;
-COMMENT ON VIEW outbox.stream_losses IS 'streams that were created again, went back, or are gone and out of use, and are not verified yet; retention keeps their events. See docs/recovery.md';
+COMMENT ON VIEW outbox.stream_losses IS 'the streams that may have lost events: they were recreated, reverted to an older state, or are gone and out of use.
+Retention keeps their events until they are verified. See docs/recovery.md';
 COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
 COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
 COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';

@@ -91,6 +91,16 @@ foreach my $name (qw(pg_dump nightly))
 	unlike(reasons(), qr/retention_held_up/, "$name: and the warning too");
 }
 
+# --- The remedy ends a dump that hangs.
+{
+	publish_one();
+	my $dump = start_dump($node, 'hanging');
+	purge();
+	remedy('retention_held_up', run => 1);
+	ok(purge_after_dump(), 'the range goes after the remedy');
+	$dump->{run}->finish;
+}
+
 # --- A parallel dump has its snapshot and still waits for its locks.
 {
 	publish_one();
