@@ -77,7 +77,8 @@ SELECT f.name, pg_temp.sentence(f.comment) AS comment,
              WHERE p.object = f.name AND p.kind NOT IN ('owner', 'public') ORDER BY p.kind) AS kinds,
        format('%soutbox.%s(%s)%s', CASE WHEN f.is_procedure THEN 'CALL ' END, f.name,
               CASE WHEN length(array_to_string(f.arguments, ', ')) > 100
-                   THEN E'\n    ' || array_to_string(f.arguments, E',\n    ') ELSE array_to_string(f.arguments, ', ') END,
+                   THEN E'\n    ' || array_to_string(f.arguments, E',\n    ')
+                   ELSE array_to_string(f.arguments, ', ') END,
               CASE WHEN NOT f.is_procedure THEN E'\nRETURNS ' || f.result END) AS signature,
        (SELECT '`aggregate_id` may also be an integer, numeric or uuid.'
                || CASE WHEN bool_or('payload json' = ANY (o.arguments)) THEN ' `payload` may also be json.' ELSE '' END
@@ -87,8 +88,8 @@ FROM functions f WHERE NOT f.only_casts;
 -- The kit has no such view.
 SELECT to_regclass('outbox.health_reasons') IS NOT NULL AS has_reasons, '' AS reasons \gset
 \if :has_reasons
-SELECT string_agg(format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)), E'\n' ORDER BY reason COLLATE "C")
-       AS reasons
+SELECT string_agg(format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)),
+                  E'\n' ORDER BY reason COLLATE "C") AS reasons
 FROM outbox.health_reasons \gset
 \endif
 
@@ -96,7 +97,8 @@ SELECT json_build_object(
     'functions', (SELECT json_object_agg(e.name, e) FROM entries e),
     'relations', (
         SELECT json_object_agg(r.name, json_build_object(
-            'columns', r.columns, 'comment', pg_temp.sentence(coalesce(r.comment, obj_description(c.reltype, 'pg_type')))))
+            'columns', r.columns,
+            'comment', pg_temp.sentence(coalesce(r.comment, obj_description(c.reltype, 'pg_type')))))
         FROM relations r JOIN pg_class c USING (oid) WHERE r.columns IS NOT NULL),
     'reasons', :'reasons',
     'settings', (

@@ -38,21 +38,32 @@ sub scrape
 		[ 'prometheus-postgres-exporter', "--web.listen-address=127.0.0.1:$port", '--disable-default-metrics',
 			'--disable-settings-metrics', "--extend.query-path=$monitoring/postgres-exporter.yml" ], '>&', '/dev/null');
 
-	wait_until(60, sub { ($metrics = HTTP::Tiny->new->get("http://127.0.0.1:$port/metrics")->{content}) =~ /^outbox_/m });
+	wait_until(60,
+		sub { ($metrics = HTTP::Tiny->new->get("http://127.0.0.1:$port/metrics")->{content}) =~ /^outbox_/m });
 	$exporter->kill_kill;
 	return map { /^(outbox_.*) (\S+)$/ ? { series => $1, values => "$2+0x30" } : () } split(/\n/, $metrics);
 }
 
-sub alerts_are
+sub evaluate
 {
-	my ($name, $series, @alerts) = @_;
+	my ($series, @alerts) = @_;
 	my $file = PostgreSQL::Test::Utils::tempdir() . '/test.yml';
 	my $check = { expr => 'count by (alertname) (ALERTS)', eval_time => '30m',
 		exp_samples => [ map { { labels => qq({alertname="$_"}), value => 1 } } @alerts ] };
 
 	append_to_file($file, encode_json({ rule_files => ["$monitoring/prometheus-rules.yml"],
 		tests => [ { interval => '1m', input_series => $series, promql_expr_test => [$check] } ] }));
-	return like(join('', run_command([ qw(promtool test rules), $file ])), qr/SUCCESS/, $name);
+	return join('', run_command([ qw(promtool test rules), $file ]));
+}
+
+# It scrapes again, because a passing state, such as a relay's start, would count for half an hour.
+sub alerts_are
+{
+	my ($name, $scrape, @alerts) = @_;
+	my $answer;
+
+	return ok(wait_until(20, sub { ($answer = evaluate([ $scrape->() ], @alerts)) =~ /SUCCESS/ }), $name)
+	  || diag($answer);
 }
 
 sub await { my ($db, $query) = @_; return wait_for_query($node, $db, $query) || die "not true in $db: $query" }
@@ -60,7 +71,7 @@ sub await { my ($db, $query) = @_; return wait_for_query($node, $db, $query) || 
 use_node($node);
 sql('CREATE ROLE watcher LOGIN IN ROLE pg_monitor');
 wait_relay($node, 'postgres') or die 'no relay';
-alerts_are('a new database', [ scrape($node, 'postgres') ]);
+alerts_are('a new database', sub { scrape($node, 'postgres') });
 
 sql(q{
 	CREATE TABLE orders (id int PRIMARY KEY);
@@ -71,7 +82,7 @@ sql(q{
 	SELECT outbox.enqueue('invoice', '1', 'written', '{}');
 	SELECT outbox.enqueue('reminder', '1', 'due', '{}', not_before => now() + interval '1 day')});
 await('postgres', q{SELECT bool_and(applied = 1 AND verdict = 'ok') FROM outbox.subscriptions, outbox.health()});
-alerts_are('a capture, routes, a subscription and a scheduled event', [ scrape($node, 'postgres') ]);
+alerts_are('a capture, routes, a subscription and a scheduled event', sub { scrape($node, 'postgres') });
 
 $node->backup('base');
 my $standby = OutboxCluster->new('standby');
@@ -79,9 +90,10 @@ $standby->init_from_backup($node, 'base', has_streaming => 1);
 $standby->start;
 my @standby = scrape($standby, 'postgres');
 $standby->stop;
-alerts_are('its standby', \@standby);
+alerts_are('its standby', sub { @standby });
 sql(q{SELECT outbox.pause('invoice')});
-alerts_are("the standby does not hide the primary's warning", [ @standby, scrape($node, 'postgres') ], 'OutboxWarning');
+alerts_are("the standby does not hide the primary's warning",
+	sub { (@standby, scrape($node, 'postgres')) }, 'OutboxWarning');
 
 add_source($node);
 source_sql($node, 'owner', q{SELECT outbox.grant_monitor('watcher'), outbox.enqueue('order', '1', 'placed', '{}')});
@@ -93,9 +105,9 @@ foreach my $case ([ first => 'active' ], [ second => 'waiting' ])
 	sql_in($db, q{CREATE EXTENSION outbox; SELECT outbox.bridge('} . source_conninfo($node) . q{')});
 	await($db, "SELECT state = '$state' FROM outbox.bridge_status");
 	wait_relay($node, $db) or die 'no relay';
-	alerts_are("a sidecar that is $state", [ scrape($node, $db) ]);
+	alerts_are("a sidecar that is $state", sub { scrape($node, $db) });
 }
-alerts_are('their source', [ scrape($node, 'shop') ]);
+alerts_are('their source', sub { scrape($node, 'shop') });
 
 $node->append_conf('postgresql.conf', 'outbox.workers = 0');
 $node->restart;
@@ -103,7 +115,7 @@ sql('CREATE DATABASE outside');
 sql_in('outside', q{CREATE EXTENSION outbox; SELECT outbox.enqueue('order', '1', 'placed', '{}')});
 my $relay = $node->background_psql('outside');
 $relay->query_safe(q{SELECT outbox.settle(array_agg(position)) FROM outbox.claim(wait => '30 s')});
-alerts_are('an outside relay', [ scrape($node, 'outside') ]);
+alerts_are('an outside relay', sub { scrape($node, 'outside') });
 $relay->quit;
 
 check_no_crash($node);

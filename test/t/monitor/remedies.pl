@@ -8,10 +8,11 @@ use OutboxHealth;
 use OutboxLife;
 use OutboxSql;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $nats = OutboxNats->start(max_payload => 4096);
-my $node = new_cluster('main', nats => $nats, extra => "max_prepared_transactions = 2\noutbox.retry_max_delay = 200ms\n");
+my $node = new_cluster('main', nats => $nats, extra => "max_prepared_transactions = 2\n");
 
 use_node($node);
 create_health_waits($node, 'postgres');
@@ -26,7 +27,8 @@ sub await
 {
 	my ($reason, $count) = @_;
 
-	return ok(wait_for_query($node, 'postgres', "SELECT count(*) = $count FROM outbox.health() WHERE reason = '$reason'"),
+	return ok(
+		wait_for_query($node, 'postgres', "SELECT count(*) = $count FROM outbox.health() WHERE reason = '$reason'"),
 		$count ? "$reason is reported" : "$reason has ended");
 }
 
@@ -69,9 +71,9 @@ my $log = -s $node->logfile;
 my $id = as_app(q{SELECT outbox.enqueue_text('order', '72', 'placed', repeat('x', 9000))});
 my $logged = qr/becomes a dead letter\n.*\n.*HINT: (.*)\n/;
 $node->wait_for_log($logged, $log);
-is(follow_remedy(PostgreSQL::Test::Utils::slurp_file($node->logfile, $log) =~ $logged), 1, "the log's hint redrives it");
+is(follow_remedy(slurp_file($node->logfile, $log) =~ $logged), 1, "the log's hint redrives it");
 await('dead_letters', 1);
-is(follow_remedy(error_of("SELECT outbox.discard('$id')") =~ /HINT: (.*)/), 1, 'an id in place of a reason gets a hint');
+is(follow_remedy(error_of("SELECT outbox.discard('$id')") =~ /HINT: (.*)/), 1, 'an id as the reason gets a hint');
 await('dead_letters', 0);
 
 sql(q{SELECT outbox.replay(query => 'TABLE nothing', target_stream => 'OUTBOX')});
@@ -84,7 +86,7 @@ as_app(q{
 $id = as_app(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
 await('messages_parked', 1);
 $logged = qr/is parked\n.*\n.*HINT: (.*)\n/;
-my ($listing) = remedy_statements(PostgreSQL::Test::Utils::slurp_file($node->logfile, $log) =~ $logged);
+my ($listing) = remedy_statements(slurp_file($node->logfile, $log) =~ $logged);
 like(as_app($listing // ''), qr/$id/, "the log's hint shows the consumer its parked message");
 as_app(q{SELECT outbox.pause_subscription('OUTBOX', 'it''s')});
 like(cure('messages_parked'), qr/$id.*\n1\n1$/, 'the remedy lists, retries and discards it');
