@@ -23,7 +23,10 @@ groups:
           summary: "stream {{ $labels.stream }} may have lost events of database {{ $labels.datname }}"
           description: "SELECT remedy FROM outbox.stream_losses there gives the call that verifies and repairs it."
       - alert: OutboxWarning
-        expr: outbox_health_status == 1
+        # A healthy standby and a spare sidecar have the verdict warning.
+        expr: >-
+          outbox_health_status == 1
+          and ignoring (verdict, reason) outbox_health_reason_active{reason!~"standby|sidecar_spare"}
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -57,12 +60,6 @@ groups:
         annotations:
           summary: "database {{ $labels.datname }} cannot read its source"
           description: "SELECT * FROM outbox.bridge_status there shows the last error."
-      - alert: OutboxSourceTrimmed
-        expr: outbox_health_reason_active{reason="source_trimmed"}
-        labels: {severity: critical}
-        annotations:
-          summary: "the source of database {{ $labels.datname }} may have removed events that were not read"
-          description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxSourceRewound
         expr: outbox_health_reason_active{reason="source_rewound"}
         labels: {severity: warning}
@@ -81,7 +78,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "events of database {{ $labels.datname }} for stream {{ $labels.stream }} became dead letters"
-          description: "See outbox.dead_letters; outbox.redrive() sends them again."
+          description: "SELECT * FROM outbox.dead_letters there lists them, and SELECT outbox.redrive() sends them again."
       - alert: OutboxNoMetrics
         expr: absent(outbox_health_status)
         for: 5m

@@ -174,8 +174,8 @@ BEGIN
     WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
-            DETAIL = 'What comes by it would be published by both sides, or missed here.',
-            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other side publishes no more.', writer);
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
     END IF;
     -- Numbers that are in use: sequences aren't replicated.
     FOR item IN
@@ -209,7 +209,7 @@ BEGIN
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.identify(), outbox.tell_armed();
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
-        DETAIL = format('It was not, because %s.', reason);
+        DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
 END $$;
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
@@ -272,9 +272,27 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
 -- ---- sql/install/log/citus.sql
 
+CREATE OR REPLACE FUNCTION outbox.citus_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.citus_tables() t WHERE NOT t.is_local) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT 'citus_not_atomic', NULL::text, NULL::text WHERE NOT outbox.citus_is_used()
+        UNION
+        SELECT CASE r.kind WHEN 'guard' THEN 'guard_broken' ELSE 'capture_broken' END,
+               format('%s: Citus has distributed the table since outbox.%s() was called', r.target, r.kind),
+               format('As a superuser, run SET citus.enable_unsafe_triggers = on; SELECT outbox.un%s(%L%s); '
+                      'then enqueue in the transactions that write the table.',
+                      r.kind, r.target, ', ' || quote_literal(nullif(r.name, 'main')))
+        FROM (SELECT u.kind, u.target, u.name FROM outbox.rules u
+              UNION ALL SELECT 'adopt', a."table", NULL FROM outbox.adoptions a) r
+        JOIN outbox.citus_tables() t ON t.relid = r.target AND NOT t.is_local;
+END $$;
 CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
     section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
-    remedy => 'As a superuser on the coordinator, call outbox.use_citus().');
+    remedy => 'As a superuser on the coordinator, run SELECT outbox.use_citus();');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -353,7 +371,7 @@ BEGIN
     marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
     IF marking IS NOT NULL AND key IS NULL THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
-            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
     END IF;
     -- A table that was swapped, copied or dropped may have left its function behind.
     LOOP
@@ -433,7 +451,7 @@ BEGIN
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
     IF owner IS NOT NULL THEN
         RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
-            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
             HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
     END IF;
     -- The same holds for a member of the owner's role, which may have further rights.
@@ -462,10 +480,10 @@ BEGIN
     FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
     WHERE expression IS NULL;
     IF missing IS NOT NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
             DETAIL = CASE WHEN preset IS NULL THEN ''
                      ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
-            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     condition := coalesce(condition, 'true');
@@ -485,8 +503,8 @@ BEGIN
                 EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
                 IF taken > 0 THEN
                     RAISE invalid_parameter_value USING
-                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
-                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
@@ -508,6 +526,8 @@ BEGIN
                floor(extract(epoch FROM clock_timestamp())), taken));
     RETURN taken;
 END $$;
+COMMENT ON FUNCTION outbox.adopt IS
+'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md';
 CALL outbox.fix_settings('outbox.adopt');
 CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -517,7 +537,7 @@ DECLARE
 BEGIN
     SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
     IF NOT FOUND THEN
-        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
     END IF;
     -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
     PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
@@ -543,13 +563,15 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
-        FROM outbox.adoptions a WHERE NOT a.enabled;
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog.',
+                      c.relowner::regrole, a."table")
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
-    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
+    remedy => 'Enable the trigger outbox_adopted.');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{adopt, unadopt, adoption_call, adoption_marking, adoption_columns, adoption_install}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
@@ -689,13 +711,7 @@ SELECT 'owner', 'ALL', unnest('{relay_waits, first_late_event, waiting_findings}
 -- ---- sql/install/monitor/status.sql
 
 COMMENT ON FUNCTION outbox.status() IS
-'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
-
-- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
-  It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
-- `published` counts events since the server started.
-- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states';
 CREATE OR REPLACE VIEW outbox.stat_relays AS
 SELECT c.relay, c.pid, s.state, c.published, c.bytes, c.failed, c.dead_letters, c.settles, c.batches, c.connects, c.last_published,
        coalesce(outbox.stats_reset_at(), pg_catalog.pg_postmaster_start_time()) AS stats_reset,
@@ -728,6 +744,8 @@ COMMENT ON COLUMN outbox.stat_errors.count IS 'how often the error occurred';
 COMMENT ON COLUMN outbox.stat_errors.last_at IS 'when it last occurred';
 COMMENT ON COLUMN outbox.stat_errors.last_error IS 'the source, code and text of the last failure';
 COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
+COMMENT ON VIEW outbox.latency IS
+'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles are accurate to 12.5 %';
 COMMENT ON COLUMN outbox.latency.stage IS
 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
 'is recorded)';
@@ -750,6 +768,8 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 -- ---- sql/install/relay/pending.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+COMMENT ON FUNCTION outbox.flush(interval) IS
+'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 
 -- ---- sql/install/relay/dead_letters.sql
@@ -776,6 +796,61 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE OR REPLACE FUNCTION outbox.discard(
+    reason text,
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    positions bigint[];
+    dead bigint;
+    pending bigint := 0;
+BEGIN
+    IF coalesce(reason, '') = '' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
+    END IF;
+    IF num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before) = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
+    END IF;
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    WITH chosen AS MATERIALIZED (
+        SELECT d.position AS pos, d.agg_hash AS agg, d.state AS was
+        FROM outbox.delivery d
+        WHERE d.state IN ('f', 'b', 'p') AND d.position = ANY (positions)
+        ORDER BY d.position FOR UPDATE
+    ), changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'x', next_attempt_at = NULL, discarded_at = pg_catalog.clock_timestamp(), discarded_by = session_user, discard_reason = reason
+        WHERE d.position IN (SELECT pos FROM chosen WHERE was IN ('f', 'p'))
+    ), asked AS (
+        -- The aggregate waits for this one: its relay must know.
+        INSERT INTO outbox.request (kind, agg_hash, position, reason) SELECT 'x', agg, pos, reason FROM chosen WHERE was = 'b'
+        UNION ALL
+        -- The aggregate may have been parked because of this one.
+        SELECT 'x', agg, min(pos), reason FROM chosen WHERE was = 'p' GROUP BY agg
+    )
+    SELECT count(*) INTO dead FROM chosen;
+    IF dead = 0 AND event_id IS NOT NULL THEN
+        INSERT INTO outbox.request (kind, agg_hash, position, reason)
+        SELECT 'x', outbox.aggregate_hash(l.aggregate_type, l.aggregate_id), l.position, reason
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position = (SELECT outbox.position_of(event_id)) AND (aggregate_type IS NULL OR l.aggregate_type = aggregate_type)
+          AND (aggregate_id IS NULL OR l.aggregate_id = aggregate_id) AND (event_type IS NULL OR l.event_type = event_type)
+          AND num_nonnulls(error_code, failed_after, failed_before) = 0
+          AND (d.state = 'r' OR d.position IS NULL AND outbox.settled_at(l.position) IS NULL);
+        GET DIAGNOSTICS pending = ROW_COUNT;
+    END IF;
+    IF dead + pending > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN dead + pending;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -783,16 +858,52 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_rela
 
 -- ---- sql/install/relay/failures.sql
 
+CREATE OR REPLACE FUNCTION outbox.failure_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    n bigint;
+    aggregates bigint;
+    example bigint;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
+        'SELECT outbox.redrive(); to give up one event instead, run '
+        'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
+BEGIN
+    SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)),
+                   format(advice, 'blocked_aggregates', example)
+            FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
+                SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
+    END IF;
+    SELECT count(*) INTO n FROM (SELECT FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
+                                            (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
+    END IF;
+    SELECT count(*), min(x.position) INTO n, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
+                   format(advice, 'dead_letters', example);
+    END IF;
+END $$;
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
     section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
-    remedy => 'See outbox.blocked_aggregates. Repair the cause and call outbox.redrive(), or give the event up with '
-              'outbox.discard().');
+    remedy => 'Repair the cause and redrive the failed events, or discard them.');
 CALL outbox.declare_reason('events_retried', 'warning', found_by => 'outbox.failure_findings',
     section => 'Events are retried', meaning => 'failed events wait for another attempt',
-    remedy => 'See outbox.blocked_aggregates. If the error lasts, check the stream or the permission that it names.');
+    remedy => 'If the error lasts, check the stream or the permission that it names. To list the events, run SELECT '
+              '* FROM outbox.blocked_aggregates;');
 CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failure_findings',
     section => 'Dead letter', meaning => 'events have become dead letters',
-    remedy => 'See outbox.dead_letters. Send them again with outbox.redrive(), or give them up with outbox.discard().');
+    remedy => 'Repair the cause and redrive the events, or discard them.');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);
 
@@ -800,8 +911,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, fail
 
 CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox.duplicate_findings',
     section => 'Event id used before', meaning => 'the stream recently dropped a new event as a duplicate',
-    remedy => 'Give each event its own event_id, and enqueue the missing events again. outbox.reset_stats() ends '
-              'this warning.');
+    remedy => 'Give each event its own event_id, and enqueue the missing events again. To end this warning, run '
+              'SELECT outbox.reset_stats();');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
@@ -811,6 +922,37 @@ COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; n
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
+CREATE OR REPLACE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+        OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
+            DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
+    END IF;
+    PERFORM outbox.check_filter(subject), outbox.refuse_spare();
+    INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
+    ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.resume(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.refuse_spare();
+    DELETE FROM outbox.pauses p
+    WHERE p.aggregate_type IS NOT DISTINCT FROM aggregate_type AND p.subject IS NOT DISTINCT FROM subject;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 CREATE FUNCTION outbox.pause_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -848,6 +990,9 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+COMMENT ON FUNCTION outbox.route IS
+'sends the events of an aggregate type to a stream other than outbox.stream, or spreads its aggregates over several streams.
+It replaces an existing route of the type, and returns the names of the streams. See docs/routes.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -864,7 +1009,7 @@ CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outb
               'aggregates.');
 CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
     section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
-    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE;');
+    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE; -- Run it as a superuser.');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
 
 -- ---- sql/install/relay/streams.sql
@@ -885,6 +1030,9 @@ SELECT s.stream, s.state, s.since, s.backlog, s.oldest_pending_age, s.in_flight,
        CASE WHEN s.backlog IS NOT NULL THEN outbox.scheduled_events(NULL, CASE WHEN count(*) OVER () > 1 THEN s.stream END)
        END AS scheduled
 FROM outbox.stream_states() s LEFT JOIN outbox.group_counters('s') g ON g.name = pg_catalog.left(s.stream, 127);
+COMMENT ON VIEW outbox.stream_status IS
+'one row for outbox.stream and for each stream that a route leads to, with its worst state among the relays of the
+server. With many hundreds of routed streams, the state of some is unknown until you raise outbox.max_databases';
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
@@ -902,6 +1050,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/relay/outside_relays.sql
 
+COMMENT ON FUNCTION outbox.error_counts() IS
+'counts the failed attempts to publish in this database since the server started, by class of error (see docs/delivery.md)';
 INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
@@ -934,7 +1084,7 @@ BEGIN
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
         SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
-               format('SELECT pg_terminate_backend(%s);', s.pid)
+               format('SELECT pg_terminate_backend(%s); -- Run it as a superuser.', s.pid)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
         UNION ALL
         SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
@@ -945,7 +1095,7 @@ BEGIN
 END $$;
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'When the original database has stopped publishing, call outbox.arm().');
+    remedy => 'When the original database has stopped publishing, run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
@@ -961,8 +1111,7 @@ CALL outbox.declare_reason('relay_starting', 'warning', found_by => 'outbox.rela
     remedy => 'Wait. If this lasts, the relay is reading a large backlog.');
 CALL outbox.declare_reason('relay_frozen', 'critical', found_by => 'outbox.relay_findings',
     section => 'Relay starts or hangs', meaning => 'a relay hangs, and its lease has expired',
-    remedy => 'Another relay takes over. If the process remains, see what it waits for in pg_stat_activity, or end '
-              'it with pg_terminate_backend().');
+    remedy => 'Another relay takes over. If the process remains, have a superuser terminate it.');
 CALL outbox.declare_reason('not_connected', 'critical', found_by => 'outbox.relay_findings',
     section => 'NATS unreachable', meaning => 'a relay has no connection to NATS',
     remedy => 'Check that NATS runs at outbox.nats_url and accepts the login. The relay keeps trying.');
@@ -990,6 +1139,14 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/retention/dumps.sql
 
+CREATE OR REPLACE FUNCTION outbox.dump_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'retention_held_up', format('events are due for removal, but a dump is under way (process %s, since %s)', d.pid, d.started),
+               format('Wait for the dump. If it hangs, as a superuser run SELECT pg_terminate_backend(%s);', d.pid)
+        FROM outbox.awaited_dumps d, LATERAL pg_stat_get_activity(d.pid) a WHERE a.xact_start = d.started ORDER BY d.started LIMIT 1;
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
 -- ---- sql/install/retention/ranges.sql
@@ -1004,7 +1161,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
-                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
                    CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
@@ -1016,8 +1173,8 @@ COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for ou
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
-    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
-              'aggregates.');
+    remedy => 'End the sessions that use the range, or resolve its dead letters and blocked aggregates. To list the '
+              'ranges, run SELECT * FROM outbox.ranges();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
@@ -1040,6 +1197,72 @@ COMMENT ON COLUMN outbox.purges.carried_over IS
 'the number of events that had to be kept, and moved to the current range';
 COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
 COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
+CREATE OR REPLACE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so outbox.purge() needs a time',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 10000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
+END $$;
+COMMENT ON FUNCTION outbox.purge IS
+'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
+It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing';
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
@@ -1047,6 +1270,8 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
 
 -- ---- sql/install/retention/archive.sql
 
+COMMENT ON VIEW outbox.archive_files IS
+'the files that were written to outbox.archive_directory';
 COMMENT ON COLUMN outbox.archive_files.range IS 'the range''s number, which grows by one with each range';
 COMMENT ON COLUMN outbox.archive_files.directory IS 'the directory to which the file was written';
 COMMENT ON COLUMN outbox.archive_files.file IS 'the file''s name';
@@ -1075,7 +1300,7 @@ COMMENT ON FUNCTION outbox.archive_findings() IS 'ranges that cannot be archived
 CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
     section => 'Range not archived', meaning => 'old events cannot be archived',
     remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
-              'by itself; to try now, call outbox.purge().');
+              'by itself. To try now, run SELECT * FROM outbox.purge();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
@@ -1085,6 +1310,29 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, 
 
 -- ---- sql/install/replay/jobs.sql
 
+CREATE OR REPLACE FUNCTION outbox.replay_resume(batch_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    PERFORM outbox.require_armed();
+    IF EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id AND j.source = 'verify') THEN
+        RAISE NOTICE USING MESSAGE = 'a verify cannot be resumed',
+            DETAIL = 'What it has found may no longer be true.', HINT = 'Call outbox.verify() again.';
+        RETURN false;
+    END IF;
+    UPDATE outbox.replay_job j SET state = 'queued', finished_at = NULL
+    WHERE j.batch_id = batch_id AND j.state IN ('stopped', 'cancelled') RETURNING j.* INTO job;
+    IF NOT FOUND THEN
+        PERFORM outbox.require_replay(batch_id);
+        RETURN false;
+    END IF;
+    RAISE NOTICE USING MESSAGE = format('the replay continues after position %s', job.position_reached),
+        DETAIL = format('%s later events are already stored, and are sent again with the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
+    PERFORM outbox.tell_replayers();
+    RETURN true;
+END $$;
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -1125,7 +1373,9 @@ BEGIN
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
                                         coalesce(j.updated_at, j.requested_at),
                                         ': ' || outbox.without_source_text(j.last_error)),
-               CASE j.state WHEN 'stopped' THEN format('Repair the cause, then run SELECT outbox.replay_resume(%1$L); to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id) END
+               format(CASE j.state WHEN 'stopped' THEN 'Repair the cause, then run SELECT outbox.replay_resume(%1$L);'
+                                   ELSE 'See the server log, and check that one of max_worker_processes is free;' END
+                      || ' to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id)
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
           AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
@@ -1133,8 +1383,7 @@ END $$;
 COMMENT ON FUNCTION outbox.replay_findings() IS 'replays that have stopped, for outbox.health()';
 CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.replay_findings',
     section => 'Replay stopped', meaning => 'a replay has stopped, or has no worker',
-    remedy => 'See the server log, and check that one of max_worker_processes is free. outbox.replay_cancel() ends '
-              'the replay.');
+    remedy => 'See the server log, and check that one of max_worker_processes is free.');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
@@ -1148,7 +1397,61 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', '
 -- ---- sql/install/replay/replay.sql
 
 CALL outbox.fix_settings('outbox.replay_query');
+CREATE OR REPLACE FUNCTION outbox.check_replay(job outbox.replay_job, caller oid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given text;
+BEGIN
+    FOREACH given IN ARRAY ARRAY[job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.target_url, job.target_stream, job.target_prefix, job.source_text] LOOP
+        IF given = '' THEN
+            RAISE invalid_parameter_value USING MESSAGE = 'an argument of a replay must not be empty',
+                HINT = 'Leave it out, or give null.';
+        END IF;
+    END LOOP;
+    IF job.from_time > job.to_time THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the time range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_time, job.to_time);
+    END IF;
+    IF job.from_position > job.to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the position range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', job.from_position, job.to_position);
+    END IF;
+    IF job.aggregate_id IS NOT NULL AND job.aggregate_type IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
+            DETAIL = 'Ids are unique within a type only.';
+    END IF;
+    IF job.subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND job.subject <> '>' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', job.subject),
+            DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
+    END IF;
+    IF job.target_prefix !~ E'^[^\\s.*>$]+(\\.[^\\s.*>]+)*$' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('target_prefix "%s" is not the beginning of a subject', job.target_prefix),
+            DETAIL = 'It consists of tokens without blanks and wildcards, with dots between them and none at the end.';
+    END IF;
+    IF job.target_stream !~ '^[!-~]{1,255}$' OR job.target_stream ~ E'[.*>/\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', job.target_stream);
+    END IF;
+    IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
+    END IF;
+    IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',
+            HINT = 'Example: https://clickhouse.example.com:8443/database/table';
+    END IF;
+    IF job.rate < 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message per second', HINT = 'Leave it out for no limit.';
+    END IF;
+    -- What reads files, calls other servers or runs SQL does so with the server's rights.
+    IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
+COMMENT ON FUNCTION outbox.replay IS
+'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
+With `dry_run => true`, the call only counts, and returns one row for the total and one for each event type.
+It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -1171,6 +1474,8 @@ COMMENT ON COLUMN outbox.absence_losses.to_position IS
 COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
 COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
+COMMENT ON VIEW outbox.stream_losses IS 'the streams that may have lost events: they were recreated, reverted to an older state, or are gone and out of use.
+Retention keeps their events until they are verified. See docs/recovery.md';
 COMMENT ON COLUMN outbox.stream_losses.stream IS 'the stream that may have lost events';
 COMMENT ON COLUMN outbox.stream_losses.noticed_at IS 'when a relay first noticed it';
 COMMENT ON COLUMN outbox.stream_losses.losses IS 'how often it has happened since then';
@@ -1178,6 +1483,84 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.save_mark(
+    stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
+    followed_refill boolean, loss text, was_absent boolean, absent boolean)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    INSERT INTO outbox.stream_mark VALUES (stream, life) ON CONFLICT DO NOTHING;
+    IF loss <> '' THEN
+        UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        -- The log itself could be locked, and a relay must not wait for that.
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0))
+        -- A sidecar may have taken over a loss with this number.
+        ON CONFLICT ON CONSTRAINT stream_loss_pkey DO UPDATE SET to_position = excluded.to_position, runs = '{}';
+        life := life + 1;
+    END IF;
+    -- Another relay may know more.
+    UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
+        absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN pg_sequence_last_value('outbox.position') ELSE m.to_position END,
+        named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
+        witness_sequence = greatest(m.witness_sequence, witness_sequence),
+        witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
+        created_ns = CASE WHEN witness_sequence > m.witness_sequence THEN created_ns ELSE m.created_ns END
+    WHERE m.stream = stream AND m.life = life;
+    RETURN FOUND;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.cover_losses(run uuid, stream text, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    gone outbox.absence_losses;
+BEGIN
+    FOR gone IN SELECT * FROM outbox.absence_losses a WHERE a.stream = coalesce(stream, a.stream) ORDER BY a.stream LOOP
+        INSERT INTO outbox.stream_loss SELECT gone.* WHERE outbox.end_absence(gone.stream) ON CONFLICT DO NOTHING;
+    END LOOP;
+    UPDATE outbox.stream_loss l SET runs = run || l.runs[1:99]
+    WHERE l.stream = coalesce(stream, l.stream)
+      AND NOT EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position < from_position)
+      AND NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND e.position > to_position)
+      AND (num_nonnulls(from_time, to_time) = 0
+           OR NOT EXISTS (SELECT FROM outbox.log e WHERE e.position <= l.to_position AND (e.created_at < from_time OR e.created_at > to_time)));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L);', l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source, start an empty sidecar, and call outbox.verify() there.'
+                    ELSE l.remedy END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true);');
@@ -1220,6 +1603,32 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.check_verify(from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint, stream text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF from_time > to_time OR from_position > to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the range to verify ends before it begins',
+            DETAIL = CASE WHEN from_time > to_time THEN format('It goes from %s to %s.', from_time, to_time)
+                          ELSE format('It goes from position %s to %s.', from_position, to_position) END,
+            HINT = 'Swap the two arguments.';
+    END IF;
+    IF least(from_position, to_position) < 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a position must not be negative', DETAIL = 'Positions begin at 1.', HINT = 'Leave it out for no limit.';
+    END IF;
+    IF stream COLLATE "C" !~ '^[!-~]{1,255}$' OR translate(stream, '.*>/' || chr(92), '') <> stream THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', stream),
+            DETAIL = 'A name has 1 to 255 ASCII characters without spaces, dots, wildcards and slashes.', HINT = 'Leave the argument out to verify all streams.';
+    END IF;
+    IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
+        RAISE feature_not_supported USING MESSAGE = 'outbox.verify() needs isolation level READ COMMITTED',
+            DETAIL = 'An older snapshot would hide the results, which a worker writes.', HINT = 'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+    PERFORM outbox.require_armed();
+END $$;
+COMMENT ON FUNCTION outbox.verify IS
+'reads the streams, compares them with the published events of the log, and returns one row for each stream.
+Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
+have room. See docs/verify.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -1988,6 +2397,16 @@ END $$;
 
 -- ---- sql/install/consume/inbox.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_inbox_arguments(consumer text, has_null boolean) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF has_null OR consumer IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'the arguments must not be null',
+            DETAIL = 'A null result could be mistaken for "duplicate".';
+    ELSIF octet_length(consumer) NOT BETWEEN 1 AND 255 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a consumer''s name must have 1 to 255 bytes';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
@@ -1997,6 +2416,35 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 -- ---- sql/install/consume/inbox_retention.sql
 
 CALL outbox.fix_settings('outbox.inbox_warning');
+CREATE OR REPLACE FUNCTION outbox.inbox_configure(
+    consumer text, retention interval DEFAULT NULL, stream_age interval DEFAULT NULL, retry_cap interval DEFAULT NULL,
+    replay_range interval DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    c record;
+    reason text;
+BEGIN
+    PERFORM outbox.check_inbox_arguments(consumer, false);
+    IF least(retention, stream_age, retry_cap, replay_range) <= '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'times must be positive';
+    END IF;
+    INSERT INTO outbox.inbox_consumer AS t (consumer, retention, stream_age, retry_cap, replay_range)
+    VALUES (consumer, retention, stream_age, retry_cap, replay_range)
+    ON CONFLICT ON CONSTRAINT inbox_consumer_pkey DO UPDATE SET
+        retention = coalesce(EXCLUDED.retention, t.retention), stream_age = coalesce(EXCLUDED.stream_age, t.stream_age),
+        retry_cap = coalesce(EXCLUDED.retry_cap, t.retry_cap), replay_range = coalesce(EXCLUDED.replay_range, t.replay_range)
+    RETURNING t.retention, t.stream_age, t.retry_cap, t.replay_range INTO c;
+    reason := outbox.inbox_warning(c.retention, c.stream_age, c.retry_cap, c.replay_range);
+    IF reason <> '' THEN
+        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may accept a duplicate as new', consumer),
+            DETAIL = format('It remembers an event for %s, but %s.', coalesce(c.retention, outbox.inbox_default_retention()), reason),
+            HINT = 'Raise the consumer''s retention.';
+    END IF;
+    PERFORM outbox.note_inbox(true);
+END $$;
+COMMENT ON FUNCTION outbox.inbox_configure IS
+'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three periods';
 CALL outbox.fix_settings('outbox.inbox_configure');
 COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
 COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
@@ -2098,7 +2546,75 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 
 -- ---- sql/install/consume/subscribe.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
+        OR length(stream) + length(durable) > 250 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
+            DETAIL = 'Together they may have at most 250 characters.';
+    END IF;
+    IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
+    END IF;
+    -- libnats writes these into JSON without escaping them.
+    IF concat(stream, durable, subject) ~ E'["\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream, durable and subject must not contain a double quote or a backslash',
+            DETAIL = 'The NATS client cannot send them to the server.', HINT = 'In a subject, match such a token with *.';
+    END IF;
+    IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
+            DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.check_handler_role(caller oid, run_as name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT outbox.may_act_as(caller, run_as) THEN
+        RAISE insufficient_privilege
+            USING MESSAGE = format('must be a member of role "%s" to let it handle messages', run_as);
+    END IF;
+    IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
+        RAISE invalid_authorization_specification
+            USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
+            HINT = 'The handler runs in a session of that role. Choose another role with run_as.';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
+COMMENT ON FUNCTION outbox.subscribe IS
+'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md';
+CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+BEGIN
+    -- A consumer locks its row here before it writes to any of the other tables.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    IF forget THEN
+        PERFORM outbox.discard_messages(own, NULL, true);
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'They were taken from the stream, and would not come again.',
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
+            HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
+                          stream, durable);
+    END IF;
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2111,19 +2627,132 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/alter.sql
 
+CREATE OR REPLACE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
+                             WHEN from_now IS NULL THEN s.from_time END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF altered.from_time IS DISTINCT FROM was.from_time
+            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'The subscription has already started, and keeps its position.',
+                HINT = 'To begin elsewhere, subscribe with another durable consumer.';
+        END IF;
+    END LOOP;
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.alter_subscription IS
+'changes the given options of a subscription, or of all its partitions. Its progress and a pause stay.
+An empty `subject` or `inbox` restores the default';
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/partitions.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscribe_partitions_for(
+    caller oid, stream text, durable text, handler regproc, partitions integer, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    streams text[];
+    route text;
+    from_time timestamptz;
+    member text;
+    members integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.route = stream AND s.durable = durable);
+BEGIN
+    IF num_nulls(stream, durable, handler, from_now, ordered, max_attempts, ack_wait, batch_size) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'only subject and run_as may be null';
+    END IF;
+    streams := outbox.streams_to_subscribe(stream, durable, partitions);
+    route := CASE WHEN streams <> ARRAY[stream] THEN stream END;
+    -- A partition that is added later begins when the others began, or it would skip what was published since the route changed.
+    SELECT s.from_time INTO from_time FROM outbox.subscription s WHERE s.route = route AND s.durable = durable LIMIT 1;
+    IF NOT FOUND AND from_now THEN
+        from_time := clock_timestamp();
+    END IF;
+    FOREACH member IN ARRAY streams LOOP
+        PERFORM outbox.subscribe_stream(caller, member, durable, handler, coalesce(outbox.partition_filter(subject, route, member), subject),
+                                        from_time, ordered, max_attempts, ack_wait, batch_size, run_as, route);
+    END LOOP;
+    IF route IS NOT NULL THEN
+        -- A partition that is added later gets the options that only alter_subscription() sets.
+        UPDATE outbox.subscription s SET poison_policy = m.poison_policy, inbox = m.inbox, skip_markers = m.skip_markers
+        FROM outbox.subscription m
+        WHERE m.id = members[1] AND s.route = route AND s.durable = durable AND s.id <> ALL (members);
+        PERFORM outbox.check_room_for_partitions();
+    END IF;
+    PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
+    PERFORM outbox.tell_consumers(true);
+    IF outbox.not_armed_because() IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = 'the subscription will start once outbox is armed in this database',
+            HINT = 'See outbox.arm().';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_partitions_for');
+CREATE OR REPLACE FUNCTION outbox.partition_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
+               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Repeat the call that created the subscription.'
+                    ELSE 'Wait until the subscription has handled all its messages, then unsubscribe and subscribe again.' END
+        FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t) g,
+             unnest(outbox.routed_streams(g.name)) s
+        WHERE NOT EXISTS (SELECT FROM outbox.subscription t WHERE t.stream = s COLLATE "C" AND t.durable = g.durable)
+        GROUP BY g.name, g.durable, g.partitioned;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
 
 -- ---- sql/install/consume/parked.sql
 
+COMMENT ON FUNCTION outbox.retry_parked IS
+'retries one parked message of a subscription, or all of them if id is null, and returns their number. They are handled in the order in which they were parked.
+Unless the poison_policy is skip, a message is retried together with its aggregate, which stops at a message that fails again';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
@@ -2131,18 +2760,21 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 
 -- ---- sql/install/consume/missed.sql
 
+COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a subscription may have missed messages',
-    remedy => 'Replay the messages from their source, then call outbox.forget_missed().');
+    remedy => 'Replay the messages from their source, and then clear the record.');
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
 
 -- ---- sql/install/consume/handled_by.sql
 
+COMMENT ON FUNCTION outbox.handled_by(uuid) IS
+'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
@@ -2154,6 +2786,13 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/policies.sql
 
+CREATE OR REPLACE FUNCTION outbox.consumer_warn_parked(message outbox.message, error text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE WARNING 'message % of stream "%" can''t be handled and is parked', message.stream_sequence, message.stream
+        USING DETAIL = error, HINT = 'The subscription''s role lists it with '
+            'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
              consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
@@ -2205,7 +2844,11 @@ BEGIN
                   FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)), NULL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format('List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s);', s.stream, s.durable, min(p.id))
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
@@ -2222,7 +2865,7 @@ CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox
               'acknowledged.');
 CALL outbox.declare_reason('subscription_paused', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Paused', meaning => 'a subscription is paused',
-    remedy => 'SELECT outbox.resume_subscription(...);');
+    remedy => 'Resume the subscription.');
 CALL outbox.declare_reason('subscription_failing', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Handler fails', meaning => 'a handler fails, and is retried',
     remedy => 'Repair the handler, which is called again automatically. Its role sees the whole error in '
@@ -2233,18 +2876,243 @@ CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.s
               'NATS, and make the handler faster.');
 CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Message parked', meaning => 'a subscription has parked messages',
-    remedy => 'See outbox.parked_messages. Retry them with outbox.retry_parked(), or remove them with '
-              'outbox.discard_parked().');
+    remedy => 'Repair the handler and retry the messages, or discard them.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
+
+-- ---- sql/install/bridge/configuration.sql
+
+CREATE TABLE outbox.bridge_saved (
+    configured_at timestamptz PRIMARY KEY,  -- by the source's clock
+    configuration jsonb       NOT NULL
+);
+COMMENT ON TABLE outbox.bridge_saved IS
+'one row: the configuration as the source has it. It outlasts outbox.unbridge()';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_saved', '');
+CREATE FUNCTION outbox.from_hex(hex text) RETURNS text LANGUAGE sql STABLE
+RETURN pg_catalog.convert_from(pg_catalog.decode(hex, 'hex'), 'UTF8');
+COMMENT ON FUNCTION outbox.from_hex IS 'decodes a text that a source keeps as UTF-8 in hex, whatever its own encoding';
+CREATE FUNCTION outbox.restart_workers() RETURNS void LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_restart_workers'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'restart_workers' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.restart_workers() IS 'ends this database''s workers; new ones start after the transaction';
+CREATE FUNCTION outbox.event_source() RETURNS text
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(nullif(current_setting('outbox.cloudevents_source', true), ''),
+                    (SELECT s.configuration->>'source' FROM outbox.bridge_saved s), '')
+$$;
+COMMENT ON FUNCTION outbox.event_source() IS
+'returns outbox.cloudevents_source. If that is empty on a sidecar,
+it returns the `ce-source` that its source has saved';
+CREATE FUNCTION outbox.bridge_configuration() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
+BEGIN
+    RETURN (SELECT jsonb_object_agg(c.key, c.value) FROM (
+        SELECT e.key, e.value FROM outbox.bridge_saved s, jsonb_each(s.configuration) e
+        WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
+        UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
+        UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
+        UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
+        UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
+                  FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
+        UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
+            SELECT current_setting('outbox.stream', true)
+            UNION ALL SELECT unnest(r.streams) FROM outbox.routes r
+            UNION ALL SELECT m.stream FROM outbox.stream_mark m
+            UNION ALL SELECT j.target_stream FROM outbox.replay_job j WHERE j.target_url IS NULL) streams (s)
+        WHERE s <> '') c);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_configuration() IS 'the configuration as this database has it';
+CREATE FUNCTION outbox.bridge_configure(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    base jsonb := (SELECT s.configuration FROM outbox.bridge_saved s);
+    loaded jsonb := outbox.from_hex(answer->>'configuration');
+    source text := outbox.event_source();
+    changed text;
+BEGIN
+    IF loaded IS NULL AND base IS NOT NULL THEN
+        RETURN;
+    END IF;
+    loaded := coalesce(loaded, jsonb_build_object('source', '/outbox/' || outbox.percent_encoded(
+        coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
+    -- While the receipt is valid, only this sidecar can have saved it.
+    base := CASE WHEN answer ? 'valid' THEN loaded ELSE coalesce(base, '{}') END;
+    DELETE FROM outbox.bridge_saved;
+    INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
+    IF source <> outbox.event_source() THEN
+        PERFORM outbox.restart_workers();
+    END IF;
+    FOR changed IN
+        SELECT k FROM outbox.bridge_configuration() own, jsonb_object_keys(base || loaded) k
+        WHERE loaded->k IS DISTINCT FROM base->k AND own->k IS NOT DISTINCT FROM base->k
+    LOOP
+        DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
+        DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
+        DELETE FROM outbox.stream_loss l WHERE changed = concat('loss ', l.life, ' ', l.stream);
+        IF changed ^@ 'route ' AND loaded ? changed THEN
+            INSERT INTO outbox.routing SELECT * FROM jsonb_populate_record(NULL::outbox.routing, loaded->changed);
+            PERFORM outbox.check_route(jsonb_populate_record(NULL::outbox.routing, loaded->changed));
+        ELSIF changed ^@ 'pause ' AND loaded ? changed THEN
+            INSERT INTO outbox.pauses SELECT * FROM jsonb_populate_record(NULL::outbox.pauses, loaded->changed);
+        ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
+            INSERT INTO outbox.stream_loss
+            SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
+        END IF;
+        PERFORM outbox.tell_relays();
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_configure IS 'for the bridge''s worker: takes over the source''s routes and pauses';
+INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL',
+    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure}'::name[]), '1.3.0';
+
+-- ---- sql/install/bridge/outcomes.sql
+
+CREATE TABLE outbox.bridge_event (
+    receipt   bigint NOT NULL,
+    n         bigint NOT NULL,
+    position  bigint NOT NULL,  -- 0: the source has discarded or erased it
+    failed_at timestamptz,      -- of the dead letter that the source knows
+    PRIMARY KEY (receipt, n)
+) WITH (vacuum_truncate = off);
+COMMENT ON TABLE outbox.bridge_event IS 'the events of the log that the source does not know to be finished';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_event', '');
+CREATE FUNCTION outbox.bridge_outcomes()
+RETURNS TABLE (receipt bigint, n bigint, "position" bigint, has_changed boolean, outcome text) LANGUAGE sql STABLE
+BEGIN ATOMIC
+    SELECT b.receipt, b.n, b.position, d.position IS NOT NULL AND d.failed_at IS DISTINCT FROM b.failed_at, CASE
+        WHEN d.state = 'd' OR d.state IS NULL AND outbox.settled_at(b.position) IS NOT NULL THEN 'published'
+        WHEN d.state = 'x' OR b.position IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
+            THEN 'discarded'
+        WHEN d.state IS NULL AND b.position <= (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
+            AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = b.position OFFSET 0) THEN 'removed'
+        ELSE 'unfinished' END
+    FROM outbox.bridge_event b LEFT JOIN outbox.delivery d ON d.position = b.position;
+END;
+COMMENT ON FUNCTION outbox.bridge_outcomes() IS 'what has become of the events of outbox.bridge_event';
+CREATE FUNCTION outbox.bridge_drop(has_protocol_1 boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    -- Version 1.2.0 kept no list. Each event of its bridge has a given id, and a time or a refusal.
+    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position FROM outbox.log l
+    WHERE has_protocol_1 AND l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+      AND (outbox.settled_at(l.position) IS NULL OR l.position IN (SELECT d.position FROM outbox.delivery d));
+    IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
+        PERFORM outbox.restart_workers();
+        WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished'),
+             requests AS (DELETE FROM outbox.request q WHERE q.position IN (TABLE dropped)),
+             attempts AS (DELETE FROM outbox.delivery d WHERE d.position IN (TABLE dropped))
+        DELETE FROM outbox.log l WHERE l.position IN (TABLE dropped);
+    END IF;
+    DELETE FROM outbox.bridge_event;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_drop IS
+'for the bridge''s worker: removes the source''s unfinished events from the log';
+CREATE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
+    id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_armed();
+    IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
+        OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
+        failure.position := event.position;
+    END IF;
+    UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
+    UPDATE outbox.log l
+    SET position = failure.position, follows = NULL,
+        event_id = CASE WHEN outbox.position_of(id) IS NULL THEN id ELSE l.event_id END,
+        agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
+    WHERE l.position = event.position;
+    INSERT INTO outbox.delivery SELECT failure.*;
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = failure.failed_at
+    WHERE b.receipt = event.receipt AND b.n = event.n;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_restore IS
+'for the bridge''s worker: makes a new event of the log the dead letter that it was before';
+CREATE FUNCTION outbox.bridge_is_saved() RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox.bridge_saved s, outbox.bridge_source b
+                   WHERE s.configuration = outbox.bridge_configuration() AND NOT b.progress ? 'rereads'
+                     AND s.configured_at = (b.progress->>'source_configured_at')::timestamptz)
+        AND NOT EXISTS (SELECT FROM outbox.erasures e WHERE NOT e.at_source)
+        AND NOT EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'discarded' OR o.has_changed);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_is_saved() IS 'the column saved of outbox.bridge_status';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/bridge.sql
 
+COMMENT ON TABLE outbox.bridge_source IS
+'the source of outbox.bridge() and its last receipt, which commits with the events; see outbox.bridge_status';
+CREATE OR REPLACE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- This comes first, because any other error would put a password into the server's log with the statement.
+    PERFORM outbox.check_conninfo(conninfo);
+    IF conninfo IS NULL OR keep IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'conninfo and keep must not be null';
+    ELSIF keep NOT BETWEEN '0' AND '100 years' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must be between 0 and 100 years';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE feature_not_supported USING MESSAGE = 'a sidecar''s database must have the encoding UTF8',
+            DETAIL = 'No other encoding can hold the events of every source.',
+            HINT = 'Create a database with ENCODING UTF8 for the bridge.';
+    END IF;
+    PERFORM outbox.tell_consumers(true), outbox.tell_relays();
+    IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
+            DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
+            HINT = 'Raise outbox.retention, or give a shorter keep.';
+    END IF;
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep) VALUES (conninfo, keep)
+    ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
+        last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
+END $$;
+COMMENT ON FUNCTION outbox.bridge(text, interval) IS
+'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
+`conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
+A second call changes these two.
+Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
+CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.tell_relays();
+    WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION outbox.unbridge() IS
+'stops reading the source. Events that were read are still published, without a lease.
+Returns false if there is no bridge';
+COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
+'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
+CREATE OR REPLACE VIEW outbox.bridge_status AS
+SELECT b.conninfo, b.keep,
+       CASE WHEN outbox.not_armed_because() IS NOT NULL THEN 'not armed'
+            WHEN NOT b.last_error OPERATOR(pg_catalog.^@) 'another sidecar '
+              OR greatest(coalesce(b.last_contact_at, b.bridged_at), pg_catalog.pg_postmaster_start_time())
+                 < pg_catalog.clock_timestamp() - interval '30 s' THEN 'unreachable'
+            WHEN (b.last_contact_at > pg_catalog.pg_postmaster_start_time()) IS NOT TRUE THEN 'starting'
+            WHEN b.last_error IS NOT NULL THEN 'waiting'
+            ELSE 'active' END AS state,
+       b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at,
+       outbox.bridge_is_saved() AS saved
+FROM outbox.bridge_source b;
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS
 'starting, active, waiting (another sidecar works), unreachable (an error, or no answer for 30 seconds), or not armed';
 COMMENT ON COLUMN outbox.bridge_status.last_contact_at IS
-'when the source last gave a cursor, which a quiet source does every 10 seconds';
+'when the source last gave an answer, which a quiet source does at least every 10 seconds';
 COMMENT ON COLUMN outbox.bridge_status.lag IS 'how far the reading was behind at that time; 0 if nothing waited';
 COMMENT ON COLUMN outbox.bridge_status.trim_lag IS
 'how far the removal of old events on the source is behind; events that must stay do not count';
@@ -2252,21 +3120,50 @@ COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge ha
 COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
 COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
-'when the source was found to have lost the cursor, as after a failover; null after outbox.forget_bridge_alarm()';
+'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'when the source was found to have removed unread events; null after outbox.forget_bridge_alarm()';
+'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+COMMENT ON COLUMN outbox.bridge_status.saved IS
+'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
+CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_status b WHERE b.state = 'waiting') THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar is a spare',
+            DETAIL = 'The call would have no effect on the sidecar that publishes.',
+            HINT = 'Call it on the sidecar whose state in outbox.bridge_status is active.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_spare() IS 'fails on a sidecar that waits for another one';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refuse_spare', NULL, '1.3.0');
+CREATE OR REPLACE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT f.reason, f.detail, NULL::text FROM outbox.bridge_status b, LATERAL (VALUES
+            ('source_unreachable', b.state = 'unreachable',
+             format('the source has not been read %s: %s', coalesce('since ' || b.last_contact_at, 'yet'),
+                    coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
+            ('sidecar_spare', b.state = 'waiting', b.last_error),
+            ('source_rewound', b.rewound_at IS NOT NULL,
+             format('at %s, the source had been set back, so its unfinished events were read again', b.rewound_at)),
+            ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
+            -- A sweep may begin only once an hour.
+            ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))
+        ) f (reason, applies, detail)
+        WHERE f.applies;
+END $$;
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
-CALL outbox.declare_reason('source_trimmed', 'critical', found_by => 'outbox.bridge_findings',
-    section => 'Source trimmed', meaning => 'the source removed events that this sidecar has not read',
-    remedy => 'Check that the stream has these events, then call outbox.forget_bridge_alarm().');
+CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
+    section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
+    remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
-    remedy => 'Look for another reason in this list, and for a long transaction on the source.');
+    remedy => 'Look for another reason in this list, and at the load of the source.');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2276,10 +3173,145 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes,
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   ELSE b.keep END),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
+        FROM outbox.bridge_source b;
+END $$;
+CREATE FUNCTION outbox.bridge_sidecar(directory text) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, directory, coalesce(
+            pg_read_file('/proc/sys/kernel/random/boot_id', 0, 36, true), pg_postmaster_start_time()::text))::bytea),
+            1, 16), 'hex'),
+        'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system))
+    FROM outbox.identity i
+$$;
+COMMENT ON FUNCTION outbox.bridge_sidecar IS 'for the bridge''s worker: how the source tells this sidecar from others';
+CREATE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+    outcomes jsonb;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    SELECT jsonb_agg(g), coalesce(sum(g.count), 0) < most INTO outcomes, is_whole FROM (
+        SELECT c.receipt, c.outcome, d.failed_at, CASE WHEN d.position > 0 THEN encode(convert_to((to_jsonb(d) || (
+                   SELECT jsonb_build_object('event_id', l.event_id) FROM outbox.log l WHERE l.position = d.position
+               ))::text, 'UTF8'), 'hex') END AS failure,
+               range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o WHERE o.outcome <> 'unfinished' OR o.has_changed LIMIT most) c
+        LEFT JOIN outbox.delivery d ON d.position = c.position AND c.outcome = 'unfinished'
+        GROUP BY 1, 2, 3, 4) g;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
+END $$;
+COMMENT ON FUNCTION outbox.bridge_report IS 'for the bridge''s worker: what the source has yet to learn';
+CREATE FUNCTION outbox.bridge_other_id(
+    event_id uuid, created_at timestamptz, occurred_at timestamptz, aggregate_type text, aggregate_id text,
+    event_type text, payload bytea)
+RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.event_id = event_id AND (l.payload = payload OR l.refusal = 'erased')
+          AND (l.occurred_at, l.aggregate_type, l.aggregate_id, l.event_type)
+              IS NOT DISTINCT FROM (occurred_at, aggregate_type, aggregate_id, event_type)) THEN
+        RETURN NULL;
+    END IF;
+    RETURN outbox.substitute_id(event_id, created_at);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_other_id IS
+'for the bridge''s worker: another id for an event whose id is in the log, or null if that is the same event';
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    o record;
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN answer->'events' <> '[]'
+                              THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+    END IF;
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(request->'outcomes')
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
+    LOOP
+        IF o.outcome = 'unfinished' THEN
+            UPDATE outbox.bridge_event b SET failed_at = o.failed_at
+            WHERE b.receipt = o.receipt AND b.n = lower(o.numbers);
+        ELSE
+            DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        END IF;
+    END LOOP;
+    INSERT INTO outbox.bridge_event
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END
+    FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
+    END IF;
+    RETURN '{}';
+END $$;
+COMMENT ON FUNCTION outbox.bridge_advance IS
+'for the bridge''s worker: stores an answer and its receipt. Returns null if the bridge has changed since the request';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_request, bridge_answer, bridge_identity, substitute_id, bridge_repeated,
-             bridge_finished, bridge_advance}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
 
 -- ---- sql/install/erase/erasures.sql
 
@@ -2290,7 +3322,7 @@ COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
-COMMENT ON COLUMN outbox.erasures.source_cut IS 'how far the source is erased, by its own numbers and clock';
+COMMENT ON COLUMN outbox.erasures.source_cut IS 'the ids of the events that the source has yet to erase';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');
@@ -2330,6 +3362,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
+    is_at_source boolean := step #> ARRAY['ids', event_id::text] IS NOT NULL;
     e record;
 BEGIN
     SELECT l.position, l.id_given, l.created_at, l.not_before, outbox.settled_at(l.position) AS settled_at,
@@ -2345,78 +3378,189 @@ BEGIN
                 AND extract(epoch FROM greatest(coalesce(e.settled_at, clock_timestamp()), e.not_before)) + 60 THEN
             RETURN true;
         END IF;
-    ELSIF has_batch OR (has_source OR position = 0 OR NOT has_attributes)
-                       AND outbox.id_was_made_here(event_id, position) THEN
+    ELSIF has_batch OR (has_source OR position = 0) AND outbox.id_was_made_here(event_id, position) THEN
         RETURN true;
-    ELSIF EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
+    ELSIF NOT is_at_source AND EXISTS (SELECT FROM outbox.log l WHERE l.position = position) THEN
         RETURN false;
     END IF;
-    -- Only the source is left. One that others may have too counts with a random id that the log has, as it does when
-    -- an earlier sidecar has sent the same event. The time tells such an id from a hash that looks like one.
-    RETURN has_source AND (step @> '{"own_source": true}' OR EXISTS (
-        SELECT FROM outbox.log l
-        WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
-          AND l.position <= (step->>'position')::bigint
-          AND outbox.id_time(event_id) - interval '1 day' <= stored_at
-          AND outbox.id_time(event_id) + interval '1 year' >= stored_at));
+    -- Only ce-source is left. One that others may have too counts with a random id that the log or a bridge's source
+    -- has, as when an earlier sidecar has sent the event. An id of version 7 needs a plausible time, too.
+    RETURN has_source AND step @> '{"own_source": true}'
+        OR is_at_source AND (has_source OR NOT has_attributes) AND event_id::text ~ '^.{14}4...-[89ab]'
+        OR (outbox.id_time(event_id) - stored_at BETWEEN '-1 year' AND '1 day') IS TRUE
+        AND (is_at_source AND (has_source OR NOT has_attributes) OR has_source AND EXISTS (
+            SELECT FROM outbox.log l
+            WHERE l.event_id = event_id AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+              AND l.position <= (step->>'position')::bigint));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.erase_judge(step jsonb, stream text, messages jsonb)
+RETURNS TABLE (sequence bigint, is_proven boolean)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    WITH owned AS MATERIALIZED (
+        SELECT m.*, m.has_attributes OR $1 #> ARRAY['ids', m.event_id::text] IS NOT NULL OR (
+            SELECT l.aggregate_type = $1->>'type' AND l.aggregate_id = $1->>'id'
+            FROM outbox.log l WHERE l.event_id = m.event_id AND m.position IN (0, l.position) LIMIT 1) AS is_own
+        FROM jsonb_to_recordset($3) m (sequence bigint, event_id uuid, position bigint, stored_us bigint,
+            subject numeric, has_source boolean, has_batch boolean, has_attributes boolean, waits boolean)
+    ), judged AS MATERIALIZED (
+        SELECT m.sequence, outbox.erase_proof($1, m.event_id, m.position, to_timestamp(m.stored_us / 1e6), m.has_source,
+                                              m.has_batch, m.has_attributes, m.waits OR EXISTS (
+            SELECT FROM outbox.log l WHERE l.event_id = m.event_id AND CASE WHEN l.id_given THEN m.subject =
+                outbox.subject_hash(outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject)) END
+            OFFSET 0)) AS is_proven
+        FROM owned m WHERE m.is_own
+    ), failures AS (
+        -- A handler's error may quote the message, and only the stream knows which message has a sequence.
+        UPDATE outbox.subscription_failure f SET last_error = 'erased' FROM outbox.subscription s, judged j
+        WHERE s.id = f.subscription AND s.stream = $2 COLLATE "C" AND f.stream_sequence = j.sequence AND j.is_proven
+          AND NOT $1 @> '{"dry_run": true}'
+    )
+    SELECT * FROM judged j WHERE j.is_proven IS NOT NULL
+    UNION ALL SELECT m.sequence, NULL FROM owned m WHERE m.is_own IS NULL
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_parked(step jsonb) RETURNS TABLE (subscription integer, id bigint, is_proven boolean)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p.subscription, p.id, outbox.erase_proof(
+        $1, m.event_id, coalesce(substring(a.sequence FROM '^0?([0-9]{1,18})$')::bigint, 0), m.published_at,
+        coalesce(a.source = (SELECT outbox.percent_encoded(coalesce(
+            nullif(outbox.event_source(), ''),
+            '/outbox/' || outbox.percent_encoded(current_database(), true)), false)), false),
+        EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id::text = m.headers->>'x-replay-batch-id'),
+        m.aggregate_type IS NOT NULL,
+        coalesce(m.subject = outbox.subject_of(e.aggregate_type, e.aggregate_id, e.event_type, e.subject), false))
+    FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+    LEFT JOIN LATERAL (SELECT coalesce(m.headers->>'ce-sequence', m.payload->>'sequence'),
+                              coalesce(m.headers->>'ce-source', outbox.percent_encoded(m.payload->>'source', false)))
+        a (sequence, source) ON m.aggregate_type IS NOT NULL
+    LEFT JOIN outbox.erase_events($1) e ON e.event_id = m.event_id
+    WHERE CASE WHEN m.aggregate_type IS NOT NULL THEN m.aggregate_type = $1->>'type' AND m.aggregate_id = $1->>'id'
+               ELSE e.event_id IS NOT NULL OR $1->'ids' ? m.event_id::text END
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{erase_events, erase_subjects, id_was_made_here, erase_proof, erase_plan,
+    unnest('{erase_events, id_was_made_here, erase_proof,
              percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
 
 -- ---- sql/install/erase/database.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase_step(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
+    PERFORM outbox.erase_record(step);
+    IF step ? 'data' THEN
+        RETURN outbox.erase_data(step);
+    END IF;
+    -- The source may not have the ids of an earlier call yet.
+    UPDATE outbox.erasures e
+    SET call = (step->>'call')::uuid, at_source = false,
+        source_cut = jsonb_build_object('ids', coalesce(e.source_cut->'ids', '{}') || coalesce(step->'ids', '{}'))
+    WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
+    RETURN '{}';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';
 
 -- ---- sql/install/erase/bridge.sql
 
+CREATE FUNCTION outbox.ask_source(conninfo text, request text) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_ask_source'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'ask_source' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.ask_source IS
+'part of outbox.erase(): calls outbox.source_read() on a connection of its own';
+CREATE FUNCTION outbox.erase_ask_source(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    b record;
+    locks boolean;
+    ids jsonb;
+    trouble text;
+BEGIN
+    SELECT s.conninfo, s.state, s.last_error INTO b FROM outbox.bridge_status s;
+    IF b.state IS DISTINCT FROM 'active' THEN
+        RETURN jsonb_strip_nulls(jsonb_build_object('trouble', coalesce(b.last_error, 'the bridge is ' || b.state)));
+    END IF;
+    FOREACH locks IN ARRAY ARRAY[step @> '{"dry_run": false}', false] LOOP
+        BEGIN
+            ids := outbox.ask_source(b.conninfo, jsonb_build_object('protocol', 2, 'aggregate', jsonb_build_object(
+                'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
+                'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
+        EXCEPTION WHEN connection_exception THEN
+            trouble := CASE WHEN locks THEN 'a transaction on the source may still be open: ' ELSE '' END || SQLERRM;
+        END;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
+END $$;
+COMMENT ON FUNCTION outbox.erase_ask_source IS
+'part of outbox.erase(): the ids of the aggregate''s events on the source, and why some may be missing';
+CREATE OR REPLACE FUNCTION outbox.bridge_erasures() RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_build_object(
+            'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
+            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
+            'position', e.position,
+            'ids', ARRAY(SELECT i FROM (SELECT jsonb_object_keys(e.source_cut->'ids')::uuid
+                                        UNION SELECT v.event_id FROM outbox.erase_events(to_jsonb(e)) v) ids (i)
+                         WHERE (i <= (SELECT (e.source_cut->>'after')::uuid)) IS NOT TRUE ORDER BY i LIMIT 2000))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 1) e (type, id));
+END $$;
+COMMENT ON FUNCTION outbox.bridge_erasures() IS
+'for the bridge''s worker: the next 2,000 ids of an erasure that the source has not confirmed';
 CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false WHERE r.at_source AND answer ? 'erase_again';
+    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
+    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
+    -- Some of the events may have arrived during the call. From now on none can.
     FOR e IN
-        -- convert_from() gives the collation "C", with which the primary key is of no use.
-        SELECT convert_from(decode(x.type, 'hex'), 'UTF8') COLLATE "default" AS type,
-               convert_from(decode(x.id, 'hex'), 'UTF8') COLLATE "default" AS id,
-               convert_from(decode(x.by, 'hex'), 'UTF8') AS by, x.at, x.call, x.cut, x.is_offer,
-               coalesce(pg_sequence_last_value('outbox.position'), 0) AS position,
-               (SELECT outbox.has_own_source()) AS own_source
-        FROM jsonb_to_recordset(answer->'erasures')
-            x (type text, id text, by text, at timestamptz, call uuid, cut jsonb, is_offer boolean)
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
     LOOP
-        IF e.is_offer THEN
-            -- CUT: if the caller still waits, the source has made its offer during the call. The erasure includes
-            -- the events that have arrived meanwhile. No more arrive until the source has confirmed it.
-            CONTINUE WHEN NOT outbox.erase_is_awaited(e.type, e.id);
-            PERFORM outbox.erase_record(to_jsonb(e));
-            e.cut := e.cut || jsonb_build_object('arrived', clock_timestamp());
-        ELSIF NOT EXISTS (SELECT FROM outbox.erasures r
-                          WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.erased_at >= e.at) THEN
-            e.position := least(e.position, (SELECT min(v.position) - 1 FROM outbox.erase_events(to_jsonb(e)) v
-                                             WHERE v.created_at > greatest(e.at, (e.cut->>'arrived')::timestamptz)));
-            PERFORM outbox.erase_record(to_jsonb(e));
-            UPDATE outbox.erasures r SET at_source = false, call = e.call
-            WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.at_source;
-        END IF;
-        -- The answer to one call does not confirm another.
-        UPDATE outbox.erasures r SET at_source = e.is_offer IS NULL, source_cut = e.cut
-        WHERE r.aggregate_type = e.type AND r.aggregate_id = e.id AND r.call = e.call AND NOT r.at_source
-        RETURNING r.position INTO e.position;
-        -- A caller removes the data itself, and counts the events.
-        IF FOUND AND NOT outbox.erase_is_awaited(e.type, e.id)
-            AND EXISTS (SELECT FROM outbox.erase_events(to_jsonb(e)) v WHERE v.has_data) THEN
-            PERFORM outbox.erase_data(to_jsonb(e));
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)),
+                    outbox.erase_data(to_jsonb(e) || jsonb_build_object('own_source', outbox.has_own_source()));
         END IF;
     END LOOP;
 END $$;
+COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS
+'for the bridge''s worker: takes the erasures that the source confirms, and those of other sidecars';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased, erase_lock_key, erase_is_awaited}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
+UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';
 
 -- ---- sql/update/1.3.0/erase_stream.sql
 
@@ -2444,27 +3588,72 @@ BEGIN
              WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
              WHEN NOT r.is_read OR erased < r.found THEN r.error END,
         'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
-        'messages that name no aggregate, and may be older than the log: ' || nullif(r.unnamed, 0)), '');
+        'messages that name no aggregate, and whose events are not in the log: ' || nullif(r.unnamed, 0)), '');
 END $$;
 COMMENT ON FUNCTION outbox.erase_stream IS 'part of outbox.erase(): deletes one stream''s messages, and says what remains';
+CREATE OR REPLACE FUNCTION outbox.erase_streams(step jsonb) RETURNS SETOF text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s FROM (
+        SELECT c.value FROM jsonb_each_text(outbox.bridge_configuration()) c WHERE c.key ^@ 'stream '
+        UNION SELECT outbox.stream_of(e.position) FROM outbox.erase_events($1) e) streams (s)
+    WHERE s <> '' ORDER BY s COLLATE "C"
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_elsewhere(step jsonb) RETURNS TABLE (place text, detail text)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT k.place, concat('what was written before or during the call is not changed',
+                           '; it has positions ' || min(a.first_position) || ' to ' || max(a.last_position))
+    FROM (VALUES ('f', 'archive files', 'outbox.archive_directory'), ('u', 'ClickHouse', 'outbox.archive_url'))
+        k (kind, place, setting)
+    LEFT JOIN outbox.archives a ON a.kind::text = k.kind AND a.events > 0
+    WHERE a.id IS NOT NULL OR current_setting(k.setting) <> '' GROUP BY k.place
+    UNION ALL
+    SELECT 'other NATS servers', 'replays that had a target_url, see outbox.replays: ' || count(*)
+    FROM jsonb_each(outbox.bridge_configuration()) c
+    WHERE c.key ^@ 'replay ' AND (c.value->>0 <> $1->>'type' OR c.value->>1 <> $1->>'id') IS NOT TRUE
+    HAVING count(*) > 0
+    UNION ALL
+    SELECT 'other brokers', 'events that no known stream has acknowledged, as with an outside relay: ' || count(*)
+    FROM outbox.erase_events($1) e
+    WHERE outbox.settled_at(e.position) IS NOT NULL AND outbox.stream_of(e.position) IS NULL
+    HAVING count(*) > 0
+    ORDER BY 1
+$$;
+CREATE OR REPLACE FUNCTION outbox.erase_stop_senders(INOUT step jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    replays bigint;
+BEGIN
+    step := step || jsonb_build_object('writers', ARRAY(SELECT w.transaction FROM outbox.log_writers() w));
+    step := step - 'writers' || jsonb_build_object('open', outbox.erase_wait(
+        'SELECT count(*) FROM outbox.log_writers() w WHERE $1->''writers'' ? w.transaction', step, '5 s'));
+    PERFORM outbox.erase_commit(step);
+    IF step ? 'ids' AND 0 < outbox.erase_wait(
+        'SELECT count(*) FROM outbox.erasures e
+         WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
+        step, '30 s') THEN
+        step := step || '{"trouble": "it has not answered"}';
+    END IF;
+    step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
+                     WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id');
+    PERFORM outbox.erase_wait('SELECT count(*) FROM outbox.erase_events($1) e WHERE e.is_open', step, '10 s');
+    -- A replay reads the record when it writes its progress. The second round is for what it had in flight.
+    FOR round IN 1..2 LOOP
+        replays := outbox.erase_wait(
+            'SELECT count(*) FROM outbox.replay_job j
+             WHERE j.state = ''running'' AND j.updated_at <= ($1->>0)::timestamptz',
+            jsonb_build_array(clock_timestamp()), '10 s');
+        EXIT WHEN replays > 0;
+    END LOOP;
+    step := step || jsonb_build_object('replays', replays, 'unfinished',
+                                       (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.is_open));
+END $$;
 CREATE OR REPLACE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS jsonb
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
         'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
         'own_source', outbox.has_own_source(),
-        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0),
-        -- A database that was promoted or restored may have forgotten events, and does not know when. A sidecar may
-        -- have had a predecessor.
-        'removed_until', (SELECT coalesce(max(least(greatest(extract(epoch FROM t) * 1e6 + 6e7, 1), 9e18)), 0)::bigint
-                          FROM (SELECT coalesce(g.newest, g.at) FROM outbox.purges g WHERE g.events > 0
-                                UNION ALL SELECT r.at FROM outbox.resets r
-                                UNION ALL SELECT b.removed_at FROM outbox.removed_bridge b
-                                -- The copies from such a replay may never have been in the log.
-                                UNION ALL SELECT 'epoch' FROM outbox.replay_job j
-                                          WHERE j.source NOT IN ('log', 'verify')
-                                UNION ALL SELECT clock_timestamp() WHERE outbox.current_origin() <> 1
-                                          OR EXISTS (SELECT FROM outbox.bridge_source)) removals (t)))
+        'position', greatest(pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), 0))
 $$;
 CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
 RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
@@ -2477,11 +3666,18 @@ DECLARE
     late jsonb := '{"events": 0, "parked": 0}';
     unproven bigint;
     is_bridged boolean;
+    doubt text;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
+    -- A bridge tries again at least every 10 seconds.
+    PERFORM outbox.erase_wait(
+        'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
+    WHERE NOT dry_run;
+    PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
+    step := step || outbox.erase_ask_source(step);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;
@@ -2492,9 +3688,12 @@ BEGIN
         step := outbox.erase_stop_senders(step) || '{"data": true}';
         done := outbox.erase_commit(step);
     END IF;
+    -- What the source still has may yet reach every other place.
+    doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
     RETURN QUERY
         WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
-        SELECT 'stream ' || s.name, s.erased, s.remaining, s.detail FROM streams s
+        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
+        FROM streams s
         UNION ALL
         SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
                                       'remain in the files of these streams: ' || string_agg(s.name, ', ')
@@ -2507,14 +3706,13 @@ BEGIN
     -- A bare message that has outlived its event may be anybody's.
     IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
                WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
-                 AND outbox.position_of(m.event_id) IS NULL
-                 AND NOT EXISTS (SELECT FROM outbox.erase_subjects(step) s
-                                 WHERE outbox.subject_matches(s.pattern, m.subject))) THEN
+                 AND outbox.position_of(m.event_id) IS NULL) THEN
         unproven := NULL;
     END IF;
     is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
     RETURN QUERY
-        SELECT r.place, r.erased, r.remaining, CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail END FROM (VALUES
+        SELECT r.place, r.erased, CASE WHEN doubt IS NULL THEN r.remaining END,
+               CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail ELSE doubt END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
              (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
              'they were committed during the call' || again),
@@ -2531,10 +3729,10 @@ BEGIN
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
             ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
-             CASE WHEN step->'at_source' = 'true' THEN 0 END,
+             CASE WHEN step ? 'ids' AND doubt IS NULL AND NOT dry_run THEN 0 END,
              CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
-                  WHEN dry_run THEN 'a dry run does not ask the source'
-                  ELSE 'it has not answered, so events that the bridge has not read may still be published' || again END)
+                  WHEN dry_run THEN 'a dry run does not count the source''s events'
+                  ELSE step->>'trouble' || again || ' on the active sidecar' END)
         ) r (place, applies, erased, remaining, detail)
         WHERE r.applies
         UNION ALL
@@ -2549,7 +3747,7 @@ to erase. `remaining` is null if it is unknown, and `detail` says why it is not 
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
 
-The source of a bridge forgets the ids of erased events, so a request that is repeated there enqueues its payload again.
+On a sidecar it waits as long for the source''s transactions that have enqueued for the aggregate.
 
 A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
 recognizes them by `created_at`, or else by `occurred_at`.
@@ -2557,13 +3755,13 @@ recognizes them by `created_at`, or else by `occurred_at`.
 A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
-- This database has replayed it, or has generated its id and the message has no header with another `ce-source`.
+- This database has replayed it, or has generated its id and the message has no other `ce-source`.
 - It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
   or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log has the event''s id, and that is a version 7 UUID.
+  log has the event''s id as a version 7 UUID, or a bridge''s source has it as one of version 4 or 7.
+- It is bare, and a bridge''s source has such an id.
 
-If the log no longer has the event, the message must name the aggregate in its `ce-` headers, or in a subject of
-a current template. A template without {aggregate_type} counts only if no other type shares its stream';
+If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2574,13 +3772,7 @@ SELECT 'owner', 'ALL',
 -- ---- sql/install/log/reset.sql
 
 COMMENT ON FUNCTION outbox.reset() IS
-'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md.
-
-- It removes all events, dead letters, pauses, replays, backfills, inbox entries and parked messages, and calls outbox.reset_stats().
-- It keeps grants, routes, captures, guards, adoptions, subscriptions with their positions, archive files and the messages in NATS. The database stays armed or not armed.
-- It waits for open transactions that have used the extension''s tables or views. New ones wait until it commits.
-- Positions continue, and do not restart at 1.
-- Afterwards, an event whose id the caller gave has the header `Nats-Msg-Id: <position>:<event_id>`, so that the stream does not drop a reused id as a duplicate. Its `ce-id` is unchanged';
+'empties the outbox of a test database. It is refused unless outbox.allow_reset is on. See docs/testing.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
@@ -2627,10 +3819,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, 
 
 CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'a relay waits for a table lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
-    remedy => 'End the transaction that holds the lock, or end its process with pg_terminate_backend().');
+    remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.worker_findings',
     section => 'Launcher not running', meaning => 'the launcher does not run or hangs, so no worker starts',
     remedy => 'If the launcher does not return within seconds, see the server log.');
@@ -2643,6 +3835,45 @@ SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::n
 
 -- ---- sql/install/monitor/transactions.sql
 
+CREATE OR REPLACE FUNCTION outbox.transaction_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    moment timestamptz := clock_timestamp();
+    lag interval := outbox.lag_limit();
+BEGIN
+    -- pg_locks stops the lock manager for a moment: only when there is something to see.
+    IF NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) a WHERE a.xact_start < moment - lag)
+        AND NOT EXISTS (SELECT FROM pg_prepared_xact() p WHERE p.prepared < moment - lag) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        WITH writer AS (
+            SELECT l.pid, l.virtualtransaction FROM pg_locks l
+            JOIN pg_class c ON c.oid = l.relation AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$'
+            WHERE l.locktype = 'relation' AND l.granted AND l.mode = 'RowExclusiveLock' AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
+        ), open AS (
+            SELECT format('the transaction of process %s (%s, %s)', a.pid, a.usename, a.application_name) AS who, a.xact_start AS since, coalesce(a.backend_xmin, a.backend_xid) IS NOT NULL AS holds,
+                   format('End the transaction in its session, or as a superuser run SELECT pg_terminate_backend(%s);',
+                          a.pid) AS remedy,
+                   EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
+            FROM pg_stat_activity a
+            WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
+            UNION ALL
+            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
+                   format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',
+                          coalesce('role ' || quote_ident(p.owner), 'a superuser'), p.gid),
+                   EXISTS (SELECT FROM writer w JOIN pg_locks x ON x.virtualtransaction = w.virtualtransaction AND x.pid IS NULL AND x.locktype = 'transactionid'
+                           WHERE w.pid IS NULL AND x.transactionid = p.transaction)
+            FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < moment - lag
+        )
+        SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
+               'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+        FROM open o WHERE o.writes
+        UNION ALL
+        SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy
+        FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
+END $$;
 CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction',
     meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
@@ -2657,8 +3888,126 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
-CALL outbox.fix_settings('outbox.lint');
+CREATE OR REPLACE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
+    tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
+           'If a trigger is disabled or skips a change, the change is committed without an event.',
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
+      AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
+    UNION ALL
+    SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',
+           'The row is then not written, and there is no event, without an error.',
+           'Raise an error in ' || f.name || ' instead, if the writer should know.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgtype & 3 = 3
+         JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
+    UNION ALL
+    SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
+           'A command that does not reach the table creates no event.', 'Use a trigger instead of the rule.', 'warning'
+    FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
+    UNION ALL
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
+    UNION ALL
+    SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
+           'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
+           || 'server, go unnoticed.',
+           'Call outbox.' || r.kind || '() on the server that stores the rows, and here only for the local partitions.',
+           'warning'
+    FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+         JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
+    UNION ALL
+    SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
+           'A subscriber that receives rows of the log stops publishing until outbox.arm() is called.',
+           'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
+    FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
+    UNION ALL
+    SELECT 'event trigger outbox_follow_ddl', 'is disabled', 'Captures don''t follow renamed columns, and TRUNCATE of new partitions goes unnoticed.',
+           'ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_ddl' AND e.evtenabled <> 'A'
+    UNION ALL
+    SELECT 'event trigger outbox_follow_triggers', 'is disabled', 'Conditions of new captures run with the rights of the writer.',
+           'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
+$$;
+CREATE OR REPLACE FUNCTION outbox.lint_code(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT f.name, 'publishes by ' || w.how, w.reason, 'Call outbox.enqueue(), or let outbox.capture() make the event.', w.severity
+    FROM outbox.lint_functions f JOIN (VALUES
+        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'A client that is not listening at that moment misses the notification.', 'warning'),
+        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself, even if this transaction rolls back.', 'warning'),
+        ('HTTP', E'(\\mhttp(_get|_post|_put|_delete|_patch|_head)?\\s*\\()|(\\mnet\\.http_\\w+\\s*\\()|(\\murllib)|(\\mrequests\\.(get|post|put|patch|delete)\\s*\\()|(\\mLWP::)',
+         'The request isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('another broker''s functions', E'(\\mamqp\\.publish\\s*\\()|(\\mkafka\\w*\\.\\w*produce\\w*\\s*\\()|(\\mpublish_to_(kafka|rabbitmq)\\w*\\s*\\()',
+         'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once, even if this transaction rolls back.', 'warning')
+    ) w (how, pattern, reason, severity) ON f.source ~* w.pattern
+    UNION ALL
+    SELECT f.name, 'catches all errors around outbox.enqueue()', 'An event that is refused is lost, and the transaction goes on without it.',
+           'Let the error through, or catch only what you can deal with.', 'error'
+    FROM outbox.lint_functions f
+    WHERE f.source ~* E'\\moutbox\\.(enqueue\\w*\\s*\\(|events\\M)' AND f.source ~* E'\\mexception\\M.*\\mwhen\\s+others\\M'
+$$;
+CREATE FUNCTION outbox.lint_attributes(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
+    token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
+BEGIN
+    RETURN QUERY
+    SELECT 'setting outbox.cloudevents_source', 'is not a URI reference', harm,
+           'Use a value such as ''/shop'', and percent-encode spaces and special characters.', 'warning'
+    WHERE current_setting('outbox.cloudevents_source', true) !~ ('^' || uri)
+    UNION
+    SELECT format('events of type "%s"', e.event_type), format('have a %s that is not %s', a.name, a.form), harm,
+           format('Pass a value such as %s => %L.', a.name, a.example), 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
+        ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
+    ) a (name, form, example, is_valid)
+    WHERE NOT a.is_valid;
+END $$;
+COMMENT ON FUNCTION outbox.lint_attributes() IS 'part of outbox.lint(): attributes that CloudEvents forbids';
+CREATE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes()) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
+COMMENT ON FUNCTION outbox.lint_for IS 'what outbox.lint() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.lint_for');
+CREATE OR REPLACE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.lint() IS
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or
+info). A monitor sees all findings, and a producer sees those on its own tables';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
@@ -2726,13 +4075,14 @@ CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
 CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
-    remedy => 'Run ALTER EXTENSION outbox UPDATE, and restart the server if it still has the old library loaded.');
+    remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
     section => 'Standby', meaning => 'this server publishes nothing',
     remedy => 'Connect to the primary.');
 CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
     section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
-    remedy => 'Find the holder with pg_locks and pg_blocking_pids(), and end its transaction.');
+    remedy => 'End the transaction that holds the lock. To find it, run SELECT pid, relation::regclass, mode FROM '
+              'pg_locks WHERE granted AND mode = ''AccessExclusiveLock'' AND relation IS NOT NULL;');
 CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
@@ -2744,6 +4094,20 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 -- ---- sql/install/monitor/report_sections.sql
 
+CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
+    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
+                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
+                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
+                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
+                            FROM h r WHERE r.reason IS NOT NULL),
+                           '<p>No problem was found.</p>'))
+    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
+END;
 CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     s record;
@@ -2775,6 +4139,112 @@ BEGIN
         outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
             CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
 END $$;
+CREATE OR REPLACE FUNCTION outbox.html_flow() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    minutes timestamptz[];
+    enqueued bigint[];
+    published bigint[];
+    failed bigint[];
+    first integer;
+    n integer;
+    top double precision;
+    lines text[] := '{}';
+    ticks text;
+BEGIN
+    SELECT array_agg(t.minute ORDER BY t.minute), array_agg(t.enqueued ORDER BY t.minute), array_agg(t.published ORDER BY t.minute), array_agg(t.failed ORDER BY t.minute)
+    INTO minutes, enqueued, published, failed
+    FROM outbox.throughput t WHERE t.minute < date_trunc('minute', clock_timestamp());
+    n := cardinality(minutes);
+    IF n IS NULL OR n < 2 THEN
+        RETURN '<p class="none">There are no counts yet. The server has just started, or the library is not preloaded.</p>';
+    END IF;
+    first := greatest(1, least(n - 59, coalesce((SELECT min(i) - 5 FROM generate_subscripts(minutes, 1) i WHERE enqueued[i] + published[i] + failed[i] > 0), n)));
+    SELECT outbox.html_scale(max(greatest(enqueued[i], published[i], failed[i]))) INTO top FROM generate_series(first, n) i;
+    SELECT array_agg(path ORDER BY k) INTO lines
+    FROM (SELECT v.k, string_agg(CASE WHEN i = first THEN 'M' ELSE 'L' END || (i - first) || ' ' || round((100 - 100 * v.counts[i] / top)::numeric, 1), '' ORDER BY i) AS path
+          FROM (VALUES (1, enqueued), (2, published), (3, failed)) v(k, counts), generate_series(first, n) i
+          GROUP BY v.k) p;
+    SELECT string_agg(format('<span style="left:%s%%">%s</span>', round(100.0 * (i - first) / (n - first), 2), to_char(minutes[i], 'HH24:MI')), '' ORDER BY i) INTO ticks
+    FROM generate_series(first, n) i
+    WHERE extract(epoch FROM minutes[i])::bigint % (CASE WHEN n - first > 120 THEN 3600 ELSE 900 END) = 0 AND i - first BETWEEN (n - first) / 25 AND (n - first) * 24 / 25;
+    RETURN format('<ul class="legend"><li class="k1">enqueued</li><li class="k2">published</li><li class="k3">failed attempts</li></ul>'
+        '<div class="flow" data-from="%1$s" data-zone="%2$s" data-v="%3$s"><div class="scale"><span>%4$s</span><span>%10$s</span><span>0</span></div><div class="plot">'
+        '<svg viewBox="0 0 %5$s 100" preserveAspectRatio="none" role="img" aria-label="Events per minute: enqueued, published, failed">'
+        '<path class="grid" d="M0 0H%5$sM0 50H%5$sM0 100H%5$s"/><path class="area" d="%6$sV100H0Z"/><path class="k1" d="%7$s"/><path class="k2" d="%6$s"/><path class="k3" d="%8$s"/></svg>'
+        '<i class="cursor"></i></div><div class="ticks">%9$s</div><output>&nbsp;</output></div>',
+        extract(epoch FROM minutes[first])::bigint, extract(timezone FROM minutes[n])::integer,
+        (SELECT string_agg(concat_ws(',', enqueued[i], published[i], failed[i]), ';' ORDER BY i) FROM generate_series(first, n) i),
+        outbox.html_number(top), n - first, lines[2], lines[1], lines[3], coalesce(ticks, ''), outbox.html_number(top / 2));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.html_latency() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH bars AS (
+        SELECT b.stage, i, b.bucket[i] - CASE WHEN i > 1 THEN b.bucket[i - 1] ELSE 0 END AS n, b.le[i] AS le
+        FROM outbox.latency_buckets() b, generate_subscripts(b.le, 1) i
+        UNION ALL
+        SELECT b.stage, cardinality(b.le) + 1, b.count - b.bucket[cardinality(b.le)], NULL FROM outbox.latency_buckets() b
+    ), range AS (
+        SELECT greatest(least(coalesce(min(b.i) FILTER (WHERE b.n > 0), 1) - 1, 13), 1) AS lo, greatest(coalesce(max(b.i) FILTER (WHERE b.n > 0), 1) + 1, 11) AS hi FROM bars b
+    ), plots AS (
+        SELECT b.stage, greatest(max(b.n), 1) AS top, max(r.hi) - min(r.lo) + 1 AS width,
+               string_agg(format('<rect x="%s" y="%s" width="0.82" height="%s"><title>%s: %s</title></rect>', round(b.i - r.lo + 0.09, 2),
+                                 round(100 - 100.0 * b.n / greatest(m.top, 1), 1), round(100.0 * b.n / greatest(m.top, 1), 1),
+                                 coalesce('below ' || outbox.html_duration(b.le), 'above'), outbox.html_number(b.n)), '' ORDER BY b.i) AS rects,
+               string_agg(CASE WHEN b.i IN (r.lo, (r.lo + r.hi) / 2, r.hi) THEN '<span>' || coalesce(outbox.html_duration(b.le), '&infin;') || '</span>' END, '' ORDER BY b.i) AS ticks
+        FROM bars b CROSS JOIN range r JOIN (SELECT x.stage, max(x.n) AS top FROM bars x GROUP BY x.stage) m ON m.stage = b.stage
+        WHERE b.i BETWEEN r.lo AND r.hi GROUP BY b.stage
+    )
+    SELECT '<div class="stages">' || coalesce(string_agg(format(
+        '<div class="stage"><h3>%1$s</h3><svg viewBox="0 0 %2$s 100" preserveAspectRatio="none" role="img" aria-label="Histogram of %1$s">%3$s</svg><div class="ends">%4$s</div>'
+        '<dl><div><dt>p50</dt><dd>%5$s</dd></div><div><dt>p95</dt><dd>%6$s</dd></div><div><dt>p99</dt><dd>%7$s</dd></div><div><dt>max</dt><dd>%8$s</dd></div></dl>'
+        '<p class="note">%9$s</p></div>',
+        replace(l.stage, ' to ', ' &rarr; '), p.width, p.rects, p.ticks, outbox.html_duration(l.p50_ms / 1000), outbox.html_duration(l.p95_ms / 1000),
+        outbox.html_duration(l.p99_ms / 1000), outbox.html_duration(l.max_ms / 1000), CASE WHEN l.samples > 0 THEN outbox.html_number(l.samples) || ' samples' ELSE 'no samples yet' END),
+        '' ORDER BY array_position(ARRAY['enqueue to commit', 'commit to ack', 'ack to settle'], l.stage)), '<p class="none">There are no measurements yet.</p>') || '</div>'
+    FROM outbox.latency l JOIN plots p ON p.stage = l.stage;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_backlog() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH labels AS (SELECT '{Aggregate type,#Waiting,#Oldest,By age}'::text[] AS l,
+                           ARRAY['below 10 s', '10 s to 1 min', '1 to 10 min', '10 min to 1 h', '1 h to 1 day', 'over a day', 'not due yet'] AS names),
+    b AS (SELECT t.*, max(t.pending) OVER () AS most FROM outbox.report_backlog(2000) t LIMIT 30)
+    SELECT coalesce((SELECT '<ul class="legend">' || string_agg(format('<li class="a%s">%s</li>', i, a), '' ORDER BY i) || '</ul>'
+                     FROM labels, unnest(names) WITH ORDINALITY u(a, i) WHERE EXISTS (SELECT FROM b)), '') ||
+        outbox.html_table((SELECT l FROM labels),
+            (SELECT string_agg(outbox.html_row(l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_number(b.pending), outbox.html_age(b.oldest),
+                 (SELECT format('<span class="bar" style="width:%s%%">%s</span>', greatest(round(100.0 * b.pending / greatest(b.most, 1), 1), 1),
+                                string_agg(format('<i class="a%s" style="flex-grow:%s" title="%s: %s"></i>', i, n, names[i::integer], outbox.html_number(n)), '' ORDER BY i))
+                  FROM unnest(b.ages) WITH ORDINALITY u(n, i) WHERE n > 0)],
+                 ARRAY[NULL, b.pending, extract(epoch FROM clock_timestamp() - b.oldest), b.pending]::text[]), '' ORDER BY b.pending DESC) FROM b, labels),
+            'No event is waiting to be published.');
+END;
+CREATE OR REPLACE FUNCTION outbox.html_dead_letters() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT CASE WHEN NOT EXISTS (SELECT FROM outbox.dead_letters) THEN '<p class="none">There are none.</p>' ELSE
+        '<h3>Reasons</h3>' || outbox.html_table(x.r,
+            (SELECT string_agg(outbox.html_row(x.r, ARRAY[outbox.html_error(d.last_error), d.last_code::text, outbox.html_number(d.n), outbox.html_time(d.last_at)],
+                                   ARRAY[NULL, d.last_code, d.n, extract(epoch FROM d.last_at)]::text[]), '' ORDER BY d.n DESC)
+             -- the same but for sizes and other numbers is one reason
+             FROM (SELECT max(t.last_error) AS last_error, t.last_code, count(*) AS n, max(t.failed_at) AS last_at FROM outbox.delivery t
+                   WHERE t.state IN ('f', 'b', 'p') GROUP BY regexp_replace(t.last_error, '[0-9]+', '0', 'g'), t.last_code ORDER BY 3 DESC LIMIT 20) d), '') ||
+        '<h3>Most recent</h3>' || outbox.html_table(x.l,
+            (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_time(d.failed_at), outbox.html_name(d.aggregate_type), outbox.html_name(d.aggregate_id), outbox.html_name(d.event_type),
+                                   d.attempts::text, outbox.html_text(d.state), '<code>' || d.event_id || '</code>'],
+                                   ARRAY[extract(epoch FROM d.failed_at), NULL, NULL, NULL, d.attempts, NULL, NULL]::text[]), '' ORDER BY d.failed_at DESC NULLS LAST)
+             FROM outbox.report_dead_letters(50) d), '') END
+    FROM (SELECT '{Reason,#Code,#Events,@Last}'::text[] AS r, '{@Failed,Aggregate type,Id,Event type,#Attempts,State,Event id}'::text[] AS l) x;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_blocked() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_name(b.aggregate_id), outbox.html_age(b.since),
+                               CASE WHEN b.depth >= 10000 THEN '10,000 or more' ELSE outbox.html_number(b.depth) END, b.attempts::text,
+                               format('<b class="pill %s">%s</b>', CASE b.reason WHEN 'retrying' THEN 'warning' ELSE 'critical' END, b.reason),
+                               CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
+                               ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
+         FROM outbox.report_blocked(50) b), 'No aggregate waits for a failed event.')
+    FROM (SELECT '{Aggregate type,Id,#Age,#Later events,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
+END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
@@ -2786,6 +4256,26 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/monitor/report_page.sql
 
+CREATE OR REPLACE FUNCTION outbox.report_html() RETURNS text LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+BEGIN ATOMIC
+    SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
+        '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
+        encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
+        outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
+        outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
+        outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
+        outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            outbox.html_subscriptions()),
+        outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
+        outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
+        outbox.html_script(), '</script></body></html>', E'\n');
+END;
 CALL outbox.fix_settings('outbox.report_html');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
@@ -2799,6 +4289,17 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes,
 COMMENT ON COLUMN outbox.grants.role IS 'the role';
 COMMENT ON COLUMN outbox.grants.kind IS 'producer, consumer, relay, reader, tenant, monitor, operator';
 COMMENT ON COLUMN outbox.grants.missing IS 'the privileges of this kind that the role lacks; null if it has all';
+CREATE OR REPLACE FUNCTION outbox.check_grantee(role name) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF role IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'role must not be null';
+    ELSIF role = 'public' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'access to outbox cannot be granted to PUBLIC', HINT = 'Name a role.';
+    ELSIF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = role) THEN
+        RAISE undefined_object USING MESSAGE = format('role "%s" does not exist', role);
+    END IF;
+END $$;
 DO $$
 DECLARE
     kind record;
@@ -2817,7 +4318,7 @@ BEGIN
         EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION outbox.revoke_%1$s(role name) RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
             BEGIN ATOMIC SELECT outbox.revoke_kind($1, %1$L); END', kind.name);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.grant_%1$s(name) IS %2$L', kind.name,
-            'permits a role ' || kind.meaning || '. The owner of the extension calls it');
+            'permits a role ' || kind.meaning);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
             'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
         INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);
@@ -2867,12 +4368,22 @@ DECLARE
 BEGIN
     -- The update runs this again.
     FOREACH head IN ARRAY ARRAY[
+        'bridge_answer(answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean,
+                       OUT trims boolean) RETURNS record',
+        'bridge_finished(offer jsonb) RETURNS jsonb',
+        'bridge_identity() RETURNS jsonb',
+        'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
+                         aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
         'deferred_handler(internal) RETURNS void',
+        'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
+        'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
+        'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
+        'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -118,7 +118,7 @@ send_away(Oid dboid)
 		return;
 	ereport(WARNING,
 			(errmsg("processes of the extension \"%s\" don't leave the database", OUTBOX_EXTENSION),
-			 errdetail("Still there, by process number: %s.", list.data),
+			 errdetail("These processes are still running: %s.", list.data),
 			 errhint("They may be stopped or stuck. With \"outbox.workers = 0\" no new relay starts.")));
 }
 
@@ -262,6 +262,17 @@ outbox_give_way_until_commit(void)
 	}
 	PG_END_TRY();
 	outbox_give_way_end();
+}
+
+PG_FUNCTION_INFO_V1(outbox_restart_workers);
+
+/* outbox.restart_workers(). It locks nothing, so readers of the log do not hold it up. */
+Datum
+outbox_restart_workers(PG_FUNCTION_ARGS)
+{
+	outbox_shmem_require();
+	send_away(MyDatabaseId);
+	PG_RETURN_VOID();
 }
 
 /* ---------------------------------------------------------------- settings */

@@ -85,6 +85,7 @@ check_line(BrokerLink *link, const BrokerMessage *message, const char *subject, 
 	int			line = subject_len + link->prefix_len + BROKER_TOKEN_LEN + digits(size - message->data_len) + digits(size) + 3;
 	int			too_long = link->stream.too_long_line;
 
+	link->last_wire_size = size;
 	link->last_size = size + subject_len + RECORD_OVERHEAD;
 	link->line_refused = too_long != 0 && line >= too_long;
 	if (link->line_refused)
@@ -105,7 +106,7 @@ check_message(BrokerLink *link, const BrokerMessage *message, int64_t size, char
 	link->line_refused = false;
 	if (!broker_subject_valid(subject) || (subject != message->subject && !broker_subject_valid(message->subject)))
 	{
-		broker_text(error_text, "\"%.200s\" is no subject one can publish to", subject);
+		broker_text(error_text, "\"%.200s\" is not a valid subject for publishing", subject);
 		return false;
 	}
 	if (max_payload > 0 && size > max_payload)

@@ -293,6 +293,7 @@ outbox_replay_prepare(OutboxJobWorker *worker)
 	start_figures(&worker->job);
 	(void) outbox_live_traffic(&replay.live, worker->database, outbox_clock_now());
 	outbox_replay_begin();
+	(void) outbox_held_load_bridge();
 	outbox_held_envelope(&replay.envelope);
 	replay.envelope.routes = outbox_routes_load(TopMemoryContext);
 	outbox_replay_end();
@@ -364,7 +365,7 @@ replay_one(OutboxJobWorker *worker)
 		return;
 	}
 	ereport(LOG,
-			(errmsg("outbox replay %s begins behind position %lld", worker->job.id, (long long) worker->job.reached)));
+			(errmsg("outbox replay %s begins after position %lld", worker->job.id, (long long) worker->job.reached)));
 	(void) outbox_replay_prepare(worker);
 	state = outbox_replay_send(NULL, 0);
 	if (state != NULL)

@@ -12,7 +12,7 @@ use Exporter 'import';
 use OutboxSource;
 use OutboxTest;
 
-our @EXPORT = qw(put bridge_to logged wait_logged wait_bridge wait_source end_lease);
+our @EXPORT = qw(put bridge_to logged wait_logged wait_bridge wait_source wait_finished end_lease);
 
 # Enqueues an event of this type on the source. $more has further arguments, each after a comma.
 sub put
@@ -56,6 +56,14 @@ sub wait_source
 	return wait_for_query($source, 'shop', q{SELECT coalesce(string_agg(event_type, ' ' ORDER BY n), '') FROM outbox.source_event}, expected => $types);
 }
 
+# Waits until the source knows that only so many of its events are unfinished.
+sub wait_finished
+{
+	my ($source, $left) = @_;
+
+	return wait_for_query($source, 'shop', 'SELECT events FROM outbox.source_waiting(1000)', expected => $left // 0);
+}
+
 # Spares a test the 30 seconds before another sidecar may take over.
 sub end_lease
 {
@@ -64,10 +72,9 @@ sub end_lease
 	return source_sql(
 		$source, 'owner', q{
 		BEGIN;
-		LOCK outbox.source_receipt;
-		INSERT INTO outbox.source_receipt
-		SELECT (jsonb_populate_record(r, jsonb_build_object('id', id + 1, 'at', now() - interval '1 min'))).*
-		FROM outbox.source_receipt r ORDER BY id DESC LIMIT 1;
+		LOCK outbox.source_version;
+		UPDATE outbox.source_receipt SET claim = 0, xid = pg_current_xact_id()
+		WHERE id = (SELECT max(id) FROM outbox.source_receipt) AND xmin = xid::xid;
 		COMMIT});
 }
 

@@ -40,18 +40,14 @@ BEGIN
     RETURNING t.retention, t.stream_age, t.retry_cap, t.replay_range INTO c;
     reason := outbox.inbox_warning(c.retention, c.stream_age, c.retry_cap, c.replay_range);
     IF reason <> '' THEN
-        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may take a repetition for new', consumer),
+        RAISE WARNING USING MESSAGE = format('the inbox of consumer "%s" may accept a duplicate as new', consumer),
             DETAIL = format('It remembers an event for %s, but %s.', coalesce(c.retention, outbox.inbox_default_retention()), reason),
             HINT = 'Raise the consumer''s retention.';
     END IF;
     PERFORM outbox.note_inbox(true);
 END $$;
 COMMENT ON FUNCTION outbox.inbox_configure IS
-'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three:
-
-- `stream_age` is how long the stream keeps messages.
-- `retry_cap` is the longest delay before the producer sends an event again. The default is this database''s outbox.retry_max_delay.
-- `replay_range` is how far back the producer can replay. The default is this database''s outbox.retention';
+'sets how long the inbox remembers a consumer''s events, by default 30 days. A null argument keeps its current value. The call warns if `retention` is too short for the other three periods';
 CALL outbox.fix_settings('outbox.inbox_configure');
 
 -- The consumers are found by jumping from one to the next in the index.

@@ -103,7 +103,7 @@ BEGIN
     PERFORM outbox.check_filter(CASE WHEN route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END);
     PERFORM outbox.tell_consumers(true);
     IF outbox.not_armed_because() IS NOT NULL THEN
-        RAISE NOTICE USING MESSAGE = 'messages will be taken once outbox is armed in this database',
+        RAISE NOTICE USING MESSAGE = 'the subscription will start once outbox is armed in this database',
             HINT = 'See outbox.arm().';
     END IF;
 END $$;
@@ -121,7 +121,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
-               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Call outbox.subscribe() again.'
+               CASE WHEN g.partitioned AND min(s) <> g.name THEN 'Repeat the call that created the subscription.'
                     ELSE 'Wait until the subscription has handled all its messages, then unsubscribe and subscribe again.' END
         FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t) g,
              unnest(outbox.routed_streams(g.name)) s

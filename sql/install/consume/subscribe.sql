@@ -22,8 +22,8 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
         OR length(stream) + length(durable) > 250 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'streams and consumers have names of ASCII characters without blanks, dots, wildcards and slashes',
-            DETAIL = 'Both together have at most 250.';
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
+            DETAIL = 'Together they may have at most 250 characters.';
     END IF;
     IF subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
@@ -35,7 +35,7 @@ BEGIN
     END IF;
     IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
         RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
-            DETAIL = 'max_attempts: 1 and more; batch_size: 1 to 1000; ack_wait: 1 second to 1 hour.';
+            DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_subscription IS 'refuses the names and limits that a subscription cannot have';
@@ -50,7 +50,7 @@ BEGIN
     IF NOT (SELECT r.rolcanlogin FROM pg_roles r WHERE r.rolname = run_as) THEN
         RAISE invalid_authorization_specification
             USING MESSAGE = format('role "%s" can''t log in, so it can''t handle messages', run_as),
-            HINT = 'The handler runs in a session of that role. Choose another one by run_as.';
+            HINT = 'The handler runs in a session of that role. Choose another role with run_as.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_handler_role IS 'refuses a role that the caller cannot choose for a handler';
@@ -119,24 +119,7 @@ CREATE FUNCTION outbox.subscribe(
 RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
-A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md.
-
-- `durable` names the NATS consumer, which the subscription creates.
-- `handler` is a function that takes one outbox.message.
-- `subject` is a filter for the messages.
-- `from_now` skips the messages that are already stored, unless the consumer exists or the stream is a work queue.
-- `ordered` makes a message wait for the earlier messages of its aggregate, also while one of them is retried.
-- `max_attempts` is the number of failures after which a message is parked.
-- `ack_wait` is the consumer''s timeout, which the subscription renews while a message waits.
-- `batch_size` is the most messages in one transaction.
-- `run_as` is the handler''s role, by default the caller. The caller must be a member of it.
-
-A subscription holds up to three times `batch_size` messages (at least 64). If half that many, or 64 MB, wait for
-retries, they move to a table. While a thousand failed messages wait there, it takes no more from the stream. A low
-`max_ack_pending` in NATS makes its transactions smaller.
-
-While a subscription recreates its consumer on an `interest` stream, a second consumer named
-`<durable>_outbox_keeper` keeps the messages. `max_consumers` and the permissions must allow it';
+A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md';
 
 CREATE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -198,10 +181,11 @@ BEGIN
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
             DETAIL = 'They were taken from the stream, and would not come again.',
-            HINT = 'Repair the handler, or say forget => true.';
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
-            HINT = 'Deal with them by outbox.retry_parked() or outbox.discard_parked(), or say forget => true.';
+            HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
+                          stream, durable);
     END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);

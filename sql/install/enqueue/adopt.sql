@@ -89,7 +89,7 @@ BEGIN
     marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
     IF marking IS NOT NULL AND key IS NULL THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
-            HINT = 'Rows are marked by it once they are forwarded. With mark => '''' they are not.';
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
     END IF;
     -- A table that was swapped, copied or dropped may have left its function behind.
     LOOP
@@ -172,7 +172,7 @@ BEGIN
     WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
     IF owner IS NOT NULL THEN
         RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
-            DETAIL = 'What the trigger does, it would do with the superuser''s rights and as the table''s owner likes.',
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
             HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
     END IF;
     -- The same holds for a member of the owner's role, which may have further rights.
@@ -201,10 +201,10 @@ BEGIN
     FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
     WHERE expression IS NULL;
     IF missing IS NOT NULL THEN
-        RAISE invalid_parameter_value USING MESSAGE = format('nothing tells %s of a row of %s', missing, "table"),
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
             DETAIL = CASE WHEN preset IS NULL THEN ''
                      ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
-            HINT = 'Give the arguments of these names: SQL expressions over the table''s columns.';
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     condition := coalesce(condition, 'true');
@@ -224,8 +224,8 @@ BEGIN
                 EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
                 IF taken > 0 THEN
                     RAISE invalid_parameter_value USING
-                        MESSAGE = format('nothing tells which rows of %s are not published yet', "table"),
-                        HINT = 'Give backlog, a condition over the columns: ''false'' for none of those that are there, ''true'' for all.';
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
@@ -248,19 +248,7 @@ BEGIN
     RETURN taken;
 END $$;
 COMMENT ON FUNCTION outbox.adopt IS
-'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md.
-
-The arguments after `preset` are SQL expressions over the table''s columns, or the whole row `r`. They run under the fixed settings of docs/capture.md.
-Most correspond to those of outbox.enqueue(), and a preset supplies those that are omitted.
-
-- `aggregate_id` decides the order. If a preset''s table has no aggregate, rows are unordered until you set this.
-- `payload` is sent unchanged if it is text, json or bytea. NULL becomes JSON null, or an empty bytea.
-- `event_id` is kept if it is a uuid, and a known id adds no event.
-- `occurred_at` and `not_before` take a timestamp without time zone as UTC.
-- `condition` selects the existing and new rows to forward.
-- `backlog` further restricts the existing rows. It is required if rows do not show whether they are published.
-- `sort` orders the existing rows. The default is their physical order.
-- `mark` holds the assignments with which a forwarded row is updated, or `delete` to delete it. Both need a primary key. An empty string leaves the row alone';
+'enqueues the unpublished rows of an existing outbox table, forwards each new row from now on, and returns the number of rows taken over. See docs/migrating.md';
 CALL outbox.fix_settings('outbox.adopt');
 
 CREATE FUNCTION outbox.unadopt("table" regclass)
@@ -271,7 +259,7 @@ DECLARE
 BEGIN
     SELECT a.function::text INTO function_name FROM outbox.adoptions a WHERE a."table" = "table";
     IF NOT FOUND THEN
-        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions shows those that are.';
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
     END IF;
     -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
     PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
@@ -331,13 +319,15 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 BEGIN
     RETURN QUERY
         SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('Run ALTER TABLE %s ENABLE TRIGGER outbox_adopted. To forward the missed rows, call outbox.unadopt(), then outbox.adopt() with those rows as backlog.', a."table")
-        FROM outbox.adoptions a WHERE NOT a.enabled;
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog.',
+                      c.relowner::regrole, a."table")
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_findings() IS 'disabled adoptions, for outbox.health()';
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
-    remedy => 'ALTER TABLE ... ENABLE TRIGGER outbox_adopted;');
+    remedy => 'Enable the trigger outbox_adopted.');
 
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',

@@ -25,7 +25,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
     WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
     tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
     SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
-           'If a trigger is disabled or passes a change over, the change is committed without an event.',
+           'If a trigger is disabled or skips a change, the change is committed without an event.',
            format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
     -- A guard would refuse each change that the capture leaves out on purpose.
     FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
@@ -45,10 +45,10 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
     UNION ALL
     SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
-           'What the table doesn''t see makes no event.', 'Use a trigger instead of the rule.', 'warning'
+           'A command that does not reach the table creates no event.', 'Use a trigger instead of the rule.', 'warning'
     FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
     UNION ALL
-    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'What it did for the row, it doesn''t do any more; events tell what is stored.',
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
            'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
     FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
     UNION ALL
@@ -61,7 +61,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
     UNION ALL
     SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
-           'The log of one server means nothing to another, which publishes nothing any more once rows of it come: see outbox.arm().',
+           'A subscriber that receives rows of the log stops publishing until outbox.arm() is called.',
            'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
     FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
     UNION ALL
@@ -80,14 +80,14 @@ CREATE FUNCTION outbox.lint_code(OUT object text, OUT problem text, OUT reason t
 RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT f.name, 'publishes by ' || w.how, w.reason, 'Call outbox.enqueue(), or let outbox.capture() make the event.', w.severity
     FROM outbox.lint_functions f JOIN (VALUES
-        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'Who doesn''t listen at that moment never gets it.', 'warning'),
-        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself: it stays when this transaction rolls back.', 'warning'),
+        ('NOTIFY', E'(\\mpg_notify\\s*\\()|(\\mnotify\\s+["[:alpha:]_])', 'A client that is not listening at that moment misses the notification.', 'warning'),
+        ('dblink', E'\\mdblink(_\\w+)?\\s*\\(', 'The other connection commits by itself, even if this transaction rolls back.', 'warning'),
         ('HTTP', E'(\\mhttp(_get|_post|_put|_delete|_patch|_head)?\\s*\\()|(\\mnet\\.http_\\w+\\s*\\()|(\\murllib)|(\\mrequests\\.(get|post|put|patch|delete)\\s*\\()|(\\mLWP::)',
-         'The request isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
-        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
+         'The request isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('NATS functions', E'\\mnats_(publish|request|put|kv)\\w*\\s*\\(', 'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
         ('another broker''s functions', E'(\\mamqp\\.publish\\s*\\()|(\\mkafka\\w*\\.\\w*produce\\w*\\s*\\()|(\\mpublish_to_(kafka|rabbitmq)\\w*\\s*\\()',
-         'The message isn''t part of the transaction: it stays when that rolls back, and is lost when it fails.', 'warning'),
-        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once: it stays when this transaction rolls back.', 'warning')
+         'The message isn''t part of the transaction: a rollback does not undo it, and it is lost if sending fails.', 'warning'),
+        ('COPY TO PROGRAM', E'\\mto\\s+program\\M', 'The program runs at once, even if this transaction rolls back.', 'warning')
     ) w (how, pattern, reason, severity) ON f.source ~* w.pattern
     UNION ALL
     SELECT f.name, 'catches all errors around outbox.enqueue()', 'An event that is refused is lost, and the transaction goes on without it.',
@@ -118,27 +118,58 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.lint_periods() IS 'part of outbox.lint(): periods that are so short that a unit may be missing';
 
-CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
-RETURNS SETOF record LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log() UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+-- enqueue() accepts these values, because released versions did.
+CREATE FUNCTION outbox.lint_attributes(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
+    token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
+BEGIN
+    RETURN QUERY
+    SELECT 'setting outbox.cloudevents_source', 'is not a URI reference', harm,
+           'Use a value such as ''/shop'', and percent-encode spaces and special characters.', 'warning'
+    WHERE current_setting('outbox.cloudevents_source', true) !~ ('^' || uri)
+    UNION
+    SELECT format('events of type "%s"', e.event_type), format('have a %s that is not %s', a.name, a.form), harm,
+           format('Pass a value such as %s => %L.', a.name, a.example), 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
+        ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
+    ) a (name, form, example, is_valid)
+    WHERE NOT a.is_valid;
+END $$;
+COMMENT ON FUNCTION outbox.lint_attributes() IS 'part of outbox.lint(): attributes that CloudEvents forbids';
+
+CREATE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
-                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()) f
-    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem
-$$;
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes()) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
+COMMENT ON FUNCTION outbox.lint_for IS 'what outbox.lint() does, for a caller whose rights it checks';
+CALL outbox.fix_settings('outbox.lint_for');
+
+CREATE FUNCTION outbox.lint(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.lint() IS
-'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or info). A monitor may call it. It reports:
-
-- disabled or broken captures and guards, and unsuitable keys;
-- triggers and rules that suppress changes;
-- functions that publish directly, or that enqueue and catch all errors;
-- publications, triggers and row-level security on the extension''s tables;
-- periods of retention below a minute, which may lack a unit;
-- unfit streams (docs/streams.md) and unsafe privileges (docs/security.md).
-
-It judges functions by their text, so it can be wrong';
-CALL outbox.fix_settings('outbox.lint');
+'lists what may lose events or bypass the outbox in this database, with a remedy and a severity (error, warning or
+info). A monitor sees all findings, and a producer sees those on its own tables';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
+INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');

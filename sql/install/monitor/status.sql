@@ -7,13 +7,7 @@ CREATE FUNCTION outbox.status(
     OUT relay integer, OUT slots integer)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_status';
 COMMENT ON FUNCTION outbox.status() IS
-'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
-
-- `backlog` counts the pending events, and dead letters that block their aggregate. It is an upper bound until the relay has read the whole log.
-  It includes scheduled events, which outbox.stat_relays counts.
-- `oldest_pending_age` is how long the oldest event that the relay has read has been due. It is null if none of them is due.
-- `published` counts events since the server started.
-- `relay` is the relay''s number, and `slots` is how many of the 64 shares of the aggregates it owns';
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states';
 
 CREATE FUNCTION outbox.relay_counters(
     OUT relay integer, OUT pid integer, OUT late_since timestamptz, OUT published bigint, OUT bytes bigint, OUT failed bigint,
@@ -111,7 +105,7 @@ COMMENT ON COLUMN outbox.stat_errors.stats_reset IS 'when counting began';
 
 CREATE VIEW outbox.latency AS SELECT * FROM outbox.latency_figures();
 COMMENT ON VIEW outbox.latency IS
-'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles may be an eighth too high';
+'the time that each stage of publishing has taken since the last reset. The stage "commit to ack" is measured on a sample of the events. Percentiles are accurate to 12.5 %';
 COMMENT ON COLUMN outbox.latency.stage IS
 'enqueue to commit (from a transaction''s first enqueue), commit to ack, or ack to settle (until the acknowledgement '
 'is recorded)';

@@ -163,7 +163,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
-                          coalesce(v.reason, t.trouble, 'nothing is seen to hold it up')),
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
                    CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
@@ -175,8 +175,8 @@ COMMENT ON FUNCTION outbox.retention_findings() IS 'old events that stay, for ou
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
-    remedy => 'See outbox.ranges(). End the sessions that use the range, or resolve its dead letters and blocked '
-              'aggregates.');
+    remedy => 'End the sessions that use the range, or resolve its dead letters and blocked aggregates. To list the '
+              'ranges, run SELECT * FROM outbox.ranges();');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',

@@ -200,6 +200,8 @@ SQL
 	my $workers;
 
 	copy_database($name);
+	# A bridge without a source keeps the relays from sending.
+	run('SELECT outbox.unbridge()', $name) if $name !~ /^gates/;
 	attempt($name, 'BEGIN', 'SELECT outbox.arm()', "SELECT outbox.enqueue('order', '$name', 'placed', '{}')", q{UPDATE outbox.replay_job SET state = 'queued', position_reached = 0},
 		q{UPDATE outbox.delivery SET state = 'r'}, 'UPDATE outbox.parked_message SET retry = true', @changes, 'COMMIT');
 	# Some rows rightly keep a worker from its job, so only the round without changes insists.
@@ -229,7 +231,7 @@ sub changes
 
 # One value can keep the workers from reading the others, so the values are spread over the rounds. That is most
 # true of these few tables, and any change of outbox.identity would only disarm the database.
-my $is_gate = qr/^(?:identity|log|pauses|routing|watermark)$/;
+my $is_gate = qr/^(?:bridge_source|identity|log|pauses|routing|watermark)$/;
 my @gates = grep { /$is_gate/ && $_ ne 'identity' } @tables;
 my @others = grep { !/$is_gate/ } @tables;
 my @thirds = map { [] } 1 .. 3;

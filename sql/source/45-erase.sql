@@ -1,0 +1,50 @@
+-- --------------------------------------------------------------- erasure
+
+CREATE TABLE IF NOT EXISTS outbox.source_erasure (
+    n       bigint PRIMARY KEY,
+    call    uuid   NOT NULL UNIQUE,
+    erasure jsonb  NOT NULL
+);
+COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for the logs of the others';
+
+-- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
+CREATE OR REPLACE FUNCTION outbox.source_ids(aggregate jsonb) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text COLLATE "C";
+    of_id text COLLATE "C";
+BEGIN
+    of_type := convert_from(decode(aggregate->>'type', 'hex'), 'UTF8');
+    of_id := convert_from(decode(aggregate->>'id', 'hex'), 'UTF8');
+    IF aggregate @> '{"lock": true}' THEN
+        INSERT INTO outbox.source_lock VALUES (hashtextextended(of_id, hashtextextended(of_type, 0)))
+        ON CONFLICT (agg_hash) DO UPDATE SET agg_hash = 0 WHERE false;
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT e.event_id FROM outbox.source_event e
+        WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id)
+          AND e.aggregate_type = of_type AND e.aggregate_id = of_id;
+EXCEPTION WHEN untranslatable_character THEN
+    RETURN;  -- No event has that name.
+WHEN serialization_failure THEN
+    -- Under REPEATABLE READ, this is how the wait for a transaction that commits can end.
+    IF NOT aggregate @> '{"lock": true}' THEN
+        RAISE;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_ids IS
+'part of outbox.source_read(): waits for an aggregate''s lock, or returns the ids of its events';
+
+CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS void LANGUAGE sql AS $$
+    WITH emptied AS (
+        UPDATE outbox.source_event e SET payload = '', payload_kind = 'e', headers = NULL
+        WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text($1->'ids')::uuid))
+          AND convert_to(e.aggregate_type, 'UTF8') = decode($1->>'type', 'hex')
+          AND convert_to(e.aggregate_id, 'UTF8') = decode($1->>'id', 'hex')
+        RETURNING e.n)
+    DELETE FROM outbox.source_failure f WHERE f.n = ANY (ARRAY(TABLE emptied));
+    INSERT INTO outbox.source_erasure
+    SELECT coalesce(max(s.n), 0) + 1, ($1->>'call')::uuid, $1 - 'ids' FROM outbox.source_erasure s
+    ON CONFLICT DO NOTHING;
+$$;
+COMMENT ON FUNCTION outbox.source_erase IS 'part of outbox.source_read(): empties the events with the given ids';
