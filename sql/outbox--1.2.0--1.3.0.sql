@@ -2222,15 +2222,22 @@ BEGIN
     rules AS (
         SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
                c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
-                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state, c.replicated
         FROM captures c
         UNION ALL
-        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state FROM guards g),
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state, false FROM guards g),
+    enabling AS (
+        SELECT t.relid, format('As role %s, run ALTER TABLE %s %s;', c.relowner::regrole, t.relid, string_agg(
+                   format('ENABLE %sTRIGGER %I', CASE WHEN r.replicated THEN 'ALWAYS ' END, g.tgname),
+                   ', ' ORDER BY g.tgname)) AS remedy
+        FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+             JOIN pg_trigger g ON g.tgrelid = t.relid AND g.tgenabled = 'D'
+        WHERE starts_with(g.tgname, outbox.rule_trigger_prefix(r.kind, r.id)) GROUP BY t.relid, c.relowner),
     attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
     SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
            CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
-           CASE r.state WHEN 'disabled' THEN 'ALTER TABLE ' || r.target || ' ENABLE TRIGGER ..., for each trigger ' || outbox.rule_trigger_prefix(r.kind, r.id) || '*.'
-                ELSE 'Call outbox.' || r.kind || '() again.' END, 'error'
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'),
+                    'Call outbox.' || r.kind || '() again.'), 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
     UNION ALL
     SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
@@ -2330,7 +2337,7 @@ BEGIN
     UNION ALL
     -- of a partition only: of the table itself outbox.captures tells
     SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
-           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ..., for each trigger outbox_*.', 'error'
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), 'Call outbox.capture() again.'), 'error'
     FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
     WHERE t.relid <> s.captured
       AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));

@@ -105,6 +105,16 @@ as_app(q{
 	ALTER TABLE "Old" DISABLE TRIGGER outbox_adopted});
 cure('adoption_disabled');
 
+as_app(q{
+	CREATE TABLE "Parts" (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF "Parts" DEFAULT;
+	CREATE TABLE guarded (id int PRIMARY KEY);
+	SELECT outbox.capture('"Parts"', replicated => true), outbox.guard('guarded')});
+foreach my $case ([ 'ONLY "Parts"', 'capture_broken' ], [ 'part', 'capture_broken' ], [ 'guarded', 'guard_broken' ])
+{
+	as_app("ALTER TABLE $case->[0] DISABLE TRIGGER USER");
+	cure($case->[1]);
+}
+
 my $session = $node->background_psql('postgres', extra_params => [ '-U', 'The App' ]);
 my $locker = $node->background_psql('postgres');
 my $pid = $locker->query_safe('BEGIN; LOCK TABLE outbox.pauses; SELECT pg_backend_pid()');
