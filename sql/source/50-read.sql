@@ -161,6 +161,7 @@ DECLARE
     latest outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
     c outbox.source_receipt := latest;
     shown timestamptz := request->'receipt'->>'at';
+    known bigint := request->'receipt'->>'id';  -- A spare has the id alone.
     age interval := clock_timestamp() - latest.at;
     is_own boolean := latest.sidecar = (request->>'sidecar')::uuid
                       OR latest.claim IS NULL AND (latest.name = request->>'name'
@@ -180,7 +181,8 @@ BEGIN
     END IF;
     -- LEASE
     IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= latest.claim THEN
-        RETURN outbox.source_news(request) || jsonb_build_object('holder', latest.name);
+        RETURN outbox.source_news(request)
+            || jsonb_build_object('holder', latest.name, 'receipt', jsonb_build_object('id', latest.id));
     END IF;
     -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
     IF is_own AND is_native AND shown = latest.at AND c.claim = latest.claim AND NOT request @> '{"more": true}'
@@ -209,8 +211,12 @@ BEGIN
         UPDATE outbox.source_state SET finding = NULL WHERE NOT is_own;
         said := jsonb_build_object(
             'more', true, 'is_first', latest.claim IS NULL,
-            'succeeds', latest.top > 0 AND latest.id > coalesce((request->'receipt'->>'id')::bigint, 0),
-            'rewound', shown IS NOT NULL AND (NOT is_native OR (request->'receipt'->>'id')::bigint >= latest.id));
+            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
+            'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
+        -- RESERVE: unless the last sidecar has stopped cleanly, a restore may have taken back what it had reserved.
+        IF NOT is_own AND (latest.claim > 0 OR NOT is_native) AND latest.top IS NOT NULL THEN
+            above := greatest(above, (request->>'clock')::bigint);
+        END IF;
     END IF;
     IF NOT is_native THEN
         -- If the sequence was not restored, the numbers tell nothing.

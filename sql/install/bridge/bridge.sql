@@ -167,7 +167,8 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
-    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+    remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
+              'then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');

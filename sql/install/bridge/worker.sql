@@ -17,6 +17,8 @@ BEGIN
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;

@@ -92,13 +92,22 @@ ok(never_within(1, sub { stream() =~ /due/ }), 'nothing is published once the le
 kill('CONT', $worker);
 ok(wait_finished($source), 'until it is renewed');
 
-# No NATS
+# No NATS. Meanwhile the source forgets which positions are used, as in a restore.
 $second->start;
+has_state($second, 'waiting') or die 'no spare';
+on($first, q{SELECT setval('outbox.position', 1000000), outbox.enqueue('order', '1', 'high', '{}')});
+wait_published($first, 'postgres') or die 'not published';
+source_sql(
+	$source, 'owner', q{
+	CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql
+	AS $$ BEGIN NEW.reserved := CASE WHEN NEW.claim = 1 THEN 1 ELSE NEW.reserved END; RETURN NEW; END $$;
+	CREATE TRIGGER forget BEFORE INSERT ON outbox.source_receipt FOR EACH ROW EXECUTE FUNCTION forget()});
 $way->mode('cut');
 put($source, 1, 'b');
 ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
-is(stream(), 'a flying large paused due b', 'the stream has each event once');
+is(stream(), 'a flying large paused due high b', 'the stream has each event once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
+source_sql($source, 'owner', 'DROP FUNCTION forget CASCADE');
 
 # An invalid setting
 $second->stop;
