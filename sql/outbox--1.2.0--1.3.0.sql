@@ -2620,7 +2620,8 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
-    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+    remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
+              'then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');
@@ -2650,6 +2651,8 @@ BEGIN
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;
@@ -2724,7 +2727,7 @@ BEGIN
     UPDATE outbox.bridge_source b
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
-            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),

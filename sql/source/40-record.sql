@@ -41,6 +41,7 @@ BEGIN
 
     CREATE TABLE outbox.source_state (
         had_protocol_1 boolean PRIMARY KEY,  -- consumers know a ce-source with the name of a sidecar's database
+        id             uuid NOT NULL DEFAULT gen_random_uuid(),
         configured_at  timestamptz,
         configuration  bytea,                -- JSON in UTF-8, which this database's encoding may be unable to hold
         finding        jsonb                 -- the worst row of the sidecar's outbox.health()
@@ -91,11 +92,19 @@ END $$;
 COMMENT ON FUNCTION outbox.source_finish IS 'part of outbox.source_read(): records what has become of events';
 
 -- The row gets another xmin, so the next call takes it for a restored one.
-CREATE OR REPLACE FUNCTION outbox.source_resend() RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION outbox.source_resend() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
     LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
     DELETE FROM outbox.source_receipt r WHERE r.id < (SELECT max(l.id) FROM outbox.source_receipt l);
-    UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL, claim = coalesce(claim, 0);
-$$;
+    IF EXISTS (SELECT FROM outbox.source_receipt r
+               WHERE r.claim > 0 AND clock_timestamp() - r.at BETWEEN '-30 s' AND '30 s') THEN
+        RAISE object_in_use USING MESSAGE = 'a sidecar reads this source',
+            DETAIL = 'It would send earlier events after those that it has published.',
+            HINT = 'Stop all sidecars first.';
+    END IF;
+    UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL, claim = 0;
+END $$;
 COMMENT ON FUNCTION outbox.source_resend IS
 'lets a new sidecar publish all kept events again, except discarded and erased ones';
 

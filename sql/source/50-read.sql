@@ -91,7 +91,7 @@ CREATE OR REPLACE FUNCTION outbox.source_news(request jsonb) RETURNS jsonb LANGU
 BEGIN
     RETURN (
         SELECT jsonb_build_object(
-            'configured_at', s.configured_at,
+            'source', s.id, 'configured_at', s.configured_at,
             'configuration', CASE WHEN s.configured_at > coalesce((request->>'configured_at')::timestamptz, '-infinity')
                                   THEN encode(s.configuration, 'hex') END,
             'database', CASE WHEN NOT s.had_protocol_1 THEN encode(convert_to(current_database(), 'UTF8'), 'hex') END,
@@ -178,6 +178,9 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = format('only the earlier sidecar (%s) knows the routes, pauses and discards', latest.name),
             HINT = 'Start this version on its volume. To go on without it, call outbox.source_resend() on the source.';
+    ELSIF latest.top IS NULL AND latest.claim = 0 AND request @> '{"succeeds": true}' THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has only a part of the events to resend',
+            HINT = 'After outbox.source_resend(), start a sidecar with an empty directory.';
     END IF;
     -- LEASE
     IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= latest.claim THEN
@@ -208,7 +211,7 @@ BEGIN
         c := step.c;
         said := step.said;
     ELSE
-        UPDATE outbox.source_state SET finding = NULL WHERE NOT is_own;
+        UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
             'more', true, 'is_first', latest.claim IS NULL,
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
@@ -264,6 +267,10 @@ BEGIN
         RAISE feature_not_supported USING MESSAGE = 'the kit and the sidecar have different protocols',
             HINT = CASE request->>'protocol' WHEN '1' THEN 'Update the sidecar to the version of the kit.'
                    ELSE 'Run the outbox-source.sql of the sidecar''s version on the source.' END;
+    ELSIF EXISTS (SELECT FROM outbox.source_state s
+                  WHERE s.id <> (request->>'source')::uuid AND s.configured_at IS NOT NULL) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has the configuration of another source',
+            HINT = 'Correct the connection string, or start a sidecar with an empty directory.';
     ELSIF request->'aggregate' IS NOT NULL THEN
         said := (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM outbox.source_ids(request->'aggregate') i);
     ELSE

@@ -110,7 +110,7 @@ BEGIN
     UPDATE outbox.bridge_source b
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
-            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),

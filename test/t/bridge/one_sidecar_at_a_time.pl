@@ -126,12 +126,20 @@ reason('critical', 'stream_lost_events', 'OUTBOX');
 on($second, 'SELECT outbox.verify(repair => true)');
 like(remedy('stream_lost_events'), qr/source_resend/, 'a repair from a part of the events does not end the alarm');
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
-on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+like(($source->psql('shop', 'SELECT outbox.source_resend()'))[2], qr/Stop all/, 'nothing is resent beside a sidecar');
+$second->stop;
 source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+$second->start;
+ok(wait_bridge($second, 'postgres', q{last_error ~ 'only a part'}), 'nor to one that has the later events');
+on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 bridge_to($second, 'postgres', $source);
 ok(wait_logged($second, 'postgres', 'a large paused flying invoice due b c'),
 	'source_resend() gives all but the discarded events again');
 is(on($second, 'SELECT stream FROM outbox.stream_losses'), 'OUTBOX', 'the alarm outlasts the sidecar');
+
+source_sql($source, 'owner',
+	'BEGIN; LOCK outbox.source_state; UPDATE outbox.source_state SET id = gen_random_uuid(); COMMIT');
+ok(wait_bridge($second, 'postgres', q{last_error ~ 'another source'}), 'the sidecar of another source is refused');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();
