@@ -440,26 +440,30 @@ sub outage
 	return settle();
 }
 
-# The source comes back from a dump, on a clock that is behind. The manual says to repeat later erasures.
+# The source comes back from a dump, on a clock that is behind. Positions have jumped since, and a spare may be the
+# first to reach it. The manual says to repeat later erasures.
 sub restore_source
 {
 	my @aggregate = aggregate();
 
-	set_aside($_)->stop foreach grep { $_ != $holder } @{ [@well] };
+	add_spare($away[-1] // new_container()) if @well < 2;
 	await_report();
 	my $dump = dump_of('--create', source_conninfo($source, 'owner'));
 	my $dumped = $oracle->events;
 	erase(@aggregate) if !grep { !$_->{applied} && !$_->{optional} } events_of(@aggregate);
+	set_aside($holder)->stop;
+	add_spare($holder);
 	await_report();
 	did('the source is restored');
-	$_->{forgotten} = 1 foreach grep { $_->{n} >= $dumped } ours();
+	@$_{qw(forgotten optional)} = (1, 1) foreach grep { $_->{n} >= $dumped } ours();
 	lift('long finished');
-	$holder->network(source => 'cut');
+	$_->network(source => 'cut') foreach @well;
 	$source->safe_psql('postgres', "DROP DATABASE shop WITH (FORCE);\n$dump");
 	set_clock($clock -= 120);
 	enqueue(session(), @aggregate) foreach 1 .. 3;
-	$holder->network(source => 'forward');
-	spend(15);
+	pick($holder, (grep { $_ != $holder } @well) x 3)->network(source => 'forward');
+	await_takeover();
+	$_->network(source => 'forward') foreach @well;
 	settle();
 	erase(@aggregate);
 	return operate('forget_bridge_alarm()');
@@ -598,16 +602,18 @@ sub finish
 	return $oracle->consume;
 }
 
-# A deploy must not hide a loss that the former sidecar has noticed.
+# A deploy must not hide the loss of a stream, whether the former sidecar has noticed it or not.
 sub lose_stream
 {
 	my $alarm = sub { source_health() =~ /stream_lost_events/ };
+	my $is_noticed = one_in(2);
 
-	did('the stream is lost before a deploy');
+	did('the stream is lost ' . ($is_noticed ? 'before' : 'during') . ' a deploy');
+	$holder->stop if !$is_noticed;
 	$nats->tool('delete', 'OUTBOX');
 	$_->{optional} = 1 foreach $oracle->events;
 	enqueue(session(), 'probe', 1);
-	wait_until(30, $alarm) or die 'the loss is not noticed';
+	wait_until(30, $alarm) or die 'the loss is not noticed' if $is_noticed;
 	set_aside($holder)->stop;
 	bring_up(new_container());
 	await_takeover();
