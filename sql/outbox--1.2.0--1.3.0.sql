@@ -1329,6 +1329,48 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.verify(
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    INOUT stream text DEFAULT NULL, repair boolean DEFAULT false,
+    OUT checked bigint, OUT missing bigint, OUT expired bigint, OUT unverifiable bigint, OUT duplicated bigint, OUT out_of_order bigint, OUT repaired bigint)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    run uuid;
+    removed text;
+    unchecked text;
+    unpublished numeric;
+    unrepaired numeric;
+BEGIN
+    PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    PERFORM outbox.refuse_spare() WHERE repair;
+    unchecked := outbox.removed_before_loss(stream);
+    run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
+    IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
+        removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
+    END IF;
+    IF removed IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
+    END IF;
+    SELECT sum(r.unpublished), sum(r.missing - r.repaired) INTO unpublished, unrepaired
+    FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF repair AND unrepaired > 0 THEN
+        RAISE WARNING USING MESSAGE = format('missing events that were not repaired: %s', unrepaired),
+            DETAIL = 'outbox.verify_findings has the reason for each.',
+            HINT = 'Remove the cause and repair again, or send them with outbox.replay(). '
+                   'To accept a loss, call outbox.forget_loss().';
+    END IF;
+    IF unpublished > 0 THEN
+        RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
+    END IF;
+    RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
+                 FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2423,10 +2465,23 @@ BEGIN
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_configure IS 'for the bridge''s worker: takes over the source''s routes and pauses';
+CREATE FUNCTION outbox.bridge_take_mark(mark outbox.stream_mark) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m
+                   WHERE m.stream = mark.stream AND (m.life, m.sequence) >= (mark.life, mark.sequence)) THEN
+        PERFORM outbox.restart_workers();
+        DELETE FROM outbox.stream_mark m WHERE m.stream = mark.stream;
+        INSERT INTO outbox.stream_mark SELECT mark.*;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_take_mark IS
+'for the bridge''s worker: notes how far a stream has acknowledged the events of earlier sidecars';
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure}'::name[]), '1.3.0';
+    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
+             bridge_take_mark}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/outcomes.sql
 
@@ -2553,6 +2608,12 @@ END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
 'stops reading the source. Events that were read are still published, without a lease.
 Returns false if there is no bridge';
+CREATE OR REPLACE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE rewound_at IS NOT NULL;
+    RETURN FOUND;
+END $$;
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
 'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
 CREATE OR REPLACE VIEW outbox.bridge_status AS
@@ -2692,6 +2753,7 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
         -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
         'claim', CASE WHEN EXISTS (
             SELECT FROM outbox.status() s WHERE s.database = current_database()
@@ -2747,6 +2809,7 @@ BEGIN
         RETURN NULL;
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN
         SELECT * FROM jsonb_to_recordset(request->'outcomes')
@@ -2983,8 +3046,6 @@ DECLARE
     reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
-    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
     UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
     WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
     -- Some of the events may have arrived during the call. From now on none can.

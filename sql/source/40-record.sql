@@ -44,6 +44,7 @@ BEGIN
         id             uuid NOT NULL DEFAULT gen_random_uuid(),
         configured_at  timestamptz,
         configuration  bytea,                -- JSON in UTF-8, which this database's encoding may be unable to hold
+        marks          jsonb,                -- the rows of the sidecar's outbox.stream_mark
         finding        jsonb                 -- the worst row of the sidecar's outbox.health()
     );
     CREATE TABLE outbox.source_failure (

@@ -113,6 +113,7 @@ BEGIN
         + greatest(clock_timestamp(), s.configured_at, (request->>'configured_at')::timestamptz)
     WHERE request->'configuration' IS NOT NULL;
     UPDATE outbox.source_state s SET finding = request->'finding' WHERE coalesce(s.finding, '{}') <> request->'finding';
+    UPDATE outbox.source_state s SET marks = request->'marks' WHERE coalesce(s.marks, '[]') <> request->'marks';
     PERFORM outbox.source_erase(request->'erase') WHERE request->'erase' IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.source_save IS 'part of outbox.source_read(): takes the report of the sidecar that works';
@@ -213,7 +214,7 @@ BEGIN
     ELSE
         UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
-            'more', true, 'is_first', latest.claim IS NULL,
+            'more', true, 'is_first', latest.claim IS NULL, 'marks', (SELECT s.marks FROM outbox.source_state s),
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
             'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
         -- RESERVE: unless the last sidecar has stopped cleanly, a restore may have taken back what it had reserved.

@@ -604,6 +604,7 @@ finish_sending(void)
 		outbox_store_settle(&relay);
 	}
 	outbox_store_settle(&relay);
+	outbox_loss_save_marks(&relay);
 	proc_exit(0);
 }
 

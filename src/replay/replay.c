@@ -325,6 +325,14 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;
 	/* A pause must be known before the first connection, which may create the stream. */
 	tell(run);
+	/* On a sidecar, each new target is held for a moment. A connection from that time would not create it. */
+	while (run->paused && pg_atomic_read_u32(&replay.worker->database->is_sidecar) != 0)
+	{
+		if (pg_atomic_read_u32(&replay.worker->database->leave_calls) != replay.worker->leave_calls)
+			return NULL;
+		outbox_worker_pause(TELL_US / 4000, PG_WAIT_EXTENSION);
+		tell(run);
+	}
 	outbox_run_begin(run, job->rate, job->reached);
 	if (!run_to_end(replay.worker, run))
 		return NULL;

@@ -91,7 +91,7 @@ Returns false if there is no bridge';
 CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE num_nonnulls(rewound_at, trimmed_at) > 0;
+    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE rewound_at IS NOT NULL;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS

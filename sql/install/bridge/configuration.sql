@@ -89,7 +89,22 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.bridge_configure IS 'for the bridge''s worker: takes over the source''s routes and pauses';
 
+-- A relay holds a mark against its stream when it connects.
+CREATE FUNCTION outbox.bridge_take_mark(mark outbox.stream_mark) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m
+                   WHERE m.stream = mark.stream AND (m.life, m.sequence) >= (mark.life, mark.sequence)) THEN
+        PERFORM outbox.restart_workers();
+        DELETE FROM outbox.stream_mark m WHERE m.stream = mark.stream;
+        INSERT INTO outbox.stream_mark SELECT mark.*;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_take_mark IS
+'for the bridge''s worker: notes how far a stream has acknowledged the events of earlier sidecars';
+
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure}'::name[]), '1.3.0';
+    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
+             bridge_take_mark}'::name[]), '1.3.0';

@@ -64,6 +64,7 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
         -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
         'claim', CASE WHEN EXISTS (
             SELECT FROM outbox.status() s WHERE s.database = current_database()
@@ -130,6 +131,7 @@ BEGIN
         RETURN NULL;
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN
         SELECT * FROM jsonb_to_recordset(request->'outcomes')

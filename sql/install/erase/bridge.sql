@@ -58,8 +58,6 @@ DECLARE
     reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
-    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
     UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
     WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
     -- Some of the events may have arrived during the call. From now on none can.

@@ -149,6 +149,7 @@ DECLARE
     unrepaired numeric;
 BEGIN
     PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    PERFORM outbox.refuse_spare() WHERE repair;
     unchecked := outbox.removed_before_loss(stream);
     run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
     IF from_time IS NOT NULL OR from_position IS NOT NULL THEN

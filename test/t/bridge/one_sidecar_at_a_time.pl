@@ -119,8 +119,11 @@ $second->start;
 ok(has_state($second, 'active'), 'a sidecar with an invalid setting yields');
 $first->stop;
 
-# A lost stream
+# A stream is lost between two sidecars.
+on($second, 'DROP EXTENSION outbox CASCADE');
 $nats->tool('delete', 'OUTBOX');
+on($second, 'CREATE EXTENSION outbox');
+bridge_to($second, 'postgres', $source);
 put($source, 1, 'c');
 reason('critical', 'stream_lost_events', 'OUTBOX');
 on($second, 'SELECT outbox.verify(repair => true)');

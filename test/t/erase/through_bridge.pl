@@ -62,7 +62,7 @@ $second->safe_psql('postgres', 'SELECT outbox.resume()');
 $first->start;
 ok(wait_for_query($first, 'postgres', $WITH_DATA, expected => 'kept'), 'the former sidecar erases its log');
 like(($first->psql('postgres', "SELECT outbox.$_"))[2], qr/is a spare/, "a spare refuses $_")
-  foreach q{erase('order', 'bob')}, 'pause()', 'resume()';
+  foreach q{erase('order', 'bob')}, 'verify(repair => true)', 'pause()', 'resume()';
 $first->stop;
 
 is($second->safe_psql('postgres', 'SELECT outbox.event_source(), outbox.has_own_source()'), '/our/shop|f',
@@ -110,7 +110,7 @@ put($source, 'fay', 'later');
 owner(q{UPDATE outbox.source_event SET created_at = now() - interval '2 min' WHERE event_type = 'later'});
 $second->start;
 ok(wait_finished($source), 'the restored source is read');
-is_deeply([ kept(), stream('OUTBOX') ], [ 'kept later', 'later' ], 'it is erased again, but not its new event');
+is(stream('OUTBOX'), 'later', 'its new event is published, and the erased one is not');
 
 $second->safe_psql('postgres', 'SELECT outbox.unbridge()');
 like($second->safe_psql('postgres', unclean('fay')), qr/source/, 'without a bridge the source is reported');
