@@ -218,7 +218,7 @@ BEGIN
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
             'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
         -- RESERVE: unless the last sidecar has stopped cleanly, a restore may have taken back what it had reserved.
-        IF NOT is_own AND (latest.claim > 0 OR NOT is_native) AND latest.top IS NOT NULL THEN
+        IF (NOT is_own OR shown IS NULL) AND (latest.claim > 0 OR NOT is_native) AND latest.top IS NOT NULL THEN
             above := greatest(above, (request->>'clock')::bigint);
         END IF;
     END IF;
