@@ -2643,7 +2643,7 @@ COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to re
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
 'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -3200,8 +3200,9 @@ BEGIN
     PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
-    step := step || outbox.erase_ask_source(step);
+    step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));
+    -- The position is taken afterwards, because only the log has an event that the source has trimmed meanwhile.
+    step := step || outbox.erase_start(aggregate_type, aggregate_id, dry_run);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;

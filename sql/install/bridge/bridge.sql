@@ -126,7 +126,7 @@ COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to re
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
 'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 

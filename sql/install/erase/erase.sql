@@ -200,8 +200,9 @@ BEGIN
     PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
-    step := step || outbox.erase_ask_source(step);
+    step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));
+    -- The position is taken afterwards, because only the log has an event that the source has trimmed meanwhile.
+    step := step || outbox.erase_start(aggregate_type, aggregate_id, dry_run);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;
