@@ -1625,6 +1625,48 @@ BEGIN
     END IF;
     PERFORM outbox.require_armed();
 END $$;
+CREATE OR REPLACE FUNCTION outbox.verify(
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    INOUT stream text DEFAULT NULL, repair boolean DEFAULT false,
+    OUT checked bigint, OUT missing bigint, OUT expired bigint, OUT unverifiable bigint, OUT duplicated bigint, OUT out_of_order bigint, OUT repaired bigint)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    run uuid;
+    removed text;
+    unchecked text;
+    unpublished numeric;
+    unrepaired numeric;
+BEGIN
+    PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    PERFORM outbox.refuse_spare() WHERE repair;
+    unchecked := outbox.removed_before_loss(stream);
+    run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
+    IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
+        removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
+    END IF;
+    IF removed IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
+    END IF;
+    SELECT sum(r.unpublished), sum(r.missing - r.repaired) INTO unpublished, unrepaired
+    FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF repair AND unrepaired > 0 THEN
+        RAISE WARNING USING MESSAGE = format('missing events that were not repaired: %s', unrepaired),
+            DETAIL = 'outbox.verify_findings has the reason for each.',
+            HINT = 'Remove the cause and repair again, or send them with outbox.replay(). '
+                   'To accept a loss, call outbox.forget_loss().';
+    END IF;
+    IF unpublished > 0 THEN
+        RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
+    END IF;
+    RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
+                 FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
+END $$;
 COMMENT ON FUNCTION outbox.verify IS
 'reads the streams, compares them with the published events of the log, and returns one row for each stream.
 Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
@@ -2970,10 +3012,23 @@ BEGIN
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_configure IS 'for the bridge''s worker: takes over the source''s routes and pauses';
+CREATE FUNCTION outbox.bridge_take_mark(mark outbox.stream_mark) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m
+                   WHERE m.stream = mark.stream AND (m.life, m.sequence) >= (mark.life, mark.sequence)) THEN
+        PERFORM outbox.restart_workers();
+        DELETE FROM outbox.stream_mark m WHERE m.stream = mark.stream;
+        INSERT INTO outbox.stream_mark SELECT mark.*;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_take_mark IS
+'for the bridge''s worker: notes how far a stream has acknowledged the events of earlier sidecars';
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure}'::name[]), '1.3.0';
+    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
+             bridge_take_mark}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/outcomes.sql
 
@@ -3100,6 +3155,12 @@ END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
 'stops reading the source. Events that were read are still published, without a lease.
 Returns false if there is no bridge';
+CREATE OR REPLACE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE rewound_at IS NOT NULL;
+    RETURN FOUND;
+END $$;
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
 'ends the reason source_rewound of outbox.health(). Returns false if there was no alarm';
 CREATE OR REPLACE VIEW outbox.bridge_status AS
@@ -3129,7 +3190,7 @@ COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to re
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
 'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -3167,7 +3228,8 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
-    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+    remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
+              'then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');
@@ -3197,6 +3259,8 @@ BEGIN
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;
@@ -3236,6 +3300,7 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
         -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
         'claim', CASE WHEN EXISTS (
             SELECT FROM outbox.status() s WHERE s.database = current_database()
@@ -3271,7 +3336,7 @@ BEGIN
     UPDATE outbox.bridge_source b
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
-            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
@@ -3291,6 +3356,7 @@ BEGIN
         RETURN NULL;
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN
         SELECT * FROM jsonb_to_recordset(request->'outcomes')
@@ -3527,8 +3593,6 @@ DECLARE
     reached uuid := answer#>>'{erased, ids, 1999}';
     e record;
 BEGIN
-    UPDATE outbox.erasures r SET at_source = false, source_cut = r.source_cut - 'after'
-    WHERE answer @> '{"rewound": true}' AND (r.position >= lowest OR NOT r.at_source);
     UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
     WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
     -- Some of the events may have arrived during the call. From now on none can.
@@ -3683,8 +3747,9 @@ BEGIN
     PERFORM outbox.refuse_spare();
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    step := outbox.erase_start(aggregate_type, aggregate_id, dry_run);
-    step := step || outbox.erase_ask_source(step);
+    step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));
+    -- The position is taken afterwards, because only the log has an event that the source has trimmed meanwhile.
+    step := step || outbox.erase_start(aggregate_type, aggregate_id, dry_run);
     SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
            coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
     INTO before FROM outbox.erase_events(step) e;

@@ -91,7 +91,7 @@ CREATE OR REPLACE FUNCTION outbox.source_news(request jsonb) RETURNS jsonb LANGU
 BEGIN
     RETURN (
         SELECT jsonb_build_object(
-            'configured_at', s.configured_at,
+            'source', s.id, 'configured_at', s.configured_at,
             'configuration', CASE WHEN s.configured_at > coalesce((request->>'configured_at')::timestamptz, '-infinity')
                                   THEN encode(s.configuration, 'hex') END,
             'database', CASE WHEN NOT s.had_protocol_1 THEN encode(convert_to(current_database(), 'UTF8'), 'hex') END,
@@ -113,6 +113,7 @@ BEGIN
         + greatest(clock_timestamp(), s.configured_at, (request->>'configured_at')::timestamptz)
     WHERE request->'configuration' IS NOT NULL;
     UPDATE outbox.source_state s SET finding = request->'finding' WHERE coalesce(s.finding, '{}') <> request->'finding';
+    UPDATE outbox.source_state s SET marks = request->'marks' WHERE coalesce(s.marks, '[]') <> request->'marks';
     PERFORM outbox.source_erase(request->'erase') WHERE request->'erase' IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.source_save IS 'part of outbox.source_read(): takes the report of the sidecar that works';
@@ -161,6 +162,7 @@ DECLARE
     latest outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
     c outbox.source_receipt := latest;
     shown timestamptz := request->'receipt'->>'at';
+    known bigint := request->'receipt'->>'id';  -- A spare has the id alone.
     age interval := clock_timestamp() - latest.at;
     is_own boolean := latest.sidecar = (request->>'sidecar')::uuid
                       OR latest.claim IS NULL AND (latest.name = request->>'name'
@@ -177,10 +179,14 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = format('only the earlier sidecar (%s) knows the routes, pauses and discards', latest.name),
             HINT = 'Start this version on its volume. To go on without it, call outbox.source_resend() on the source.';
+    ELSIF latest.top IS NULL AND latest.claim = 0 AND request @> '{"succeeds": true}' THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has only a part of the events to resend',
+            HINT = 'After outbox.source_resend(), start a sidecar with an empty directory.';
     END IF;
     -- LEASE
     IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= latest.claim THEN
-        RETURN outbox.source_news(request) || jsonb_build_object('holder', latest.name);
+        RETURN outbox.source_news(request)
+            || jsonb_build_object('holder', latest.name, 'receipt', jsonb_build_object('id', latest.id));
     END IF;
     -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
     IF is_own AND is_native AND shown = latest.at AND c.claim = latest.claim AND NOT request @> '{"more": true}'
@@ -206,11 +212,15 @@ BEGIN
         c := step.c;
         said := step.said;
     ELSE
-        UPDATE outbox.source_state SET finding = NULL WHERE NOT is_own;
+        UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
-            'more', true, 'is_first', latest.claim IS NULL,
-            'succeeds', latest.top > 0 AND latest.id > coalesce((request->'receipt'->>'id')::bigint, 0),
-            'rewound', shown IS NOT NULL AND (NOT is_native OR (request->'receipt'->>'id')::bigint >= latest.id));
+            'more', true, 'is_first', latest.claim IS NULL, 'marks', (SELECT s.marks FROM outbox.source_state s),
+            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
+            'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
+        -- RESERVE: unless the last sidecar has stopped cleanly, a restore may have taken back what it had reserved.
+        IF (NOT is_own OR shown IS NULL) AND (latest.claim > 0 OR NOT is_native) AND latest.top IS NOT NULL THEN
+            above := greatest(above, (request->>'clock')::bigint);
+        END IF;
     END IF;
     IF NOT is_native THEN
         -- If the sequence was not restored, the numbers tell nothing.
@@ -258,6 +268,10 @@ BEGIN
         RAISE feature_not_supported USING MESSAGE = 'the kit and the sidecar have different protocols',
             HINT = CASE request->>'protocol' WHEN '1' THEN 'Update the sidecar to the version of the kit.'
                    ELSE 'Run the outbox-source.sql of the sidecar''s version on the source.' END;
+    ELSIF EXISTS (SELECT FROM outbox.source_state s
+                  WHERE s.id <> (request->>'source')::uuid AND s.configured_at IS NOT NULL) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has the configuration of another source',
+            HINT = 'Correct the connection string, or start a sidecar with an empty directory.';
     ELSIF request->'aggregate' IS NOT NULL THEN
         said := (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM outbox.source_ids(request->'aggregate') i);
     ELSE

@@ -91,7 +91,7 @@ Returns false if there is no bridge';
 CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE num_nonnulls(rewound_at, trimmed_at) > 0;
+    UPDATE outbox.bridge_source SET rewound_at = NULL, trimmed_at = NULL WHERE rewound_at IS NOT NULL;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.forget_bridge_alarm() IS
@@ -126,7 +126,7 @@ COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to re
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
 'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
-'only version 1.2.0 has set this; a source now removes only events that it knows to be finished';
+'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
 
@@ -167,7 +167,8 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
-    remedy => 'Compare the consumers'' data with the source, then call outbox.forget_bridge_alarm().');
+    remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
+              'then call outbox.forget_bridge_alarm().');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');

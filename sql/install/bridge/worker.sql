@@ -17,6 +17,8 @@ BEGIN
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;
@@ -62,6 +64,7 @@ BEGIN
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR NOT is_whole, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
         -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
         'claim', CASE WHEN EXISTS (
             SELECT FROM outbox.status() s WHERE s.database = current_database()
@@ -108,7 +111,7 @@ BEGIN
     UPDATE outbox.bridge_source b
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
-            'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
@@ -128,6 +131,7 @@ BEGIN
         RETURN NULL;
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN
         SELECT * FROM jsonb_to_recordset(request->'outcomes')

@@ -92,13 +92,22 @@ ok(never_within(1, sub { stream() =~ /due/ }), 'nothing is published once the le
 kill('CONT', $worker);
 ok(wait_finished($source), 'until it is renewed');
 
-# No NATS
+# No NATS. Meanwhile the source forgets which positions are used, as in a restore.
 $second->start;
+has_state($second, 'waiting') or die 'no spare';
+on($first, q{SELECT setval('outbox.position', 1000000), outbox.enqueue('order', '1', 'high', '{}')});
+wait_published($first, 'postgres') or die 'not published';
+source_sql(
+	$source, 'owner', q{
+	CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql
+	AS $$ BEGIN NEW.reserved := CASE WHEN NEW.claim = 1 THEN 1 ELSE NEW.reserved END; RETURN NEW; END $$;
+	CREATE TRIGGER forget BEFORE INSERT ON outbox.source_receipt FOR EACH ROW EXECUTE FUNCTION forget()});
 $way->mode('cut');
 put($source, 1, 'b');
 ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
-is(stream(), 'a flying large paused due b', 'the stream has each event once');
+is(stream(), 'a flying large paused due high b', 'the stream has each event once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
+source_sql($source, 'owner', 'DROP FUNCTION forget CASCADE');
 
 # An invalid setting
 $second->stop;
@@ -110,19 +119,30 @@ $second->start;
 ok(has_state($second, 'active'), 'a sidecar with an invalid setting yields');
 $first->stop;
 
-# A lost stream
+# A stream is lost between two sidecars.
+on($second, 'DROP EXTENSION outbox CASCADE');
 $nats->tool('delete', 'OUTBOX');
+on($second, 'CREATE EXTENSION outbox');
+bridge_to($second, 'postgres', $source);
 put($source, 1, 'c');
 reason('critical', 'stream_lost_events', 'OUTBOX');
 on($second, 'SELECT outbox.verify(repair => true)');
 like(remedy('stream_lost_events'), qr/source_resend/, 'a repair from a part of the events does not end the alarm');
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
-on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+like(($source->psql('shop', 'SELECT outbox.source_resend()'))[2], qr/Stop all/, 'nothing is resent beside a sidecar');
+$second->stop;
 source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+$second->start;
+ok(wait_bridge($second, 'postgres', q{last_error ~ 'only a part'}), 'nor to one that has the later events');
+on($second, 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 bridge_to($second, 'postgres', $source);
 ok(wait_logged($second, 'postgres', 'a large paused flying invoice due b c'),
 	'source_resend() gives all but the discarded events again');
 is(on($second, 'SELECT stream FROM outbox.stream_losses'), 'OUTBOX', 'the alarm outlasts the sidecar');
+
+source_sql($source, 'owner',
+	'BEGIN; LOCK outbox.source_state; UPDATE outbox.source_state SET id = gen_random_uuid(); COMMIT');
+ok(wait_bridge($second, 'postgres', q{last_error ~ 'another source'}), 'the sidecar of another source is refused');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();
