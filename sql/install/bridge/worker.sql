@@ -102,7 +102,7 @@ COMMENT ON FUNCTION outbox.bridge_other_id IS
 -- Each event of the answer is an array: its receipt, its number, its failure, and its position or its id.
 CREATE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
 RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
-SET plan_cache_mode = force_generic_plan AS $$
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
     is_valid boolean := answer ? 'valid';

@@ -90,7 +90,8 @@ ok($duck, 'status() names a server of the cluster');
 my $mark = log_mark($node);
 kill('USR2', $duck->pid);
 ok(wait_until(20, sub { (own_status($node, $db)->{server} // '') =~ /:(\d+)$/ && $1 != $port }), 'lame duck: status() names another server');
-ok(log_lines($node, $mark, qr/publishes to stream "OUTBOX" at /), 'lame duck: ... and so does the log');
+ok(wait_until(60, sub { log_lines($node, $mark, qr/publishes to stream "OUTBOX" at /) }),
+	'lame duck: ... and so does the log');
 goes_on('lame duck');
 $duck->stop if kill(0, $duck->pid);
 $duck->restart;

@@ -247,17 +247,18 @@ round('nulls', grep { /= NULL$/ } map { changes($_, -1, @others, 'log') } qw(tex
 
 # ------------------------------------------------------------- out of memory
 
-# The notes of 32,768 events take half a megabyte, and the next one doubles that.
+# Many events need no large allocation. The text of this payload does: each character takes six bytes.
 restart_sanitized($node, 'max_allocation_size_mb=1');
 my $enqueue = q{SELECT count(outbox.enqueue('order', (n % 2)::text, 'placed', '{}')) FROM generate_series};
+my $large = q{SELECT outbox.enqueue('order', '1', 'placed', to_jsonb(repeat(chr(1), 300000)))};
 my (undef, $out, $errors) = $node->psql('postgres', <<"SQL", on_error_stop => 0);
 \\set ON_ERROR_ROLLBACK on
 \\set VERBOSITY sqlstate
 SET temp_file_limit = -1;
-BEGIN; $enqueue(1, 32768) n; $enqueue(1, 1) n; $enqueue(1, 1) n; ROLLBACK;
+BEGIN; $enqueue(1, 32768) n; $large; $large; $enqueue(1, 1) n; ROLLBACK;
 $enqueue(1, 1) n;
 SQL
-is(join(' ', $out =~ /(\d+)/g, $errors =~ /ERROR: +(\w+)/g), '32768 1 53200 53200', 'enqueue() fails while memory is short, and works afterwards');
+is(join(' ', $out =~ /(\d+)/g, $errors =~ /ERROR: +(\w+)/g), '32768 1 1 53200 53200', 'enqueue() fails while memory is short, and works afterwards');
 
 check_no_crash($node, allow => qr/failed to allocate/);
 done_testing();
