@@ -38,7 +38,7 @@ table_row() {
 target() {
 	local value
 	value=$(median "$2" 4)
-	table_row "$section" "$1" "${3//_/ } $4" "$(spread "$2" "${5:-2}")" \
+	table_row "$1" "${3//_/ } $4" "$(spread "$2" "${5:-2}")" \
 		"$(awk -v v="$value" -v how="$3" -v goal="$4" 'BEGIN {
 			v += 0; goal += 0
 			if (how == "at_least" ? v >= goal : how == "at_most" ? v <= goal : v < goal) print "reached"
@@ -50,7 +50,7 @@ target() {
 
 # condition TEXT GOAL MEASURED TRUE-OR-FALSE: a target that is no comparison of numbers.
 condition() {
-	table_row "$section" "$1" "$2" "$3" "$([ "$4" = true ] && echo reached || echo missed)" >>"$WORK/report/$section.targets"
+	table_row "$1" "$2" "$3" "$([ "$4" = true ] && echo reached || echo missed)" >>"$WORK/report/$section.targets"
 }
 
 # plot NAME TITLE UNIT LABEL=FIGURE...: horizontal bars of medians, with whiskers.
@@ -81,11 +81,15 @@ provenance() {
 		"$(nproc) x $(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)."
 }
 
-# kept_targets SECTION, kept_section SECTION: of an earlier report, which this one completes.
-kept_targets() {
-	[ ! -e "$output" ] || awk -v start="| $1 | " '/^## / { inside = $0 == "## Targets" } inside && index($0, start) == 1' "$output"
+# targets_of TEXT TARGETS: the table at the end of a section. It does not repeat a figure that the text has.
+targets_of() {
+	[ -s "$2" ] || return 0
+	printf '\n'
+	table_head target goal measured verdict
+	awk -F ' [|] ' -v OFS=' | ' 'NR == FNR { text = text " " $0; next } index(text, " " $3) { $3 = "see above" } 1' "$1" "$2"
 }
 
+# kept_section SECTION: of an earlier report, which this one completes.
 kept_section() {
 	[ ! -e "$output" ] || awk -v name="$1" '/^## / { inside = $0 ~ "^## " name "(:|$)" } inside' "$output"
 }
@@ -105,25 +109,14 @@ write_report() {
 		| PostgreSQL | $("$PG_CONFIG" --version | cut -d' ' -f2), fsync and synchronous_commit on, shared_buffers 512 MB |
 		| NATS | $(nats-server --version | sed 's/: v/ /'), libnats $(pkg-config --modversion libnats 2>/dev/null || echo unknown), file storage; one replica and no TLS unless a section says otherwise |
 
-		Clients, PostgreSQL, relay and nats-server share the CPUs.
-
-		## Targets
-
+		Clients, PostgreSQL, relay and nats-server share the CPUs. The first sections compare outbox with other relays, and then with
+		what NATS and PostgreSQL do without it. A section ends with its targets, if it has any.
 	TEXT
-	table_head section target goal 'measured' verdict
-	for section in "${all[@]}"; do
-		if [ -e "$WORK/report/$section.md" ]; then
-			cat "$WORK/report/$section.targets" 2>/dev/null || true # one may have none
-		elif [[ " ${failed[*]} " == *" $section "* ]]; then
-			table_row "$section" '' '' '' 'not measured: it failed'
-		else
-			kept_targets "$section"
-		fi
-	done
 	for section in "${all[@]}"; do
 		if [ -s "$WORK/report/$section.md" ]; then
 			printf '\n'
 			awk -v from="$(provenance)" 'NR == 1 { print; print ""; print from; next } { print }' "$WORK/report/$section.md"
+			targets_of "$WORK/report/$section.md" "$WORK/report/$section.targets"
 		else
 			printf '\n'
 			kept_section "$section"

@@ -140,7 +140,7 @@ versus_table() {
 	local row
 	table_head '' events/s 'client CPU, us/event' 'NATS CPU, us/event' 'relay / this'
 	table_row relay "$(spread "$1_relay")" "$(spread "$1_relay_cpu_us" 1)" "$(spread "$1_relay_nats_cpu_us" 1)" ''
-	for row in 'full=libnats alone, the same headers' 'none=libnats alone, only the message id'; do
+	for row in 'full=js_PublishMsgAsync, the same headers' 'none=js_PublishMsgAsync, only the message id'; do
 		table_row "${row#*=}" "$(spread "$1_${row%=*}")" "$(spread "$1_${row%=*}_cpu_us" 1)" "$(spread "$1_${row%=*}_nats_cpu_us" 1)" \
 			"$(spread "$1_ratio_${row%=*}" 2)"
 	done

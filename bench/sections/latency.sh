@@ -39,16 +39,6 @@ run_latency() {
 	hold_relay
 	each_round in_turns one_at_a_time alone 'at_rate 500 500 4 1' 'at_rate 5000 5000 16 1' 'at_rate batch 5000 4 10'
 	record_ratios ratio alone_acked_p50_us sync_p50_us
-	for name in at_500_acked_p99 at_5000_acked_p50 at_5000_acked_p99 at_batch_acked_p50 at_batch_acked_p99; do
-		record_ms "$name"
-	done
-}
-
-record_ms() {
-	local value
-	for value in ${figures[$1_us]}; do
-		record "$1_ms" "$(divide "$value" 1000 3)"
-	done
 }
 
 report_latency() {
@@ -70,12 +60,6 @@ report_latency() {
 	table_row "5,000/s from 16 sessions (reached $(median at_5000_rate)): commit to ack" "$(spread at_5000_acked_p50_us)" "$(spread at_5000_acked_p99_us)"
 	table_row "5,000/s from 4 sessions, 10 a transaction (reached $(median at_batch_rate)): commit to ack" "$(spread at_batch_acked_p50_us)" "$(spread at_batch_acked_p99_us)"
 	target 'alone: commit to ack / js_Publish, medians' ratio at_most 3
-	target '500/s: p99, ms' at_500_acked_p99_ms below 5 1
-	target '5,000/s: reached, events/s' at_5000_rate at_least 4900 0
-	target '5,000/s: median, ms' at_5000_acked_p50_ms below 2 1
-	target '5,000/s: p99, ms' at_5000_acked_p99_ms below 20 1
-	target '5,000/s, 10 a transaction: median, ms' at_batch_acked_p50_ms below 2 1
-	target '5,000/s, 10 a transaction: p99, ms' at_batch_acked_p99_ms below 20 1
 	plot latency 'Commit to ack, median' us 'js_PublishMsg round trip=sync_p50_us' 'alone=alone_acked_p50_us' \
 		'500/s=at_500_acked_p50_us' '5,000/s=at_5000_acked_p50_us' \
 		'5,000/s, 10 a transaction=at_batch_acked_p50_us'

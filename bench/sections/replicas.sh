@@ -20,5 +20,5 @@ report_replicas() {
 
 	TEXT
 	versus_table single
-	target 'drain / libnats alone with the same headers' single_ratio_full at_least 0.95
+	target 'drain / js_PublishMsgAsync with the same headers' single_ratio_full at_least 0.95
 }

@@ -30,11 +30,13 @@ report_routes() {
 	cat <<-TEXT
 		## routes: eight streams from one relay
 
-		Draining $events events of 256 bytes over 10,000 aggregates. libnats alone sends the same subjects to the same streams, over one connection.
+		Draining $events events of 256 bytes over 10,000 aggregates. js_PublishMsgAsync sends the same subjects to the same streams, over one connection.
+		It is an ordinary client, and no limit. Eight streams can keep all CPUs of a small machine busy, so the rate follows the CPU time of
+		client and NATS together, and the relay needs less of it for the same headers.
 	TEXT
 	for layout in "${LAYOUTS[@]}"; do
 		printf '\nOver %s %s:\n\n' "${layout#*_}" "${layout%_*}"
 		versus_table "$layout"
-		target "drain over ${layout#*_} ${layout%_*} / libnats alone with the same headers" "${layout}_ratio_full" at_least 0.9
+		target "drain over ${layout#*_} ${layout%_*} / js_PublishMsgAsync with the same headers" "${layout}_ratio_full" at_least 0.9
 	done
 }

@@ -38,6 +38,6 @@ report_tls() {
 		One event at a time, the median from commit to ack is $(spread acked_p50_us) us. One js_PublishMsg takes $(spread sync_p50_us) us.
 		Neither has a subscriber that receives the messages.
 	TEXT
-	target 'drain / libnats alone with the same headers' single_ratio_full at_least 0.95
+	target 'drain / js_PublishMsgAsync with the same headers' single_ratio_full at_least 0.95
 	target 'alone: commit to ack / js_Publish, medians' ratio_latency at_most 2
 }
