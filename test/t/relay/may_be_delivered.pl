@@ -95,7 +95,8 @@ ok(wait_until(30, sub { arrivals($responder) > 1 }), 'an answer proves nothing')
 stop_responding($responder);
 $responder = respond($nats, 'core.late', refusal(400, 10054, 'too large'));
 says('dead_letters', 'late', 't', 'refused after that');
-ok(wait_until(30, sub { slurp_file($node->logfile) =~ /DETAIL: .*10054: .*may have been delivered/ }), 'the log says so');
+ok(wait_until(30, sub { slurp_file($node->logfile) =~ /DETAIL: .*10054: .*max_msg_size.*may have been delivered/ }),
+	'the log says so');
 $node->safe_psql($db, q{SELECT outbox.redrive(aggregate_id => 'late')});
 says('dead_letters', 'late', 't', 'redriven and refused again');
 discard('late');
