@@ -2506,6 +2506,11 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);
 
+-- ---- sql/update/1.3.0/left_messages.sql
+
+-- Messages that wait for a retry outlive unsubscribe().
+ALTER TABLE outbox.parked_message ADD COLUMN left_by text COLLATE "C";
+
 -- ---- sql/install/consume/tables.sql
 
 CALL outbox.copy_comments('outbox.events', 'outbox.message');
@@ -2526,6 +2531,34 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/views.sql
 
+CREATE OR REPLACE VIEW outbox.subscriptions WITH (security_barrier) AS
+SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
+       CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at > '-infinity' AND m.waits) f
+           ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       greatest(g.lag, (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                        FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                        ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
+       g.rate
+FROM outbox.subscription s
+LEFT JOIN (SELECT * FROM outbox.known_progress() WHERE outbox.library_fits() OFFSET 0) g ON g.id = s.id
+LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
@@ -2544,7 +2577,7 @@ COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that h
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
 COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
-COMMENT ON COLUMN outbox.subscriptions.failures IS 'failed attempts since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS 'tries that have failed alone since the server started';
 COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
 COMMENT ON COLUMN outbox.subscriptions.last_error IS
 'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '
@@ -2630,6 +2663,48 @@ BEGIN
             HINT = 'The handler runs in a session of that role. Choose another role with run_as.';
     END IF;
 END $$;
+CREATE FUNCTION outbox.check_order(s outbox.subscription) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT s.ordered AND s.poison_policy <> 'skip' THEN
+        RAISE WARNING 'poison_policy "%" of %/% holds back no message', s.poison_policy, s.stream, s.durable
+            USING DETAIL = 'With ordered => false, later messages pass one that fails.', HINT = 'Use ordered => true.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_order IS 'warns of a poison policy that cannot keep the order';
+CREATE OR REPLACE FUNCTION outbox.subscribe_stream(
+    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    filter text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
+    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+    PERFORM outbox.check_handler_role(caller, run_as);
+    -- Messages that another filter no longer lets through are not missed.
+    SELECT s.subject INTO filter FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
+    UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
+    WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
+    INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    OVERRIDING SYSTEM VALUE
+    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
+            outbox.checked_handler(handler, run_as), run_as,
+            from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
+        revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
+        ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
+        paused = false
+        WHERE outbox.owns_subscription(caller, s.run_as);
+    IF NOT FOUND THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    ELSIF subject IS NULL AND filter <> '' THEN
+        RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
+            USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
+    END IF;
+    PERFORM outbox.check_order(s) FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
@@ -2644,19 +2719,28 @@ BEGIN
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
         PERFORM outbox.discard_messages(own, NULL, true);
+        DELETE FROM outbox.parked_message p USING outbox.subscription s
+        WHERE s.id = ANY (own) AND p.left_by = s.stream || '/' || s.durable;
         -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
         PERFORM outbox.inbox_forget(name)
         FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
         WHERE s.id = own[1] AND NOT EXISTS (
             SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
-    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
-            DETAIL = 'They were taken from the stream, and would not come again.',
-            HINT = 'Repair the handler, or pass forget => true to remove them.';
-    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND NOT p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
                           stream, durable);
+    END IF;
+    -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
+    WITH kept AS (
+        UPDATE outbox.parked_message p
+        SET subscription = 0, left_by = s.stream || '/' || s.durable, attempts = 0, due_at = NULL
+        FROM outbox.subscription s WHERE s.id = p.subscription AND s.id = ANY (own)
+        RETURNING outbox.inbox_of(s) AS consumer, (p.message).event_id)
+    DELETE FROM outbox.inbox i USING kept k WHERE i.consumer = k.consumer AND i.event_id = k.event_id;
+    IF FOUND THEN
+        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
+            USING HINT = 'To remove them, subscribe and then unsubscribe with forget => true.';
     END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
@@ -2664,13 +2748,18 @@ BEGIN
     DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
     PERFORM outbox.tell_consumers(true);
 END $$;
+COMMENT ON FUNCTION outbox.unsubscribe IS
+'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
+Messages that wait for a retry are kept until you subscribe again.
+The call is refused while the subscription has parked messages. `forget => true` removes both kinds and the inbox entries,
+unless the inbox is shared or was chosen by name';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE',
     unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
+    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of, check_order,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
              unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);
 
@@ -2727,6 +2816,7 @@ BEGIN
                 HINT = 'To begin elsewhere, subscribe with another durable consumer.';
         END IF;
     END LOOP;
+    PERFORM outbox.check_order(altered) WHERE ordered IS NOT NULL OR poison_policy IS NOT NULL;
     PERFORM outbox.check_filter(
         CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
     PERFORM outbox.tell_consumers(true);
@@ -2822,6 +2912,29 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for,
 
 -- ---- sql/install/consume/handled_by.sql
 
+CREATE OR REPLACE FUNCTION outbox.handled_by(event_id uuid)
+RETURNS TABLE (consumer text, state text, since timestamptz, parked_id bigint)
+LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    WITH set_aside AS (
+        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
+        FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+        WHERE (p.message).event_id = $1
+    ), entries AS (
+        SELECT i.consumer, i.accepted_at
+        FROM outbox.inbox_consumers c,
+             LATERAL (SELECT * FROM outbox.inbox i WHERE i.consumer = c.consumer AND i.event_id = $1 LIMIT 1) i
+    )
+    SELECT e.consumer, CASE WHEN d.discarded_at IS NULL THEN 'accepted' ELSE 'discarded' END,
+           coalesce(d.discarded_at, e.accepted_at) AS since, NULL::bigint
+    FROM entries e LEFT JOIN outbox.discarded_message d ON d.event_id = $1 AND d.accepted_at = e.accepted_at
+    WHERE e.accepted_at NOT IN (SELECT o.accepted_at FROM entries o JOIN set_aside a USING (consumer))
+    UNION ALL
+    SELECT a.consumer, CASE WHEN a.waits THEN 'waiting' ELSE 'parked' END,
+           CASE WHEN a.waits THEN coalesce(e.accepted_at, a.taken_at) ELSE a.parked_at END,
+           CASE WHEN NOT a.waits THEN a.id END
+    FROM set_aside a LEFT JOIN entries e USING (consumer)
+    ORDER BY since, consumer
+$$;
 COMMENT ON FUNCTION outbox.handled_by(uuid) IS
 'returns a row for each consumer of this database that has an event, for as long as its inbox remembers it';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
@@ -2830,22 +2943,132 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message,
 
 -- ---- sql/install/consume/worker.sql
 
+COMMENT ON FUNCTION outbox.consumer_failure IS
+'for a subscription''s worker: records the failure of a message that stays in memory';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure, handler_is_usable}'::name[]);
+    unnest('{consumer_account, consumer_missed, consumer_failure}'::name[]);
 
 -- ---- sql/install/consume/policies.sql
 
-CREATE OR REPLACE FUNCTION outbox.consumer_warn_parked(message outbox.message, error text) RETURNS void
+CREATE FUNCTION outbox.consumer_stored_at(published_at timestamptz, nats_time_us bigint) RETURNS timestamptz
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN clock_timestamp() - make_interval(secs => greatest($2 / 1e6 - abs(extract(epoch FROM $1)), 0));
+COMMENT ON FUNCTION outbox.consumer_stored_at IS 'for a subscription''s worker: a message''s time on our clock';
+CREATE FUNCTION outbox.consumer_store(
+    subscription integer, message outbox.message, order_key bigint, nats_time_us bigint,
+    OUT id bigint, OUT waits boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    holder record := outbox.consumer_holder(subscription, order_key);
 BEGIN
-    RAISE WARNING 'message % of stream "%" can''t be handled and is parked', message.stream_sequence, message.stream
-        USING DETAIL = error, HINT = 'The subscription''s role lists it with '
-            'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
+    SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
+    INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
+    INSERT INTO outbox.parked_message (
+        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, taken_at, due_at)
+    OVERRIDING SYSTEM VALUE
+    VALUES (id, subscription, message, message.attempt - 1, '55000', 'an earlier message of its aggregate has failed',
+            coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0,
+            outbox.consumer_stored_at(message.published_at, nats_time_us),
+            CASE WHEN holder.held_key IS NULL THEN timestamptz '-infinity' END);
 END $$;
+COMMENT ON FUNCTION outbox.consumer_store IS
+'for a subscription''s worker: stores a message that the inbox has accepted, behind those of its aggregate';
+CREATE OR REPLACE FUNCTION outbox.consumer_review(subscription integer) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
+BEGIN
+    -- What unsubscribe() has left comes back, unless another consumer of the inbox has handled it meanwhile.
+    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE p.left_by
+        WHEN s.stream || '/' || s.durable THEN NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
+    UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
+    WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
+    UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
+    WHERE p.subscription = subscription AND p.order_key IS NOT NULL AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
+    UPDATE outbox.parked_message p SET due_at = '-infinity'
+    WHERE p.subscription = subscription AND p.retry AND p.due_at IS NULL
+      AND (NOT p.holds OR outbox.consumer_is_first(subscription, p.order_key, p.id));
+END $$;
+CREATE FUNCTION outbox.consumer_settle(
+    id bigint, parks boolean, attempts integer, delay_us bigint, error_code text, error text, nats_time_us bigint)
+RETURNS bigint LANGUAGE plpgsql VOLATILE
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    m record;
+    parked bigint := 0;
+BEGIN
+    SELECT p.subscription, p.order_key, p.holds, p.waits, (p.message).stream_sequence, s.stream, s.poison_policy INTO m
+    FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE p.id = id FOR UPDATE OF p;
+    DELETE FROM outbox.parked_message p WHERE p.id = id AND error_code = '';
+    UPDATE outbox.parked_message p
+    SET attempts = attempts, error_code = error_code, last_error = error, unfinished = 0, retry = NOT parks,
+        waits = p.waits AND NOT parks, holds = p.holds AND NOT (parks AND m.poison_policy = 'skip'),
+        parked_at = CASE WHEN p.waits THEN now() ELSE p.parked_at END,
+        due_at = CASE WHEN NOT parks THEN now() + delay_us * interval '1 us' END,
+        taken_at = least(p.taken_at, outbox.consumer_stored_at((p.message).published_at, nats_time_us))
+    WHERE p.id = id;
+    IF parks AND m.holds AND m.poison_policy = 'park' THEN
+        WITH later AS (
+            UPDATE outbox.parked_message p SET retry = false, waits = false, due_at = NULL
+            FROM outbox.parked_message was
+            WHERE p.subscription = m.subscription AND p.holds AND p.order_key = m.order_key AND p.id > id
+              AND p.retry AND was.id = p.id RETURNING was.waits)
+        SELECT count(*) INTO parked FROM later WHERE later.waits;
+    END IF;
+    IF parks AND m.waits THEN
+        UPDATE outbox.parked_message p SET message.attempt = attempts WHERE p.id = id;
+        parked := parked + 1;
+        RAISE WARNING 'message % of stream "%" can''t be handled and is parked', m.stream_sequence, m.stream
+            USING DETAIL = error, HINT = 'The subscription''s role lists it with '
+                'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
+    END IF;
+    -- The next message of the aggregate has its turn, even if it came after outbox.retry_parked().
+    UPDATE outbox.parked_message p SET retry = true, due_at = '-infinity'
+    FROM unnest(ARRAY[m.order_key, -1]) k, LATERAL (
+        SELECT n.id FROM outbox.parked_message n
+        WHERE n.subscription = m.subscription AND n.holds AND n.order_key = k ORDER BY n.id LIMIT 1) first
+    WHERE m.holds AND (parks OR error_code = '') AND p.id = first.id AND p.id > id AND p.due_at IS NULL
+      AND outbox.consumer_is_first(m.subscription, k, first.id);
+    RETURN parked;
+END $$;
+COMMENT ON FUNCTION outbox.consumer_settle IS
+'for a subscription''s worker: records a verdict, or a success if error_code is empty; returns how many are parked';
+CREATE FUNCTION outbox.consumer_next(
+    subscription integer, review boolean, follows_death boolean, OUT holds boolean, OUT has_room boolean,
+    OUT due_in_us bigint, OUT id bigint, OUT waits boolean, OUT attempts integer, OUT delay_us bigint,
+    OUT deaths integer)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    longest interval := current_setting('outbox.retry_max_delay')::interval;
+BEGIN
+    PERFORM outbox.consumer_review(subscription) WHERE review;
+    -- These times come from before the clock was set back.
+    UPDATE outbox.parked_message p SET due_at = now()
+    WHERE p.subscription = subscription AND p.due_at > (SELECT clock_timestamp() + longest);
+    holds := EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds);
+    -- A handler that fails on everything must not copy the stream into this table.
+    has_room := NOT EXISTS (SELECT FROM outbox.parked_message p
+                            WHERE p.subscription = subscription AND p.due_at IS NOT NULL OFFSET 999);
+    SELECT greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM clock_timestamp())) * 1e6,
+           least(greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM p.parked_at)), 86400) * 1e6,
+           p.id, p.waits, greatest(p.attempts, 0)
+    INTO due_in_us, delay_us, id, waits, attempts FROM outbox.parked_message p
+    WHERE p.subscription = subscription AND p.due_at IS NOT NULL ORDER BY p.due_at, p.id LIMIT 1;
+    -- The try is recorded before it begins, so that a message that crashes the server is parked in the end.
+    IF follows_death AND due_in_us = 0 THEN
+        UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = id
+        RETURNING p.unfinished - 1 INTO deaths;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.consumer_next IS
+'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
-             consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
-             consumer_retry_message}'::name[]);
+    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_stored_at, consumer_store,
+             consumer_review, consumer_settle, consumer_next}'::name[]);
 
 -- ---- sql/install/consume/health.sql
 
@@ -2865,6 +3088,7 @@ BEGIN
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
                            THEN outbox.stream_remedy(s.state, s.last_error)
+                           WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
                                 'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
@@ -2890,7 +3114,7 @@ BEGIN
             FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
                   UNION ALL
                   SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
-                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+                  FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
@@ -4447,16 +4671,25 @@ BEGIN
         'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
                          aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
+        'consumer_next_retry(subscription integer, review boolean, OUT id bigint, OUT delay_us bigint,
+                             OUT holds boolean, OUT has_room boolean)',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
+        'consumer_retried(id bigint, counts boolean, error_code text, error text) RETURNS bigint',
+        'consumer_retry_at(attempts integer) RETURNS timestamptz',
+        'consumer_retry_message(id bigint) RETURNS outbox.message',
+        'consumer_set_aside(subscription integer, message outbox.message, order_key bigint, attempts integer,
+                            error_code text, error text) RETURNS boolean',
+        'consumer_warn_parked(message outbox.message, error text) RETURNS void',
         'deferred_handler(internal) RETURNS void',
         'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
-        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'handler_is_usable(role oid, handler text) RETURNS boolean']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

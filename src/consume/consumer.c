@@ -59,11 +59,12 @@
 /* The rate is taken over at least this time. With IDLE_MS it must stay well below FROZEN_US. */
 #define RATE_US INT64CONST(2000000)
 
-static Consumer consumer;
+static Consumer consumer = {.reviewed = -1};
 static OutboxComplaint complaint;
 static volatile sig_atomic_t terminated = false;
 static int64 connect_at = 0;	/* when the next connection is due */
 static int	failed_connections = 0;
+static bool was_invalid = false; /* a setting, when it was last checked */
 
 /*
  * What NATS did not permit a running connection. The next one starts as if all were well,
@@ -177,7 +178,6 @@ back_off(int failures)
 static bool
 has_invalid_setting(char *reason)
 {
-	static bool was_invalid = false;
 	bool		invalid;
 
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(&consumer));
@@ -231,13 +231,10 @@ start_connection(int64 now)
 static void
 note_running(const BrokerConsumeStatus *status)
 {
-	static bool first = true;
-
 	consumer.running = true;
 	consumer.stream_created_ns = status->stream_created_ns;
 	/* Of this process's own connections it is known that none of their messages has ended it. */
-	consumer.careful_up_to = first && pg_atomic_exchange_u32(&consumer.self->timed_out, 0) == 0 ? status->tried_up_to : 0;
-	first = false;
+	consumer.suspects_up_to = pg_atomic_exchange_u32(&consumer.self->died, 0) != 0 ? status->tried_up_to : 0;
 	consumer_queue_reset(&consumer.queue, status->position);
 	outbox_consumer_account_begin(&consumer, status);
 	failed_connections = 0;
@@ -280,10 +277,10 @@ take_arrived(const BrokerConsumeStatus *status)
 
 	while ((received = broker_consume_take(consumer.connection)) != NULL)
 	{
+		int attempts = outbox_consumer_account_note(&consumer, status, received->sequence);
 		QueuedMessage *message;
 
 		pg_atomic_write_u64(&consumer.self->pending, received->pending);
-		outbox_consumer_account_note(&consumer, status, received->sequence);
 		if (consumer_queue_knows(&consumer.queue, received->sequence))
 		{
 			broker_consume_finish(consumer.connection, received);
@@ -292,14 +289,15 @@ take_arrived(const BrokerConsumeStatus *status)
 		message = consumer_queue_add(&consumer.queue, received->sequence, consumer.ordered ? outbox_consumer_order_key(received) : 0, received);
 		if (message == NULL)
 			outbox_out_of_memory();
-		message->attempts = outbox_consumer_attempts(&consumer, received->sequence);
+		message->attempts = attempts;
+		message->alone = attempts > 0 || received->sequence <= consumer.suspects_up_to;
 	}
 	/* The delivery number must cover all that was taken, and what is drained must be older than the taking. */
 	broker_consume_get_status(consumer.connection, &after);
 	if (after.drained_up_to != status->drained_up_to)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
-	consumer.full = after.full;
+	consumer.nats_time_us = after.server_time_us;
 	show_progress();
 	outbox_consumer_account_settle(&consumer, &after);
 }
@@ -356,8 +354,8 @@ leave(int code, Datum arg)
 
 	set_state(OUTBOX_CONSUMER_STOPPED, "");
 	pg_atomic_write_u64(&self->held, 0);
-	if (outbox_lock_waits_timed_out() && consumer.running)
-		pg_atomic_write_u32(&self->timed_out, 1);
+	if (consumer.is_trying && !must_leave() && !outbox_lock_waits_timed_out())
+		pg_atomic_write_u32(&self->died, 1);
 	if (terminated || code == 0 || must_leave() || outbox_lock_waits_timed_out())
 		pg_atomic_write_u32(&self->asked, 1);
 	pg_atomic_write_u32(&self->pid, 0);
@@ -466,28 +464,28 @@ reload_settings(void)
 		connect_at = 0;
 }
 
-/* One round. Returns when the next one is due though nothing happens. */
+/* One round, in which retries and new messages each get a turn. Returns when the next one is due though nothing happens. */
 static int64
 work(void)
 {
-	int64		now = outbox_clock_now();
-	int64		next = PG_INT64_MAX;
-	uint32		parked = pg_atomic_read_u32(&consumer.database->consumers->parked_changes);
+	int64		next;
+	QueuedMessage *failed;
+	QueuedMessage *fresh;
 
-	look_after_connection(now);
-	if (consumer.running && outbox_consumer_apply(&consumer, now, &next))
-	{
-		show_progress();
-		next = now;
-	}
-	if (consumer.parked_left || parked != consumer.parked_seen)
-	{
-		consumer.parked_seen = parked;
-		consumer.parked_left = consumer.name != NULL && outbox_consumer_retry_parked(&consumer);
-		if (consumer.parked_left)
-			next = now;
-	}
-	return next;
+	look_after_connection(outbox_clock_now());
+	if (was_invalid)
+		return PG_INT64_MAX;
+	/* This also precedes a process's first message, and finds out whether aggregates are held. */
+	if (outbox_clock_now() >= consumer.retry_at || consumer.reviewed != pg_atomic_read_u32(&consumer.database->consumers->parked_changes))
+		outbox_consumer_retry_parked(&consumer);
+	if ((failed = consumer_queue_next(&consumer.queue, outbox_clock_now(), &next)) != NULL)
+		outbox_consumer_apply(&consumer, failed);
+	if ((fresh = consumer_queue_next(&consumer.queue, 0, &next)) != NULL)
+		outbox_consumer_apply(&consumer, fresh);
+	if (failed == NULL && fresh == NULL)
+		return Min(next, consumer.retry_at);
+	show_progress();
+	return 0;
 }
 
 void
@@ -505,7 +503,7 @@ OutboxConsumerMain(Datum main_arg)
 		proc_exit(0);
 	on_proc_exit(close_for_good, (Datum) 0);
 	set_state(OUTBOX_CONSUMER_CONNECTING, "");
-	consumer.parked_left = true;
+	consumer.follows_death = pg_atomic_read_u32(&consumer.self->died) != 0;
 
 	loop_context = AllocSetContextCreate(TopMemoryContext, "outbox consumer", ALLOCSET_DEFAULT_SIZES);
 	for (;;)

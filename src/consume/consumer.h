@@ -15,15 +15,22 @@
 
 #include "receive/broker_consume.h"
 #include "consume/consumer_queue.h"
+#include "consume/consumer_verdict.h"
 #include "runtime/consumers.h"
 #include "runtime/shmem.h"
+
+typedef struct ConsumerAwaited
+{
+	uint64 sequence;
+	int attempts;
+} ConsumerAwaited;
 
 /* Which messages have come, and which are missing: consumer_account.c. */
 typedef struct ConsumerAccount
 {
 	uint64		reached;  /* every message up to this sequence is done, in the queue, awaited or recorded as missed */
 	uint64		delivery; /* the durable consumer's number of the last delivery */
-	uint64	   *awaited;  /* sequences that an earlier connection received and did not finish, in rising order */
+	ConsumerAwaited *awaited; /* messages that an earlier connection received and did not finish, in rising order */
 	int			awaited_count;
 	int			awaited_next; /* those before it have come again, or are recorded as missed */
 	int			doubts_seen;
@@ -55,7 +62,7 @@ typedef struct Consumer
 	char	   *handler;
 	bool		ordered;
 	bool		skip_markers;
-	int			max_attempts;
+	ConsumerPolicy policy;
 	int			ack_wait_ms;
 	int			batch_size;
 	Oid			message_type;	/* outbox.message */
@@ -65,18 +72,18 @@ typedef struct Consumer
 	BrokerConsumer *connection; /* NULL: none */
 	bool		running;		/* it has got so far as to receive */
 	int64		stream_created_ns;
-	bool		full;			/* it receives nothing until messages leave the queue */
+	int64 nats_time_us; /* the server's clock shows at least this */
 	ConsumerQueue queue;
 	ConsumerAccount account;
-	uint64		careful_up_to;	/* messages up to it may have ended a consumer before: see consumer_apply.c */
-	int			singly;			/* so many transactions are of one message each: a larger one couldn't commit */
+	int batch_limit; /* at most batch_size */
+	bool is_trying; /* a message may be to blame if the process ends now */
+	bool follows_death; /* the last process ended like that, or the server crashed */
+	uint64 suspects_up_to; /* that process had the messages up to this sequence */
 
 	/* Its messages in outbox.parked_message. */
 	bool		holds;			/* some may hold back their aggregates */
-	bool		has_room;		/* more failed messages may wait there */
 	int64		retry_at;		/* when the next one is due */
-	uint32		parked_seen;	/* OutboxSubscriptions.parked_changes, when they were last looked at */
-	bool		parked_left;	/* more of them were due then */
+	int64 reviewed; /* OutboxSubscriptions.parked_changes when all were last looked at; -1: never */
 } Consumer;
 
 /* consumer_apply.c: each a transaction of its own, or several. */
@@ -84,18 +91,16 @@ typedef struct Consumer
 /* Reads the row and the position. False: the subscription is gone, or another one by now. */
 extern bool outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config);
 
-/* Reads how often messages behind the position have failed, into the queue's messages as they come. */
-extern int	outbox_consumer_attempts(const Consumer *consumer, uint64 sequence);
+/* Tries this message, with as many later ones as may share its transaction. */
+extern void outbox_consumer_apply(Consumer *consumer, QueuedMessage *first);
 
-/* Handles what can be handled now, in one transaction. False: nothing; *next says when to come again. */
-extern bool outbox_consumer_apply(Consumer *consumer, int64 now, int64 *next);
-
-/* Handles the messages of outbox.parked_message that are due, for a limited time. True: more are due. */
-extern bool outbox_consumer_retry_parked(Consumer *consumer);
+/* Handles the messages of outbox.parked_message that are due, for a limited time. */
+extern void outbox_consumer_retry_parked(Consumer *consumer);
 
 /* consumer_account.c: call begin for each connection, note for each new message in order, and settle when all that has arrived is noted. */
 extern void outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *status);
-extern void outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence);
+/* Returns the attempts that the message has had. */
+extern int outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence);
 extern void outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *status);
 
 /* consumer_names.c: its refusals have this SQLSTATE. */

@@ -31,12 +31,12 @@ add_range(ConsumerAccount *account, uint64 first, uint64 last)
 static void
 pass(ConsumerAccount *account, const BrokerConsumeStatus *status, uint64 sequence)
 {
-	for (; account->awaited_next < account->awaited_count && account->awaited[account->awaited_next] <= sequence; account->awaited_next++)
+	for (; account->awaited_next < account->awaited_count && account->awaited[account->awaited_next].sequence <= sequence; account->awaited_next++)
 	{
 		account->unsaved = true;
 		if (status->is_bucket && status->stream_max_age_ms == 0)
 			continue;
-		add_range(account, account->awaited[account->awaited_next], account->awaited[account->awaited_next]);
+		add_range(account, account->awaited[account->awaited_next].sequence, account->awaited[account->awaited_next].sequence);
 		/* In a bucket whose values expire, nobody can tell which of the two has happened. */
 		if (status->is_bucket)
 			account->doubts++;
@@ -101,15 +101,16 @@ outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *sta
 	account->unsaved = true;
 }
 
-void
+int
 outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence)
 {
 	ConsumerAccount *account = &consumer->account;
 
 	pass(account, status, sequence - 1);
-	if (account->awaited_next < account->awaited_count && account->awaited[account->awaited_next] == sequence)
-		account->awaited_next++;
 	account->reached = Max(account->reached, sequence);
+	if (account->awaited_next < account->awaited_count && account->awaited[account->awaited_next].sequence == sequence)
+		return account->awaited[account->awaited_next++].attempts;
+	return 0;
 }
 
 void

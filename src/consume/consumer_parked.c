@@ -2,8 +2,8 @@
  * consumer_parked.c
  *	  Messages that leave the worker's memory for outbox.parked_message.
  *
- * The functions of sql/install/consume/policies.sql apply the poison policy. They decide
- * whether a message is parked or waits for another attempt, and which one is retried next.
+ * The functions of sql/install/consume/policies.sql keep their order, and say which one is
+ * retried next.
  */
 #include "consume/consumer_store.h"
 
@@ -31,44 +31,52 @@ outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued
 	return queued == NULL ? PG_UINT64_MAX : queued->sequence;
 }
 
-Outcome
-outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const OutboxConsumerFailure *failure)
+int64
+outbox_consumer_set_aside(Consumer *consumer, ConsumerTry *try, QueuedMessage *queued)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid types[6] = {INT4OID, consumer->message_type, INT8OID, INT4OID, TEXTOID, TEXTOID};
-	Datum values[6] = {Int32GetDatum(consumer->id), item->value, Int64GetDatum((int64) item->message->key), Int32GetDatum(attempts),
-					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
+	Handled item = {queued, outbox_consumer_message(consumer, queued)};
+	Oid types[4] = {INT4OID, consumer->message_type, INT8OID, INT8OID};
+	Datum values[4] = {Int32GetDatum(consumer->id), item.value, Int64GetDatum((int64) queued->key), Int64GetDatum(consumer->nats_time_us)};
 
 	/* The inbox takes it as if it were done, so that a repetition is a duplicate. */
-	outbox_consumer_accept(consumer, item, 1);
-	if (item->result == DUPLICATE)
-		return DUPLICATE;
+	consumer_queue_assume_done(queued);
+	outbox_consumer_accept(consumer, &item, 1);
+	try->tally.duplicates += !item.is_new;
+	if (!item.is_new)
+		return 0;
 	consumer->holds = true;
 	consumer->retry_at = 0;
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_set_aside($1, $2, $3, $4, $5, $6)", 6, types, values);
-	return DatumGetBool(outbox_spi_value(0, 1)) ? PARKED : HELD;
+	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_store($1, $2, $3, $4)", 4, types, values);
+	try->tally.parked += !DatumGetBool(outbox_spi_value(0, 2));
+	return DatumGetInt64(outbox_spi_value(0, 1));
 }
 
 bool
-outbox_consumer_next_retry(Consumer *consumer, int64 *id)
+outbox_consumer_next_retry(Consumer *consumer, ConsumerTry *try)
 {
 	static SPIPlanPtr plan = NULL;
-	/* All rows are reviewed when a process starts, and when somebody has retried or discarded some. */
-	static int64 reviewed = -1;
-	Oid types[2] = {INT4OID, BOOLOID};
-	Datum values[2] = {Int32GetDatum(consumer->id), BoolGetDatum(reviewed != consumer->parked_seen)};
-	bool found;
+	MemoryContext context = CurrentMemoryContext;
+	uint32 changes = pg_atomic_read_u32(&consumer->database->consumers->parked_changes);
+	bool reviews = changes != consumer->reviewed;
+	Oid types[3] = {INT4OID, BOOLOID, BOOLOID};
+	Datum values[3] = {Int32GetDatum(consumer->id), BoolGetDatum(reviews), BoolGetDatum(consumer->follows_death)};
+	bool is_due;
 
-	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
-	outbox_consumer_run_own(&plan, "SELECT n.holds, n.delay_us, n.id, n.has_room FROM outbox.consumer_next_retry($1, $2) n", 2, types, values);
+	/* Usually it only reads, and the lock would make its commit wait for the disk. */
+	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && (!(reviews || consumer->follows_death) || outbox_consumer_lock(consumer)));
+	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_next($1, $2, $3)", 3, types, values);
 	consumer->holds = DatumGetBool(outbox_spi_value(0, 1));
-	consumer->has_room = DatumGetBool(outbox_spi_value(0, 4));
-	consumer->retry_at = outbox_spi_is_null(0, 2) ? PG_INT64_MAX : outbox_clock_now() + DatumGetInt64(outbox_spi_value(0, 2));
-	found = !outbox_spi_is_null(0, 3);
-	*id = DatumGetInt64(outbox_spi_value(0, 3));
+	consumer->policy.has_room = DatumGetBool(outbox_spi_value(0, 2));
+	consumer->retry_at = outbox_spi_is_null(0, 3) ? PG_INT64_MAX : outbox_clock_now() + DatumGetInt64(outbox_spi_value(0, 3));
+	is_due = !outbox_spi_is_null(0, 3) && DatumGetInt64(outbox_spi_value(0, 3)) == 0;
+	try->id = DatumGetInt64(outbox_spi_value(0, 4));
+	try->history = (ConsumerHistory) {DatumGetBool(outbox_spi_value(0, 5)) ? PLACE_TABLE : PLACE_PARKED, DatumGetInt32(outbox_spi_value(0, 6)),
+									  DatumGetInt64(outbox_spi_value(0, 7)), DatumGetInt32(outbox_spi_value(0, 8))};
 	outbox_consumer_commit();
-	reviewed = consumer->parked_seen;
-	return found;
+	MemoryContextSwitchTo(context);
+	consumer->reviewed = changes;
+	return is_due;
 }
 
 bool
@@ -78,20 +86,24 @@ outbox_consumer_read_retry(int64 id, Datum *message)
 	Oid type = INT8OID;
 	Datum value = Int64GetDatum(id);
 
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retry_message($1)", 1, &type, &value);
-	if (outbox_spi_is_null(0, 1))
+	outbox_consumer_run_own(&plan, "SELECT jsonb_populate_record(p.message, CASE WHEN p.waits THEN jsonb_build_object('attempt', p.attempts + 1) END)"
+								   " FROM outbox.parked_message p WHERE p.id = $1 FOR UPDATE",
+							1, &type, &value);
+	if (SPI_processed == 0)
 		return false;
 	*message = datumCopy(outbox_spi_value(0, 1), false, -1);
 	return true;
 }
 
-int64
-outbox_consumer_record_retry(int64 id, const OutboxConsumerFailure *failure)
+void
+outbox_consumer_settle(const Consumer *consumer, ConsumerTry *try, int64 id)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid types[4] = {INT8OID, BOOLOID, TEXTOID, TEXTOID};
-	Datum values[4] = {Int64GetDatum(id), BoolGetDatum(failure->counted), CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
+	Oid types[7] = {INT8OID, BOOLOID, INT4OID, INT8OID, TEXTOID, TEXTOID, INT8OID};
+	Datum values[7] = {Int64GetDatum(id), BoolGetDatum(try->verdict.place == PLACE_PARKED), Int32GetDatum(try->verdict.attempts),
+					   Int64GetDatum(try->verdict.delay), CStringGetTextDatum(try->text == NULL ? "" : unpack_sql_state(try->code)),
+					   CStringGetTextDatum(try->text == NULL ? "" : try->text), Int64GetDatum(consumer->nats_time_us)};
 
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_retried($1, $2, NULLIF($3, ''), $4)", 4, types, values);
-	return DatumGetInt64(outbox_spi_value(0, 1));
+	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_settle($1, $2, $3, $4, $5, $6, $7)", 7, types, values);
+	try->tally.parked += DatumGetInt64(outbox_spi_value(0, 1));
 }

@@ -85,6 +85,7 @@ QueuedMessage *
 consumer_queue_next(const ConsumerQueue *queue, int64_t now, int64_t *next)
 {
 	bool		is_first = true;
+	QueuedMessage *earliest = NULL;
 
 	*next = INT64_MAX;
 	for (QueuedMessage *at = queue->head; at != NULL; at = at->next)
@@ -94,15 +95,18 @@ consumer_queue_next(const ConsumerQueue *queue, int64_t now, int64_t *next)
 
 		if (at->provisional)
 			continue;
-		if (!waits && (at->not_before <= now || (queue->crowded && at->may_leave)))
+		if (!waits && at->not_before == 0 && now == 0)
 			return at;
-		if (!waits && at->not_before < *next)
+		if (!waits && at->not_before != 0 && at->not_before < *next)
+		{
 			*next = at->not_before;
+			earliest = at;
+		}
 		if (any)
 			break;
 		is_first = false;
 	}
-	return NULL;
+	return *next <= now ? earliest : NULL;
 }
 
 void

@@ -20,7 +20,8 @@ typedef struct QueuedMessage
 	uint64_t	key;			/* of its aggregate; 0: it waits for none, and none for it */
 	int			attempts;		/* that failed */
 	int64_t		not_before;		/* of its next attempt */
-	bool		may_leave;		/* it can wait for that attempt outside the queue */
+	int64_t delay; /* before that attempt */
+	bool alone; /* it shares no transaction */
 	void	   *message;		/* the caller's */
 	/* the queue's */
 	struct QueuedMessage *next;
@@ -36,7 +37,6 @@ typedef struct ConsumerQueue
 	QueuedMessage *tail;
 	uint64_t	floor;			/* everything up to it is done */
 	int			waiting;		/* messages that aren't done */
-	bool		crowded;		/* messages that may leave are returned before their time */
 } ConsumerQueue;
 
 /* Forgets all messages; everything up to floor is done. */
@@ -49,9 +49,9 @@ extern bool consumer_queue_knows(const ConsumerQueue *queue, uint64_t sequence);
 extern QueuedMessage *consumer_queue_add(ConsumerQueue *queue, uint64_t sequence, uint64_t key, void *message);
 
 /*
- * The first message whose time has come and whose aggregate has none before it
- * that isn't done, be it provisionally. NULL: none; *next says when there will be one,
- * INT64_MAX: not by waiting.
+ * Chooses among the messages whose aggregate has none before them that isn't done, be it
+ * provisionally. If now is 0, returns the first that has not failed. Otherwise returns the
+ * failed one that has been due for longest; *next says when that is, or is INT64_MAX.
  */
 extern QueuedMessage *consumer_queue_next(const ConsumerQueue *queue, int64_t now, int64_t *next);
 

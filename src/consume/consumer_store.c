@@ -27,16 +27,6 @@
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 
-/* Attempts that failed, of messages behind the position; read when a connection begins. */
-typedef struct Attempts
-{
-	uint64		sequence;
-	int			attempts;
-} Attempts;
-
-static Attempts *attempts = NULL;
-static int attempts_count = 0;
-
 /* ------------------------------------------------------------ transactions */
 
 /* That of the consumer whose transaction is open. */
@@ -134,7 +124,7 @@ event_id_of(const Handled *item)
 	return GetAttributeByNum(DatumGetHeapTupleHeader(item->value), 1, &isnull);
 }
 
-/* Runs a statement on the inbox's name and the event ids of the messages whose result is APPLIED. */
+/* Runs a statement on the inbox's name and the event ids of the messages that are new. */
 static void
 run_on_inbox(SPIPlanPtr *plan, const char *query, const Consumer *consumer, const Handled *items, int count)
 {
@@ -144,7 +134,7 @@ run_on_inbox(SPIPlanPtr *plan, const char *query, const Consumer *consumer, cons
 
 	for (int i = 0; i < count; i++)
 	{
-		if (items[i].result == APPLIED)
+		if (items[i].is_new)
 			(void) accumArrayResult(ids, event_id_of(&items[i]), false, UUIDOID, CurrentMemoryContext);
 	}
 	values[1] = makeArrayResult(ids, CurrentMemoryContext);
@@ -157,13 +147,10 @@ outbox_consumer_accept(const Consumer *consumer, Handled *items, int count)
 	static SPIPlanPtr plan = NULL;
 
 	for (int i = 0; i < count; i++)
-		items[i].result = was_accepted_formerly(consumer, items[i].message->message, DatumGetUUIDP(event_id_of(&items[i]))) ? DUPLICATE : APPLIED;
+		items[i].is_new = !was_accepted_formerly(consumer, items[i].message->message, DatumGetUUIDP(event_id_of(&items[i])));
 	run_on_inbox(&plan, "SELECT unnest(outbox.inbox_accept_many($1, $2))", consumer, items, count);
 	for (int i = 0, row = 0; i < count; i++)
-	{
-		if (items[i].result == APPLIED && !DatumGetBool(outbox_spi_value(row++, 1)))
-			items[i].result = DUPLICATE;
-	}
+		items[i].is_new = items[i].is_new && DatumGetBool(outbox_spi_value(row++, 1));
 }
 
 void
@@ -188,7 +175,7 @@ open_sequences(const Consumer *consumer)
 			items[count++] = Int64GetDatum((int64) at->sequence);
 	}
 	for (int i = account->awaited_next; i < account->awaited_count; i++)
-		items[count++] = Int64GetDatum((int64) account->awaited[i]);
+		items[count++] = Int64GetDatum((int64) account->awaited[i].sequence);
 	return PointerGetDatum(construct_array(items, count, INT8OID, sizeof(int64), FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
 }
 
@@ -207,12 +194,12 @@ outbox_consumer_record_position(const Consumer *consumer)
 }
 
 void
-outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure)
+outbox_consumer_record_failure(const Consumer *consumer, const ConsumerTry *try)
 {
 	static SPIPlanPtr plan = NULL;
 	Oid			types[5] = {INT4OID, INT8OID, BOOLOID, TEXTOID, TEXTOID};
-	Datum		values[5] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) sequence), BoolGetDatum(counted),
-					   CStringGetTextDatum(failure->code), CStringGetTextDatum(failure->text)};
+	Datum		values[5] = {Int32GetDatum(consumer->id), Int64GetDatum((int64) try->first->sequence), BoolGetDatum(try->verdict.attempts > try->history.attempts),
+					   CStringGetTextDatum(unpack_sql_state(try->code)), CStringGetTextDatum(try->text)};
 
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_failure($1, $2, $3, $4, $5)", 5, types, values);
 }
@@ -235,25 +222,6 @@ outbox_consumer_lock(const Consumer *consumer)
 /* ------------------------------------------------------------------- loading */
 
 static void
-load_attempts(const Consumer *consumer)
-{
-	static SPIPlanPtr plan = NULL;
-	Oid			type = INT4OID;
-	Datum		value = Int32GetDatum(consumer->id);
-
-	outbox_consumer_run_own(&plan, "SELECT f.stream_sequence, f.attempts FROM outbox.subscription_failure f WHERE f.subscription = $1", 1, &type, &value);
-	if (attempts != NULL)
-		pfree(attempts);
-	attempts_count = (int) SPI_processed;
-	attempts = MemoryContextAlloc(TopMemoryContext, (attempts_count + 1) * sizeof(Attempts));
-	for (int i = 0; i < attempts_count; i++)
-	{
-		attempts[i].sequence = (uint64) DatumGetInt64(outbox_spi_value(i, 1));
-		attempts[i].attempts = DatumGetInt32(outbox_spi_value(i, 2));
-	}
-}
-
-static void
 load_account(Consumer *consumer)
 {
 	static SPIPlanPtr plan = NULL;
@@ -261,25 +229,15 @@ load_account(Consumer *consumer)
 	Oid			type = INT4OID;
 	Datum		value = Int32GetDatum(consumer->id);
 
-	outbox_consumer_run_own(&plan, "SELECT o.sequence FROM outbox.subscription_position p, pg_catalog.unnest(p.open) o(sequence) WHERE p.subscription = $1 ORDER BY 1",
+	outbox_consumer_run_own(&plan, "SELECT o.sequence, least(greatest(f.attempts, 0), 2147483646) FROM outbox.subscription_position p, unnest(p.open) o(sequence)"
+								   " LEFT JOIN outbox.subscription_failure f ON f.subscription = $1 AND f.stream_sequence = o.sequence WHERE p.subscription = $1 ORDER BY 1",
 							1, &type, &value);
 	if (account->awaited != NULL)
 		pfree(account->awaited);
 	*account = (ConsumerAccount) {.awaited_count = (int) SPI_processed};
-	account->awaited = MemoryContextAlloc(TopMemoryContext, (account->awaited_count + 1) * sizeof(uint64));
+	account->awaited = MemoryContextAlloc(TopMemoryContext, (account->awaited_count + 1) * sizeof(ConsumerAwaited));
 	for (int i = 0; i < account->awaited_count; i++)
-		account->awaited[i] = (uint64) DatumGetInt64(outbox_spi_value(i, 1));
-}
-
-int
-outbox_consumer_attempts(const Consumer *consumer, uint64 sequence)
-{
-	for (int i = 0; i < attempts_count; i++)
-	{
-		if (attempts[i].sequence == sequence)
-			return attempts[i].attempts;
-	}
-	return 0;
+		account->awaited[i] = (ConsumerAwaited) {(uint64) DatumGetInt64(outbox_spi_value(i, 1)), DatumGetInt32(outbox_spi_value(i, 2))};
 }
 
 /* The session's own choice of speed must not cost what was acknowledged. */
@@ -302,9 +260,10 @@ read_subscription(Consumer *consumer)
 	consumer->inbox_name = text_column(12);
 	consumer->skip_markers = DatumGetBool(outbox_spi_value(0, 13));
 	consumer->ordered = DatumGetBool(outbox_spi_value(0, 6));
-	consumer->max_attempts = DatumGetInt32(outbox_spi_value(0, 7));
+	consumer->policy.blocks = DatumGetBool(outbox_spi_value(0, 14));
+	consumer->policy.max_attempts = DatumGetInt32(outbox_spi_value(0, 7));
 	consumer->ack_wait_ms = DatumGetInt32(outbox_spi_value(0, 8));
-	consumer->batch_size = DatumGetInt32(outbox_spi_value(0, 9));
+	consumer->batch_size = consumer->batch_limit = DatumGetInt32(outbox_spi_value(0, 9));
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
 }
 
@@ -321,7 +280,7 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 		return false;
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, outbox.inbox_of(s), s.skip_markers"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block'"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	if (SPI_processed == 0)
@@ -345,7 +304,6 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 		config->mark.sequence = (uint64) DatumGetInt64(outbox_spi_value(0, 5));
 		config->mark.stored_ns = DatumGetInt64(outbox_spi_value(0, 6));
 	}
-	load_attempts(consumer);
 	load_account(consumer);
 	consumer->account.mark = config->mark;
 	consumer->account.reached = Max(config->reached, config->position);

@@ -10,32 +10,38 @@
 
 #include "executor/spi.h"
 
-/* What went wrong, as it is recorded. */
-typedef struct OutboxConsumerFailure
-{
-	char		code[6];
-	char	   *text;
-	bool		counted;
-} OutboxConsumerFailure;
-
-typedef enum Outcome
-{
-	APPLIED,
-	DUPLICATE,
-	FAILED,
-	PARKED,
-	HELD,						/* it waits in outbox.parked_message for its turn */
-	SKIPPED						/* no event: a schedule that the stream delivers in its time, or a marker */
-} Outcome;
-
 /* A message in a transaction. */
 typedef struct Handled
 {
 	QueuedMessage *message;		/* NULL for a parked one */
 	Datum		value;			/* the outbox.message */
-	Outcome		result;
-	bool		counted;		/* FAILED: it used up an attempt */
+	bool is_new; /* the inbox did not know it */
 } Handled;
+
+/* What a transaction adds to the counters if it commits. */
+typedef struct ConsumerTally
+{
+	int64 applied;
+	int64 duplicates;
+	int64 parked;
+} ConsumerTally;
+
+typedef struct ConsumerTry
+{
+	QueuedMessage *first; /* NULL for a message of outbox.parked_message */
+	int64 id; /* of that row */
+	Handled *items;
+	int count;
+	int done;
+	bool began; /* it got as far as the handler */
+	bool in_handler; /* with items[done] */
+	ConsumerTally tally;
+	/* If it has failed: */
+	int code;
+	char *text;
+	ConsumerHistory history;
+	ConsumerVerdict verdict;
+} ConsumerTry;
 
 /* A transaction, with a snapshot and SPI. False: the extension is gone, or another one by now. */
 extern bool outbox_consumer_begin(const Consumer *consumer);
@@ -50,11 +56,11 @@ extern bool outbox_consumer_lock(const Consumer *consumer);
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
 
-/* Puts the events into the inbox, and sets each result to APPLIED or DUPLICATE. unaccept takes the new ones out again. */
+/* Puts the events into the inbox, and sets is_new. unaccept takes the new ones out again. */
 extern void outbox_consumer_accept(const Consumer *consumer, Handled *items, int count);
 extern void outbox_consumer_unaccept(const Consumer *consumer, const Handled *items, int count);
 extern void outbox_consumer_record_position(const Consumer *consumer);
-extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequence, bool counted, const OutboxConsumerFailure *failure);
+extern void outbox_consumer_record_failure(const Consumer *consumer, const ConsumerTry *try);
 
 /* consumer_parked.c */
 
@@ -64,20 +70,17 @@ extern void outbox_consumer_record_failure(const Consumer *consumer, uint64 sequ
  */
 extern uint64 outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued, int count);
 
-/*
- * Stores the message and returns PARKED or HELD, unless it is a DUPLICATE. The failure has no code if the message has not
- * failed just now. Then it waits for its next attempt, or follows another message if it has 0 attempts.
- */
-extern Outcome outbox_consumer_set_aside(Consumer *consumer, Handled *item, int attempts, const OutboxConsumerFailure *failure);
+/* Moves the message to the table, where it waits for its turn. Returns its id, or 0 if it is a duplicate. */
+extern int64 outbox_consumer_set_aside(Consumer *consumer, ConsumerTry *try, QueuedMessage *queued);
 
-/* In a transaction of its own, records that the retry of a message begins, and sets holds and retry_at. False: none is due. */
-extern bool outbox_consumer_next_retry(Consumer *consumer, int64 *id);
+/* In a transaction of its own, finds the id and history of the next message, and sets holds and retry_at. False: none is due. */
+extern bool outbox_consumer_next_retry(Consumer *consumer, ConsumerTry *try);
 
 /* Locks and reads that message. False: it was discarded. */
 extern bool outbox_consumer_read_retry(int64 id, Datum *message);
 
-/* A failure without a code is a success. Returns how many messages were parked. */
-extern int64 outbox_consumer_record_retry(int64 id, const OutboxConsumerFailure *failure);
+/* Records the verdict on a message of the table, or removes the message if the try has not failed. */
+extern void outbox_consumer_settle(const Consumer *consumer, ConsumerTry *try, int64 id);
 
 /* Monitors read this text, so it must not quote a message or a handler's error. */
 extern void outbox_consumer_say(Consumer *consumer, const char *error);

@@ -331,6 +331,7 @@ find_place(OutboxDatabase *database, int id)
 	free->waiting_since = free->oldest_ns = free->rate_at = 0;
 	free->applied_then = 0;
 	free->server[0] = free->last_error[0] = '\0';
+	pg_atomic_write_u32(&free->died, outbox_shared->follows_crash);
 	pg_atomic_write_u64(&free->applied, 0);
 	pg_atomic_write_u64(&free->duplicates, 0);
 	pg_atomic_write_u64(&free->failures, 0);
@@ -350,9 +351,6 @@ note_row(OutboxDatabase *database, const Row *row)
 		return false;
 	if (!row->wanted || place->revision != row->revision)
 		pg_atomic_write_u32(&place->must_leave, 1);
-	/* The worker is replaced because of the change, so its messages must not be suspected of having ended it. */
-	if (place->revision != 0 && place->revision != row->revision)
-		pg_atomic_write_u32(&place->timed_out, 1);
 	place->revision = row->revision;
 	place->role = row->role;
 	place->wanted = row->wanted;

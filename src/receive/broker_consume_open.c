@@ -142,6 +142,24 @@ look_at_stream(BrokerConsumer *consumer, char *error)
 	return true;
 }
 
+/* Only nats-server 2.9 refuses a filter that can match nothing. The stream may still hold messages of subjects that it had earlier. */
+static bool
+check_filter(BrokerConsumer *consumer, char *error)
+{
+	const char *filter = consumer->config.filter;
+	const BrokerStream *stream = &consumer->stream;
+	char request[8192];
+
+	if (filter[0] == '\0' || stream->extent.takes_any_subject || outbox_subject_list_may_overlap(&stream->subjects, filter))
+		return true;
+	snprintf(request, sizeof(request), "{\"subjects_filter\":\"%s\"}", filter);
+	if (broker_consume_ask_stream(consumer, request, error) != BROKER_SIGHT_SEEN)
+		return false;
+	if (!stream->extent.has_matches)
+		broker_text(error, "no subject of the stream matches the filter \"%s\"", filter);
+	return stream->extent.has_matches;
+}
+
 /* Makes a consumer at the position. */
 static bool
 create_consumer(BrokerConsumer *consumer, const char *name, char *error)
@@ -523,7 +541,7 @@ prepare(BrokerConsumer *consumer, char *error)
 	const BrokerConsumeConfig *config = &consumer->config;
 	bool		had_position = config->has_position;
 
-	if (!look_at_stream(consumer, error))
+	if (!look_at_stream(consumer, error) || !check_filter(consumer, error))
 		return false;
 	consumer->accounted = config->reached > config->position ? config->reached : config->position;
 	if (consumer->accounted > (uint64_t) consumer->stream.extent.last_sequence)

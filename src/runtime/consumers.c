@@ -15,7 +15,7 @@ init_subscription(OutboxSubscription *subscription)
 	pg_atomic_init_u32(&subscription->procno, 0);
 	pg_atomic_init_u32(&subscription->must_leave, 0);
 	pg_atomic_init_u32(&subscription->asked, 0);
-	pg_atomic_init_u32(&subscription->timed_out, 0);
+	pg_atomic_init_u32(&subscription->died, 0);
 	pg_atomic_init_u64(&subscription->applied, 0);
 	pg_atomic_init_u64(&subscription->duplicates, 0);
 	pg_atomic_init_u64(&subscription->failures, 0);

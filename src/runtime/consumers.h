@@ -44,7 +44,7 @@ typedef struct OutboxSubscription
 	pg_atomic_uint32 procno;	/* valid while pid is set */
 	pg_atomic_uint32 must_leave;	/* that consumer shall go */
 	pg_atomic_uint32 asked;		/* the last one went because it was told to */
-	pg_atomic_uint32 timed_out; /* the last one that received messages went for a lock or a change, so no message is to blame */
+	pg_atomic_uint32 died; /* the last one ended during a try or in a crash, so a message may be to blame */
 	/* Since the server started; written by the consumer. */
 	pg_atomic_uint64 applied;
 	pg_atomic_uint64 duplicates;

@@ -96,6 +96,7 @@ typedef struct OutboxShared
 	LWLock		lock;
 	int			tranche;
 	int			database_count; /* slots, from outbox.max_databases */
+	bool follows_crash; /* the server was not shut down cleanly */
 	pg_atomic_uint32 launcher_procno;	/* valid while launcher_pid is set */
 	pg_atomic_uint32 launcher_pid;
 	pg_atomic_uint64 launcher_round_at; /* when it last completed a round, by outbox_clock_now(); 0: this launcher has not */

@@ -11,6 +11,7 @@
 #include "access/genam.h"
 #include "access/table.h"
 #include "catalog/pg_database.h"
+#include "common/controldata_utils.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
 #include "storage/shmem.h"
@@ -126,8 +127,12 @@ static void
 init_shared(OutboxShared *shared)
 {
 	char	   *place = (char *) shared + MAXALIGN(sizeof(OutboxShared));
+	bool is_intact;
+	ControlFileData *control = get_controlfile(DataDir, &is_intact);
 
 	memset(shared, 0, shared_size());
+	shared->follows_crash = control->state != DB_SHUTDOWNED;
+	pfree(control);
 	shared->tranche = LWLockNewTrancheId();
 	LWLockInitialize(&shared->lock, shared->tranche);
 	shared->database_count = outbox_max_databases;

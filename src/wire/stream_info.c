@@ -49,6 +49,37 @@ outbox_subject_list_covers(const OutboxSubjectList *list, const char *subject)
 	return false;
 }
 
+/* Whether some subject matches both patterns. */
+static bool
+overlap(const char *a, const char *b)
+{
+	for (;;)
+	{
+		size_t a_len = strcspn(a, ".");
+		size_t b_len = strcspn(b, ".");
+
+		if (strcmp(a, ">") == 0 || strcmp(b, ">") == 0)
+			return true;
+		if (!(a_len == 1 && *a == '*') && !(b_len == 1 && *b == '*') && (a_len != b_len || memcmp(a, b, a_len) != 0))
+			return false;
+		if (a[a_len] == '\0' || b[b_len] == '\0')
+			return a[a_len] == b[b_len];
+		a += a_len + 1;
+		b += b_len + 1;
+	}
+}
+
+bool
+outbox_subject_list_may_overlap(const OutboxSubjectList *list, const char *filter)
+{
+	/* A list that is nearly full may lack patterns. */
+	bool may = list->length + PATTERN_SIZE > sizeof(list->patterns);
+
+	for (size_t at = 0; at < list->length && !may; at += strlen(list->patterns + at) + 1)
+		may = overlap(list->patterns + at, filter);
+	return may;
+}
+
 /* Returns a reader at the value of an object's member. If there is no such member, the reader has failed. */
 static OutboxJson
 member(OutboxJson object, const char *name)
@@ -258,6 +289,8 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	copy_time(state, "first_ts", extent->first_time, sizeof(extent->first_time));
 	copy_time(state, "last_ts", extent->last_time, sizeof(extent->last_time));
 	extent->is_mirror = is_object(member(config, "mirror"));
+	extent->takes_any_subject = extent->is_mirror || !member(config, "sources").failed || is_object(member(config, "subject_transform"));
+	extent->has_matches = is_object(member(state, "subjects"));
 	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
 	extent->forgets_unwanted = is_word(config, "retention", "interest") && number(config, "num_replicas") <= 1 && member(answer, "ts").failed;
 	extent->unsafe_to_overwrite = is_unsafe_to_overwrite(config);

@@ -50,6 +50,8 @@ typedef struct OutboxStreamExtent
 	char first_time[40];
 	char last_time[40];
 	bool is_mirror;
+	bool takes_any_subject; /* a mirror, a source or a transform can store subjects that the stream does not list */
+	bool has_matches; /* for the "subjects_filter" of the request */
 	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
 	bool unsafe_to_overwrite; /* overwriting a deleted message may destroy others */
 	bool leaderless; /* another replica than the leader has answered, however far behind it is */
@@ -71,6 +73,7 @@ typedef struct OutboxSubjectList
 
 extern void outbox_subject_list_add(OutboxSubjectList *list, const char *pattern);
 extern bool outbox_subject_list_covers(const OutboxSubjectList *list, const char *subject);
+extern bool outbox_subject_list_may_overlap(const OutboxSubjectList *list, const char *filter);
 
 /* These return false, and change nothing, if the text is not such an answer. */
 extern bool outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, OutboxSubjectList *subjects);

@@ -21,6 +21,7 @@ our @EXPORT = qw(prepare_handler prepare_publishing use_server begin_case end_ca
 my ($node, $nats);
 
 # The handler fails for sequences above open_up_to and for the one that is refused, without using up attempts.
+# Those messages stay in memory.
 sub prepare_handler
 {
 	($node) = @_;
@@ -33,7 +34,7 @@ sub prepare_handler
 		CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
 		BEGIN
 			IF (SELECT m.stream_sequence > open_up_to OR m.stream_sequence = refused FROM public.gate) THEN
-				RAISE lock_not_available;
+				RAISE disk_full;
 			END IF;
 			INSERT INTO public.effects (sequence, subject) VALUES (m.stream_sequence, m.subject);
 		END $$});

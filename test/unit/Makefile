@@ -27,6 +27,7 @@ replay_line_ldflags = -lcrypto
 stream_info_ldflags = -lcrypto
 spelling_ldflags = -lcrypto
 consumer_queue_sources = consume/consumer_queue.c
+consumer_verdict_sources = consume/consumer_verdict.c
 top_text_sources = tools/top/top_text.c
 top_text_ldflags = -lm
 # libpq's header

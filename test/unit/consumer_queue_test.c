@@ -11,11 +11,20 @@
 
 static ConsumerQueue queue;
 
-static uint64_t
-next_sequence(int64_t now)
+/* A retry that is due, or else a new message. */
+static QueuedMessage *
+next_message(int64_t now)
 {
 	int64_t		next;
 	QueuedMessage *message = consumer_queue_next(&queue, now, &next);
+
+	return message != NULL ? message : consumer_queue_next(&queue, 0, &next);
+}
+
+static uint64_t
+next_sequence(int64_t now)
+{
+	QueuedMessage *message = next_message(now);
 
 	return message == NULL ? 0 : message->sequence;
 }
@@ -38,6 +47,8 @@ test_order(void)
 	ok(next_sequence(0) == 1, "the first comes first");
 	a1->not_before = 100;
 	ok(next_sequence(0) == 2, "while it waits, another aggregate goes on");
+	b2->not_before = 50;
+	ok(next_sequence(100) == 2, "of two retries, the one that has been due for longer is first");
 	consumer_queue_done(&queue, b2);
 	ok(next_sequence(0) == 6 && queue.floor == 0, "and what belongs to none, but not its own successors, nor the floor");
 	consumer_queue_assume_done(consumer_queue_next(&queue, 0, &next));
@@ -86,7 +97,6 @@ test_random(void)
 		QueuedMessage *batch[8];
 		QueuedMessage *message;
 		int			size = 0;
-		int64_t		next;
 
 		now++;
 		while (arrived < MESSAGES && queue.waiting < HELD)
@@ -95,7 +105,7 @@ test_random(void)
 			key_of[arrived] = below(KEYS + 1);
 			(void) consumer_queue_add(&queue, arrived, (uint64_t) key_of[arrived], NULL);
 		}
-		while (size < 8 && (message = consumer_queue_next(&queue, now, &next)) != NULL)
+		while (size < 8 && (message = next_message(now)) != NULL)
 		{
 			if (one_in(4))
 				message->not_before = now + 1 + below(20);

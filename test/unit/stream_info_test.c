@@ -52,6 +52,14 @@ test_subjects(void)
 	ok(outbox_subject_list_covers(&list, "a.x.y") && outbox_subject_list_covers(&list, "b.500.x"), "it covers its subjects");
 	ok(!outbox_subject_list_covers(&list, "a") && !outbox_subject_list_covers(&list, "b.500.x.y"), "it covers no others");
 	ok(!outbox_subject_list_covers(&list, "b.3999.x"), "a subject that did not fit counts as unknown");
+	ok(outbox_subject_list_may_overlap(&list, "b.3999.x"), "so a filter may match it");
+	list.length = 0;
+	outbox_subject_list_add(&list, "a.*.c");
+	outbox_subject_list_add(&list, "b.>");
+	for (const char *const *filter = (const char *const[]) {">", "a.>", "a.b.*", "*.x", "b.c.d", NULL}; *filter; filter++)
+		ok(outbox_subject_list_may_overlap(&list, *filter), "the filter %s overlaps", *filter);
+	for (const char *const *filter = (const char *const[]) {"*", "b", "a.*", "a.b.c.>", "a.*.d", "bb.>", NULL}; *filter; filter++)
+		ok(!outbox_subject_list_may_overlap(&list, *filter), "the filter %s does not", *filter);
 }
 
 static void

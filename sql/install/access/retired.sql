@@ -17,16 +17,25 @@ BEGIN
         'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
                          aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
+        'consumer_next_retry(subscription integer, review boolean, OUT id bigint, OUT delay_us bigint,
+                             OUT holds boolean, OUT has_room boolean)',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
                        error text) RETURNS void',
         'consumer_position(subscription integer, stream_created_ns bigint, stream_sequence bigint) RETURNS void',
         'consumer_recovered(subscription integer, stream_sequence bigint) RETURNS void',
+        'consumer_retried(id bigint, counts boolean, error_code text, error text) RETURNS bigint',
+        'consumer_retry_at(attempts integer) RETURNS timestamptz',
+        'consumer_retry_message(id bigint) RETURNS outbox.message',
+        'consumer_set_aside(subscription integer, message outbox.message, order_key bigint, attempts integer,
+                            error_code text, error text) RETURNS boolean',
+        'consumer_warn_parked(message outbox.message, error text) RETURNS void',
         'deferred_handler(internal) RETURNS void',
         'erase_is_awaited(aggregate_type text, aggregate_id text) RETURNS boolean',
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
-        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'handler_is_usable(role oid, handler text) RETURNS boolean']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

@@ -79,6 +79,7 @@ BEGIN
                 HINT = 'To begin elsewhere, subscribe with another durable consumer.';
         END IF;
     END LOOP;
+    PERFORM outbox.check_order(altered) WHERE ordered IS NOT NULL OR poison_policy IS NOT NULL;
     PERFORM outbox.check_filter(
         CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
     PERFORM outbox.tell_consumers(true);

@@ -37,8 +37,7 @@ CREATE FUNCTION outbox.handled_by(event_id uuid)
 RETURNS TABLE (consumer text, state text, since timestamptz, parked_id bigint)
 LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH set_aside AS (
-        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.id,
-               CASE WHEN p.waits THEN p.taken_at ELSE p.parked_at END AS since
+        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
         FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
         WHERE (p.message).event_id = $1
     ), entries AS (
@@ -51,9 +50,10 @@ LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog
     FROM entries e LEFT JOIN outbox.discarded_message d ON d.event_id = $1 AND d.accepted_at = e.accepted_at
     WHERE e.accepted_at NOT IN (SELECT o.accepted_at FROM entries o JOIN set_aside a USING (consumer))
     UNION ALL
-    SELECT a.consumer, CASE WHEN a.waits THEN 'waiting' ELSE 'parked' END, a.since,
+    SELECT a.consumer, CASE WHEN a.waits THEN 'waiting' ELSE 'parked' END,
+           CASE WHEN a.waits THEN coalesce(e.accepted_at, a.taken_at) ELSE a.parked_at END,
            CASE WHEN NOT a.waits THEN a.id END
-    FROM set_aside a
+    FROM set_aside a LEFT JOIN entries e USING (consumer)
     ORDER BY since, consumer
 $$;
 COMMENT ON FUNCTION outbox.handled_by(uuid) IS

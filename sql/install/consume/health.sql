@@ -16,6 +16,7 @@ BEGIN
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
                            THEN outbox.stream_remedy(s.state, s.last_error)
+                           WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
                                 'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
@@ -41,7 +42,7 @@ BEGIN
             FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
                   UNION ALL
                   SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
-                  FROM outbox.parked_message m WHERE m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+                  FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),

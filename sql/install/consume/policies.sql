@@ -1,8 +1,7 @@
 -- ------------------------------------------------- messages that are set aside
 
--- A message leaves the worker's memory for outbox.parked_message when it has used up its attempts, or when
--- waiting messages keep other aggregates from being received. There it is parked, or it waits for another
--- attempt. While it holds its aggregate, the later messages follow it into the table.
+-- A message leaves the worker's memory for outbox.parked_message when consumer_verdict() in C says so. There it is
+-- parked, or it waits for another attempt. While it holds its aggregate, the later messages follow it into the table.
 -- Only the subscription's worker calls these functions and sets due_at, so no wake-up is lost between sessions.
 -- They turn enable_seqscan off because their plans are kept, and are usually made while the table is empty.
 
@@ -63,64 +62,46 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_is_first IS
 'for a subscription''s worker: whether a message that holds its aggregate waits for no other';
 
-CREATE FUNCTION outbox.consumer_retry_at(attempts integer) RETURNS timestamptz
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT clock_timestamp() + least(current_setting('outbox.retry_max_delay')::interval,
-        current_setting('outbox.retry_base_delay')::interval * 2 ^ (least(greatest($1, 1), 21) - 1))
-$$;
-COMMENT ON FUNCTION outbox.consumer_retry_at IS 'for a subscription''s worker: when a failed message is tried again';
+-- The age is taken on the clock of NATS, which need not agree with ours. It is never overestimated.
+CREATE FUNCTION outbox.consumer_stored_at(published_at timestamptz, nats_time_us bigint) RETURNS timestamptz
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN clock_timestamp() - make_interval(secs => greatest($2 / 1e6 - abs(extract(epoch FROM $1)), 0));
+COMMENT ON FUNCTION outbox.consumer_stored_at IS 'for a subscription''s worker: a message''s time on our clock';
 
-CREATE FUNCTION outbox.consumer_warn_parked(message outbox.message, error text) RETURNS void
+CREATE FUNCTION outbox.consumer_store(
+    subscription integer, message outbox.message, order_key bigint, nats_time_us bigint,
+    OUT id bigint, OUT waits boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RAISE WARNING 'message % of stream "%" can''t be handled and is parked', message.stream_sequence, message.stream
-        USING DETAIL = error, HINT = 'The subscription''s role lists it with '
-            'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
-END $$;
-COMMENT ON FUNCTION outbox.consumer_warn_parked IS 'for a subscription''s worker: logs that a message is parked';
-
--- A message without attempts has not failed itself, but follows another. One with attempts and an empty error_code
--- has failed earlier, and brings that failure and the rest of its delay along.
-CREATE FUNCTION outbox.consumer_set_aside(
-    subscription integer, message outbox.message, order_key bigint, attempts integer, error_code text, error text)
-RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
     holder record := outbox.consumer_holder(subscription, order_key);
-    waits boolean := CASE WHEN attempts = 0 THEN s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
-                          ELSE s.poison_policy = 'block' OR attempts < s.max_attempts OR error_code = '' END;
-    failed_at timestamptz;
 BEGIN
-    IF error_code = '' THEN
-        SELECT f.error_code, f.last_error, least(greatest(f.failed_at, to_timestamp(0)), clock_timestamp())
-        INTO error_code, error, failed_at FROM outbox.subscription_failure f
-        WHERE f.subscription = subscription AND f.stream_sequence = message.stream_sequence AND attempts > 0;
-    END IF;
-    failed_at := coalesce(failed_at, clock_timestamp());
+    SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
+    INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
     INSERT INTO outbox.parked_message (
-        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, parked_at, due_at)
+        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, taken_at, due_at)
     OVERRIDING SYSTEM VALUE
-    VALUES (outbox.unused_id('parked_message'), subscription, message, attempts,
-            coalesce(error_code, '55000'), coalesce(error, 'an earlier message of its aggregate has failed'),
-            coalesce(holder.held_key, nullif(order_key, 0)), waits, waits,
-            order_key <> 0 AND (waits OR s.poison_policy <> 'skip'), failed_at,
-            CASE WHEN waits AND holder.held_key IS NULL
-                 THEN failed_at + (outbox.consumer_retry_at(attempts) - clock_timestamp()) END);
-    PERFORM outbox.consumer_warn_parked(message, error) WHERE attempts > 0 AND NOT waits;
-    RETURN NOT waits;
+    VALUES (id, subscription, message, message.attempt - 1, '55000', 'an earlier message of its aggregate has failed',
+            coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0,
+            outbox.consumer_stored_at(message.published_at, nats_time_us),
+            CASE WHEN holder.held_key IS NULL THEN timestamptz '-infinity' END);
 END $$;
-COMMENT ON FUNCTION outbox.consumer_set_aside IS
-'for a subscription''s worker: stores a message that the inbox has accepted, and returns whether it is parked';
+COMMENT ON FUNCTION outbox.consumer_store IS
+'for a subscription''s worker: stores a message that the inbox has accepted, behind those of its aggregate';
 
 CREATE FUNCTION outbox.consumer_review(subscription integer) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    keeps_order boolean := (SELECT s.poison_policy <> 'skip' FROM outbox.subscription s WHERE s.id = subscription);
+    s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
 BEGIN
+    -- What unsubscribe() has left comes back, unless another consumer of the inbox has handled it meanwhile.
+    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE p.left_by
+        WHEN s.stream || '/' || s.durable THEN NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
+    UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
+    WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
     UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
-    WHERE p.subscription = subscription AND p.order_key IS NOT NULL AND p.holds <> (p.waits OR keeps_order);
+    WHERE p.subscription = subscription AND p.order_key IS NOT NULL AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
     UPDATE outbox.parked_message p SET due_at = '-infinity'
     WHERE p.subscription = subscription AND p.retry AND p.due_at IS NULL
       AND (NOT p.holds OR outbox.consumer_is_first(subscription, p.order_key, p.id));
@@ -128,108 +109,83 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_review IS
 'for a subscription''s worker: follows a change of the policy, outbox.retry_parked() and outbox.discard_parked()';
 
-CREATE FUNCTION outbox.consumer_retried(id bigint, counts boolean, error_code text, error text) RETURNS bigint
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+CREATE FUNCTION outbox.consumer_settle(
+    id bigint, parks boolean, attempts integer, delay_us bigint, error_code text, error text, nats_time_us bigint)
+RETURNS bigint LANGUAGE plpgsql VOLATILE
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     m record;
     parked bigint := 0;
 BEGIN
-    SELECT p.subscription, p.order_key, p.holds, p.waits, p.attempts + (counts OR NOT p.waits)::integer AS attempts,
-           p.unfinished > 3 AS is_deadly, s.poison_policy, s.max_attempts
-    INTO m FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE p.id = id;
-    IF error_code IS NULL THEN
-        DELETE FROM outbox.parked_message p WHERE p.id = id;
-    ELSIF m.waits AND NOT m.is_deadly AND (m.poison_policy = 'block' OR m.attempts < m.max_attempts OR NOT counts) THEN
-        UPDATE outbox.parked_message p
-        SET attempts = m.attempts, error_code = error_code, last_error = error, parked_at = clock_timestamp(),
-            unfinished = 0, due_at = outbox.consumer_retry_at(m.attempts)
-        WHERE p.id = id;
-        RETURN 0;
-    ELSE
-        PERFORM outbox.consumer_warn_parked(p.message, error) FROM outbox.parked_message p WHERE p.id = id AND p.waits;
-        IF m.holds AND m.poison_policy = 'park' THEN
-            WITH later AS (
-                UPDATE outbox.parked_message p SET retry = false, waits = false, due_at = NULL
-                FROM outbox.parked_message was
-                WHERE p.subscription = m.subscription AND p.holds AND p.order_key = m.order_key AND p.id > id
-                  AND p.retry AND was.id = p.id RETURNING was.waits)
-            SELECT count(*) INTO parked FROM later WHERE later.waits;
-        END IF;
-        UPDATE outbox.parked_message p
-        SET attempts = m.attempts, error_code = error_code, last_error = error, retry = false, waits = false,
-            holds = p.holds AND m.poison_policy <> 'skip', unfinished = 0, due_at = NULL,
-            message.attempt = CASE WHEN p.waits THEN greatest(m.attempts, 1) ELSE (p.message).attempt END,
-            parked_at = CASE WHEN p.waits THEN clock_timestamp() ELSE p.parked_at END
-        WHERE p.id = id;
-        parked := parked + m.waits::integer;
+    SELECT p.subscription, p.order_key, p.holds, p.waits, (p.message).stream_sequence, s.stream, s.poison_policy INTO m
+    FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE p.id = id FOR UPDATE OF p;
+    DELETE FROM outbox.parked_message p WHERE p.id = id AND error_code = '';
+    UPDATE outbox.parked_message p
+    SET attempts = attempts, error_code = error_code, last_error = error, unfinished = 0, retry = NOT parks,
+        waits = p.waits AND NOT parks, holds = p.holds AND NOT (parks AND m.poison_policy = 'skip'),
+        parked_at = CASE WHEN p.waits THEN now() ELSE p.parked_at END,
+        due_at = CASE WHEN NOT parks THEN now() + delay_us * interval '1 us' END,
+        taken_at = least(p.taken_at, outbox.consumer_stored_at((p.message).published_at, nats_time_us))
+    WHERE p.id = id;
+    IF parks AND m.holds AND m.poison_policy = 'park' THEN
+        WITH later AS (
+            UPDATE outbox.parked_message p SET retry = false, waits = false, due_at = NULL
+            FROM outbox.parked_message was
+            WHERE p.subscription = m.subscription AND p.holds AND p.order_key = m.order_key AND p.id > id
+              AND p.retry AND was.id = p.id RETURNING was.waits)
+        SELECT count(*) INTO parked FROM later WHERE later.waits;
+    END IF;
+    IF parks AND m.waits THEN
+        UPDATE outbox.parked_message p SET message.attempt = attempts WHERE p.id = id;
+        parked := parked + 1;
+        RAISE WARNING 'message % of stream "%" can''t be handled and is parked', m.stream_sequence, m.stream
+            USING DETAIL = error, HINT = 'The subscription''s role lists it with '
+                'SELECT * FROM outbox.own_parked_messages; -- See docs/failures.md, "Message parked".';
     END IF;
     -- The next message of the aggregate has its turn, even if it came after outbox.retry_parked().
     UPDATE outbox.parked_message p SET retry = true, due_at = '-infinity'
     FROM unnest(ARRAY[m.order_key, -1]) k, LATERAL (
         SELECT n.id FROM outbox.parked_message n
         WHERE n.subscription = m.subscription AND n.holds AND n.order_key = k ORDER BY n.id LIMIT 1) first
-    WHERE m.holds AND p.id = first.id AND p.id > id AND p.due_at IS NULL
+    WHERE m.holds AND (parks OR error_code = '') AND p.id = first.id AND p.id > id AND p.due_at IS NULL
       AND outbox.consumer_is_first(m.subscription, k, first.id);
     RETURN parked;
 END $$;
-COMMENT ON FUNCTION outbox.consumer_retried IS
-'for a subscription''s worker: records the result of a retry, and returns how many messages that has parked';
+COMMENT ON FUNCTION outbox.consumer_settle IS
+'for a subscription''s worker: records a verdict, or a success if error_code is empty; returns how many are parked';
 
--- The attempt is recorded before it begins, so that a message that crashes the server is parked in the end.
-CREATE FUNCTION outbox.consumer_next_retry(
-    subscription integer, review boolean, OUT id bigint, OUT delay_us bigint, OUT holds boolean, OUT has_room boolean)
+CREATE FUNCTION outbox.consumer_next(
+    subscription integer, review boolean, follows_death boolean, OUT holds boolean, OUT has_room boolean,
+    OUT due_in_us bigint, OUT id bigint, OUT waits boolean, OUT attempts integer, OUT delay_us bigint,
+    OUT deaths integer)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     longest interval := current_setting('outbox.retry_max_delay')::interval;
-    m record;
 BEGIN
     PERFORM outbox.consumer_review(subscription) WHERE review;
     -- These times come from before the clock was set back.
-    UPDATE outbox.parked_message p SET due_at = '-infinity'
+    UPDATE outbox.parked_message p SET due_at = now()
     WHERE p.subscription = subscription AND p.due_at > (SELECT clock_timestamp() + longest);
     holds := EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds);
     -- A handler that fails on everything must not copy the stream into this table.
     has_room := NOT EXISTS (SELECT FROM outbox.parked_message p
                             WHERE p.subscription = subscription AND p.due_at IS NOT NULL OFFSET 999);
-    SELECT p.id, p.due_at INTO m FROM outbox.parked_message p
+    SELECT greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM clock_timestamp())) * 1e6,
+           least(greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM p.parked_at)), 86400) * 1e6,
+           p.id, p.waits, greatest(p.attempts, 0)
+    INTO due_in_us, delay_us, id, waits, attempts FROM outbox.parked_message p
     WHERE p.subscription = subscription AND p.due_at IS NOT NULL ORDER BY p.due_at, p.id LIMIT 1;
-    IF NOT FOUND THEN
-        RETURN;
-    END IF;
-    delay_us := greatest(0, extract(epoch FROM m.due_at) - extract(epoch FROM clock_timestamp())) * 1000000;
-    IF delay_us = 0 THEN
-        UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 3) + 1 WHERE p.id = m.id
-        RETURNING CASE WHEN p.unfinished <= 3 THEN p.id END INTO id;
-        PERFORM outbox.consumer_retried(m.id, false, '57P02', 'a process ended while it handled the message')
-        WHERE FOUND AND id IS NULL;
+    -- The try is recorded before it begins, so that a message that crashes the server is parked in the end.
+    IF follows_death AND due_in_us = 0 THEN
+        UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = id
+        RETURNING p.unfinished - 1 INTO deaths;
     END IF;
 END $$;
-COMMENT ON FUNCTION outbox.consumer_next_retry IS
-'for a subscription''s worker: the message to retry now, when to ask again, and whether any aggregate is held';
-
-CREATE FUNCTION outbox.consumer_retry_message(id bigint) RETURNS outbox.message
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-DECLARE
-    m outbox.parked_message;
-    message outbox.message;
-BEGIN
-    SELECT p.* INTO m FROM outbox.parked_message p WHERE p.id = id FOR UPDATE;
-    IF NOT FOUND THEN
-        RETURN NULL;
-    END IF;
-    message := m.message;
-    IF m.waits THEN
-        message.attempt := m.attempts + 1;
-    END IF;
-    RETURN message;
-END $$;
-COMMENT ON FUNCTION outbox.consumer_retry_message IS
-'for a subscription''s worker: locks a message for its retry; null if it was discarded';
+COMMENT ON FUNCTION outbox.consumer_next IS
+'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_retry_at, consumer_warn_parked,
-             consumer_set_aside, consumer_review, consumer_retried, consumer_next_retry,
-             consumer_retry_message}'::name[]);
+    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_stored_at, consumer_store,
+             consumer_review, consumer_settle, consumer_next}'::name[]);

@@ -74,17 +74,29 @@ END $$;
 COMMENT ON FUNCTION outbox.checked_handler IS
 'the full name of a handler; an error if the function is no handler, or if the role exists and may not call it';
 
+CREATE FUNCTION outbox.check_order(s outbox.subscription) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT s.ordered AND s.poison_policy <> 'skip' THEN
+        RAISE WARNING 'poison_policy "%" of %/% holds back no message', s.poison_policy, s.stream, s.durable
+            USING DETAIL = 'With ordered => false, later messages pass one that fails.', HINT = 'Use ordered => true.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_order IS 'warns of a poison policy that cannot keep the order';
+
 CREATE FUNCTION outbox.subscribe_stream(
     caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
     max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
+DECLARE
+    filter text;
 BEGIN
     PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
     run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
     PERFORM outbox.check_handler_role(caller, run_as);
     -- Messages that another filter no longer lets through are not missed.
-    PERFORM FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
+    SELECT s.subject INTO filter FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
     UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
     WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
     INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
@@ -99,7 +111,11 @@ BEGIN
         WHERE outbox.owns_subscription(caller, s.run_as);
     IF NOT FOUND THEN
         RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+    ELSIF subject IS NULL AND filter <> '' THEN
+        RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
+            USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
     END IF;
+    PERFORM outbox.check_order(s) FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable;
 END $$;
 COMMENT ON FUNCTION outbox.subscribe_stream IS 'part of outbox.subscribe(): checks and stores the subscription of one stream';
 
@@ -173,19 +189,28 @@ BEGIN
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
         PERFORM outbox.discard_messages(own, NULL, true);
+        DELETE FROM outbox.parked_message p USING outbox.subscription s
+        WHERE s.id = ANY (own) AND p.left_by = s.stream || '/' || s.durable;
         -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
         PERFORM outbox.inbox_forget(name)
         FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
         WHERE s.id = own[1] AND NOT EXISTS (
             SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
-    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND p.waits) THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
-            DETAIL = 'They were taken from the stream, and would not come again.',
-            HINT = 'Repair the handler, or pass forget => true to remove them.';
-    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND NOT p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
                           stream, durable);
+    END IF;
+    -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
+    WITH kept AS (
+        UPDATE outbox.parked_message p
+        SET subscription = 0, left_by = s.stream || '/' || s.durable, attempts = 0, due_at = NULL
+        FROM outbox.subscription s WHERE s.id = p.subscription AND s.id = ANY (own)
+        RETURNING outbox.inbox_of(s) AS consumer, (p.message).event_id)
+    DELETE FROM outbox.inbox i USING kept k WHERE i.consumer = k.consumer AND i.event_id = k.event_id;
+    IF FOUND THEN
+        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
+            USING HINT = 'To remove them, subscribe and then unsubscribe with forget => true.';
     END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
@@ -199,7 +224,8 @@ CREATE FUNCTION outbox.unsubscribe(stream text, durable text, forget boolean DEF
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.unsubscribe IS
 'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
-The call is refused while the subscription has parked messages. `forget => true` removes those and the inbox entries,
+Messages that wait for a retry are kept until you subscribe again.
+The call is refused while the subscription has parked messages. `forget => true` removes both kinds and the inbox entries,
 unless the inbox is shared or was chosen by name';
 
 CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
@@ -248,6 +274,6 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE',
     unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of,
+    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of, check_order,
              may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
              unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);

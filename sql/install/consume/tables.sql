@@ -111,7 +111,8 @@ CREATE TABLE outbox.parked_message (
     holds           boolean NOT NULL DEFAULT false,  -- later messages of its aggregate must not pass it
     due_at          timestamptz,                     -- its next attempt; null: none, or another message comes first
     unfinished      integer NOT NULL DEFAULT 0,      -- attempts in a row during which the worker ended
-    taken_at        timestamptz NOT NULL DEFAULT pg_catalog.now()  -- unlike parked_at, no attempt changes it
+    taken_at        timestamptz NOT NULL DEFAULT pg_catalog.now(),  -- when the stream stored it, by our clock
+    left_by         text COLLATE "C"                 -- stream/durable after unsubscribe(); subscription is 0 then
 );
 CREATE INDEX parked_message_holds ON outbox.parked_message (subscription, order_key, id) WHERE holds;
 CREATE INDEX parked_message_due ON outbox.parked_message (subscription, due_at, id) WHERE due_at IS NOT NULL;

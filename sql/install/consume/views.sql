@@ -37,7 +37,9 @@ COMMENT ON FUNCTION outbox.shown_failure IS
 CREATE VIEW outbox.subscriptions WITH (security_barrier) AS
 SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
        CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
-       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       least(p.stream_sequence, (SELECT min(greatest((m.message).stream_sequence, 1)) - 1 FROM outbox.parked_message m
+                                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits)) AS position,
+       w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
        coalesce(w.last_error, (
            SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
            FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
@@ -45,7 +47,7 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
                  UNION ALL
                  SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
                  FROM outbox.parked_message m
-                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+                 WHERE m.subscription = s.id AND m.due_at > '-infinity' AND m.waits) f
            ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
@@ -82,7 +84,7 @@ COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that h
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
 COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
-COMMENT ON COLUMN outbox.subscriptions.failures IS 'failed attempts since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS 'tries that have failed alone since the server started';
 COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
 COMMENT ON COLUMN outbox.subscriptions.last_error IS
 'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '

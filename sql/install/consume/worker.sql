@@ -40,15 +40,7 @@ BEGIN ATOMIC
         last_error = CASE WHEN f.last_error = 'erased' THEN f.last_error ELSE EXCLUDED.last_error END;
 END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
-'for a subscription''s worker: counts an attempt that has failed or is about to begin';
-
-CREATE FUNCTION outbox.handler_is_usable(role oid, handler text) RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    SELECT coalesce(bool_and(has_function_privilege($1, p.oid, 'EXECUTE') AND has_schema_privilege($1, p.pronamespace, 'USAGE')), false)
-    FROM pg_proc p WHERE p.oid = to_regprocedure($2 || '(outbox.message)');
-END;
-COMMENT ON FUNCTION outbox.handler_is_usable(oid, text) IS 'for a subscription''s worker: whether its handler exists and the role may call it';
+'for a subscription''s worker: records the failure of a message that stays in memory';
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure, handler_is_usable}'::name[]);
+    unnest('{consumer_account, consumer_missed, consumer_failure}'::name[]);

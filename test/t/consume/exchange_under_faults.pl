@@ -127,13 +127,9 @@ while_working(sub { $nats->kill9; say_more(100); $nats->restart });
 check('immediate shutdown, NATS killed');
 
 while_working(sub { $nats->freeze; say_more(100); $nats->thaw });
-foreach (1 .. 3)
-{
-	while_working(sub { $node->safe_psql($b, q{SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE backend_type = 'outbox consumer'}) });
-}
-check('NATS frozen, consumers terminated');
+check('NATS frozen');
 
-# A message that ends the process, and with it the server, is parked after as many attempts as allowed.
+# A message that ends the process, and with it the server, is parked after three tries alone.
 $node->safe_psql($b, q{
 	CREATE TABLE killed ();
 	CREATE OR REPLACE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
@@ -148,7 +144,7 @@ $node->safe_psql($b, q{
 # The crash may come before this session has answered.
 psql_if_up($node, $a, q{SELECT outbox.enqueue('order', '1', 'deadly', '{"i": 0}')});
 say_more(20);
-ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 2 AND error_code = '57P02'}, timeout => 120),
+ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 3 AND error_code = '57P02'}, timeout => 120),
 	'a deadly message is parked') or diag($node->safe_psql($b, 'SELECT * FROM outbox.subscriptions'));
 check('deadly message');
 

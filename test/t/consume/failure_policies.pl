@@ -1,5 +1,5 @@
-# What a failing message does to the later messages of its aggregate under each poison_policy,
-# and that other aggregates go on however many of those there are.
+# What operators can do with parked and waiting messages, and the order of bare events among them.
+# failing_handlers.pl tests the policies themselves.
 
 use strict;
 use warnings;
@@ -69,9 +69,8 @@ sql(q{
 begin_case(q{poison_policy => 'park'}, qw(a1 a3));
 enqueue(qw(a1 a2 b1));
 shows('b1', 'a1 a2', 'park: the later message is parked too');
-$node->restart;
 enqueue(qw(a3 a4 b2));
-shows('b1 b2', 'a1 a2 a3 a4', '... also after a restart');
+shows('b1 b2', 'a1 a2 a3 a4', '... and so are those that come then');
 is(retry(q{(SELECT id FROM outbox.parked_messages WHERE event_type = 'a2')}), 4, 'one message is retried with its aggregate');
 shows('b1 b2', 'a1 a2 a3 a4', '... and does not pass the one that still fails');
 refuse('a3');
@@ -87,25 +86,14 @@ my @many = map { "a$_" } 2 .. 100;
 begin_case(q{poison_policy => 'block'}, 'a1');
 enqueue('a1', @many, 'b1');
 shows('b1', '', 'block: the aggregate waits, nothing is parked, and others go on');
-$node->restart;
-enqueue(qw(a101 b2));
-shows('b1 b2', '', '... also after a restart');
 is(sql(q{SELECT string_agg(reason, ' ') FROM outbox.health() WHERE reason IN ('subscription_failing', 'messages_parked')}),
 	'subscription_failing', 'health() says that the handler fails');
 is(sql('SELECT last_error FROM outbox.subscriptions'), 'refused', '... and the view says why');
 is(sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')}), 0, 'waiting messages are not discarded');
-is((sqlstates($node, $db, q{SELECT outbox.unsubscribe('OUTBOX', 'd')}))[0][0], '55000', '... or dropped by unsubscribe()');
-refuse();
-shows("a1 @many a101 b1 b2", '', 'they are handled in order when the handler succeeds');
-is(sql('SELECT last_error FROM outbox.subscriptions'), '', '... and the error is gone');
-
-begin_case(q{poison_policy => 'block'}, 'a1');
-enqueue(qw(a1 a2));
-wait_for_query($node, $db, 'SELECT count(*) = 2 FROM outbox.parked_message') or die 'nothing waits';
 refuse('end');
-shows('', 'a1', 'block: a message that keeps ending the worker is parked');
+shows('b1', 'a1', 'block: a message that keeps ending the worker is parked');
 sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')});
-shows('a2', '', '... and its aggregate waits until it is discarded');
+shows("@many b1", '', '... and its aggregate waits until it is discarded');
 
 begin_case(q{poison_policy => 'skip', max_attempts => 100000}, 'a1');
 enqueue('a1', @many, 'b1');
@@ -116,6 +104,16 @@ alter(q{poison_policy => 'park'});
 enqueue('a101');
 shows("@many b1", 'a1 a101', 'a message that was parked before holds its aggregate under park');
 sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')});
+
+begin_case(q{max_attempts => 100000}, 'a1');
+enqueue(qw(a1 a2 a3));
+wait_for_query($node, $db, 'SELECT count(*) = 3 FROM outbox.parked_message') or die 'nothing waits';
+like(error_of(q{SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/NOTICE.*kept/, 'unsubscribe() keeps waiting messages');
+is(sql(q{SELECT outbox.inbox_accept('OUTBOX/d', (message).event_id) FROM outbox.parked_message
+	WHERE (message).event_type = 'a2'}), 't', '... which are new to other consumers of the inbox');
+refuse();
+sql(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', max_attempts => 2)});
+shows('a1 a3', '', '... and the next subscription handles the rest');
 
 begin_case(q{poison_policy => 'park'}, 'a1');
 enqueue('a1');

@@ -104,16 +104,6 @@ is(is_late(), 1, 'with a warning');
 $holder->quit;
 shows(q{lag = '0'}, 'until it goes on');
 
-# --- a blocked aggregate's messages wait in the database
-sql(q{
-	CREATE FUNCTION refuse(outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'no'; END$$;
-	SELECT outbox.alter_subscription('S', 'd', handler => 'public.refuse', max_attempts => 1, poison_policy => 'block')});
-publish('s.a', 's.a');
-shows(q{held = 0 AND waiting = 2 AND lag BETWEEN '1 s' AND '1 hour'}, 'the lag of a blocked aggregate grows over its retries');
-is(is_late(), 1, 'with a warning');
-sql(q{SELECT outbox.alter_subscription('S', 'd', handler => 'public.handle')});
-shows(q{waiting = 0 AND lag = '0'}, 'until the handler is repaired; parked messages do not count');
-
 # --- no connection
 $nats->stop;
 shows(q{state = 'not connected' AND lag IS NULL}, 'without a connection, nobody knows whether messages wait');

@@ -60,6 +60,18 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 		end_case();
 	}
 
+	if ($program)
+	{
+		$nats->tool('create', 'S', 'old.>');
+		publish('old.a');
+		$nats->tool('update', 'S', 's.>');
+		subscribe('old.*');
+		ok(handled(1), 'a filter may name a subject that the stream had earlier');
+		end_case();
+		begin_case('"subject_transform": {"src": "s.>", "dest": "t.>"}', 't.a');
+		end_case();
+	}
+
 	begin_case('"max_msgs_per_subject": 1', 's.a.*');
 	publish('s.oldest', 's.other', 's.other', 's.a.1');
 	shows('position = 4', 'a filter, and a limit for each subject');

@@ -88,7 +88,7 @@ is($node->safe_psql($db, q{SELECT event_id = '} . $bad . q{', attempts, error_co
 	't|10|P0001|bad event order.bad: It is bad.|{"i": 2000}|{"i": 2000}|1|order.bad', 'with all that is known of it');
 ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM app.effects WHERE i = 2001}), 'then its aggregate goes on');
 is($node->safe_psql($db, q{SELECT string_agg(i::text, ' ' ORDER BY n) FROM app.effects WHERE i >= 2000}), '2002 2001', 'another one did not wait');
-ok(wait_for_query($node, $db, q{SELECT position = 1203 AND held = 0 AND failures = 9 AND parked = 1 AND applied = 1202 FROM outbox.subscriptions}), 'counted') or diag(shown('*'));
+ok(wait_for_query($node, $db, q{SELECT position = 1203 AND held = 0 AND failures = 10 AND parked = 1 AND applied = 1202 FROM outbox.subscriptions}), 'counted') or diag(shown('*'));
 is($node->safe_psql($db, 'SELECT count(*) FROM outbox.subscription_failure'), 0, 'no failure is left');
 
 # Retry: in vain, then with success; discard.
@@ -115,17 +115,11 @@ is($node->safe_psql($db, q{SELECT (m).headers ->> 'X-Odd', (m).stream, (m).strea
 	'??t??|OUTBOX|1205|t', 'also of a broken one');
 ok(wait_for_query($node, $db, 'SELECT duplicates FROM outbox.subscriptions', expected => 1), 'a repetition is a duplicate');
 
-# What is not a message's fault doesn't count: a conflict, a handler that is missing or forbidden.
-$node->safe_psql($db, q{CREATE OR REPLACE FUNCTION app.handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS
-	$$ BEGIN RAISE EXCEPTION 'conflict' USING ERRCODE = 'serialization_failure'; END $$});
-$nats->tool('publish', 'foreign.conflict', '1');
-ok(wait_for_query($node, $db, q{SELECT failures >= 9 + 12 AND last_error = 'conflict' FROM outbox.subscriptions}), 'a conflict is tried again and again');
-is($node->safe_psql($db, 'SELECT attempts FROM outbox.subscription_failure'), 0, '... and not counted');
-$node->safe_psql($db, 'ALTER FUNCTION app.handle RENAME TO gone');
-ok(wait_for_query($node, $db, q{SELECT failures >= 21 + 12 AND last_error ~ 'does not exist' FROM outbox.subscriptions}), 'nor is a handler that is missing') or diag(shown('*'));
-$node->safe_psql($db, q{ALTER FUNCTION app.gone RENAME TO handle; ALTER FUNCTION app.handle OWNER TO CURRENT_USER; REVOKE EXECUTE ON FUNCTION app.handle FROM PUBLIC, app});
-ok(wait_for_query($node, $db, q{SELECT last_error ~ 'permission denied' FROM outbox.subscriptions}), 'nor one that is forbidden') or diag(shown('*'));
-is($node->safe_psql($db, 'SELECT count(*) FROM outbox.parked_messages'), 0, 'nothing is parked for that');
+# A handler that is forbidden is not the message's fault.
+$node->safe_psql($db, q{ALTER FUNCTION app.handle OWNER TO CURRENT_USER; REVOKE EXECUTE ON FUNCTION app.handle FROM PUBLIC, app});
+$nats->tool('publish', 'foreign.forbidden', '1');
+ok(wait_for_query($node, $db, q{SELECT last_error ~ 'permission denied' FROM outbox.subscriptions}), 'a forbidden handler') or diag(shown('*'));
+is($node->safe_psql($db, 'SELECT attempts FROM outbox.subscription_failure'), 0, '... uses up no attempt');
 
 # A deferred constraint, a timeout: the message's fault. Another one in the same transaction is not harmed.
 $node->safe_psql($db, q{
@@ -205,7 +199,7 @@ $nats->tool('publish', 'foreign.late2', '1');
 foreach my $change (q{max_attempts => 1000}, q{max_attempts => 1000, subject => 'foreign.>'}, q{max_attempts => 1})
 {
 	as_app("SELECT outbox.subscribe('OUTBOX', 'late', 'app.handle', $change)");
-	ok(wait_for_query($node, $db, q{SELECT failures > 0 AND held > 0 OR position = 1219 FROM outbox.subscriptions WHERE durable = 'late'}), "changed: $change") or diag(shown('*'));
+	ok(wait_for_query($node, $db, q{SELECT waiting + parked = 2 FROM outbox.subscriptions WHERE durable = 'late'}), "changed: $change") or diag(shown('*'));
 }
 ok(wait_for_query($node, $db, q{SELECT position = 1219 FROM outbox.subscriptions WHERE durable = 'late'}), 'all is given up') or diag(shown('*'));
 is($node->safe_psql($db, q{SELECT count(*), string_agg(subject, ' ' ORDER BY id) FROM outbox.parked_messages WHERE durable = 'late'}),

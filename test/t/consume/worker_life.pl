@@ -172,7 +172,7 @@ my $gate_pid = q{SELECT pid FROM outbox.subscriptions WHERE durable = 'gate'};
 ok(waits_for("($gate_pid)", 'advisory'), 'a handler that waits');
 $pid = $node->safe_psql('d', $gate_pid);
 
-# Three cancels meet the handler, the record of its failure, and the record of that transaction's failure.
+# Two cancels meet the handler and the record of its failure.
 $node->safe_psql('d', q{
 	CREATE FUNCTION hold_record() RETURNS trigger LANGUAGE plpgsql AS $$
 	BEGIN
@@ -186,10 +186,8 @@ sub is_recording { return wait_for_query($node, 'd', "SELECT wait_event = 'PgSle
 $mark = log_mark($node);
 $holder->query_safe("BEGIN; SELECT pg_advisory_xact_lock(2); SELECT pg_cancel_backend($pid)");
 ok(is_recording(), 'cancelled: it records the failure');
-$holder->query_safe("SELECT pg_cancel_backend($pid)");
-ok(wait_until(60, sub { log_lines($node, $mark, qr/could not commit/) }) && is_recording(), 'cancelled again: it records that');
 $holder->query_safe("SELECT pg_cancel_backend($pid); COMMIT");
-ok(waits_for($pid, 'advisory'), 'cancelled a third time: the same process tries again');
+ok(waits_for($pid, 'advisory'), 'cancelled again: the same process tries again');
 
 # unsubscribe() comes between the consumer's lock on the subscription and the record of its position.
 my $operator_pid = $operator->query_safe('SELECT pg_backend_pid()');
