@@ -2534,9 +2534,7 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 CREATE OR REPLACE VIEW outbox.subscriptions WITH (security_barrier) AS
 SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
        CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
-       least(p.stream_sequence, (SELECT min(greatest((m.message).stream_sequence, 1)) - 1 FROM outbox.parked_message m
-                                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits)) AS position,
-       w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
        coalesce(w.last_error, (
            SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
            FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
@@ -2732,6 +2730,15 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
                           stream, durable);
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+                  JOIN outbox.subscription o ON outbox.inbox_of(o) = outbox.inbox_of(s) AND o.id <> ALL (own)
+                  WHERE s.id = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'Another subscription shares its inbox, and may have skipped them as duplicates.',
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
+            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction.';
     END IF;
     -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
     WITH kept AS (
@@ -2740,10 +2747,6 @@ BEGIN
         FROM outbox.subscription s WHERE s.id = p.subscription AND s.id = ANY (own)
         RETURNING outbox.inbox_of(s) AS consumer, (p.message).event_id)
     DELETE FROM outbox.inbox i USING kept k WHERE i.consumer = k.consumer AND i.event_id = k.event_id;
-    IF FOUND THEN
-        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
-            USING HINT = 'To remove them, subscribe and then unsubscribe with forget => true.';
-    END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
@@ -2753,7 +2756,8 @@ END $$;
 COMMENT ON FUNCTION outbox.unsubscribe IS
 'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
 Messages that wait for a retry are kept until you subscribe again.
-The call is refused while the subscription has parked messages. `forget => true` removes both kinds and the inbox entries,
+The call is refused while the subscription has parked messages, or has set aside others and shares its inbox.
+`forget => true` removes both kinds and the inbox entries,
 unless the inbox is shared or was chosen by name';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
@@ -2918,8 +2922,8 @@ CREATE OR REPLACE FUNCTION outbox.handled_by(event_id uuid)
 RETURNS TABLE (consumer text, state text, since timestamptz, parked_id bigint)
 LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH set_aside AS (
-        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
-        FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+        SELECT coalesce(outbox.inbox_of(s), p.left_by) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
+        FROM outbox.parked_message p LEFT JOIN outbox.subscription s ON s.id = p.subscription
         WHERE (p.message).event_id = $1
     ), entries AS (
         SELECT i.consumer, i.accepted_at
@@ -2957,7 +2961,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 RETURN clock_timestamp() - make_interval(secs => greatest($2 / 1e6 - abs(extract(epoch FROM $1)), 0));
 COMMENT ON FUNCTION outbox.consumer_stored_at IS 'for a subscription''s worker: a message''s time on our clock';
 CREATE FUNCTION outbox.consumer_store(
-    subscription integer, message outbox.message, order_key bigint, nats_time_us bigint,
+    subscription integer, message outbox.message, order_key bigint, delay_us bigint, nats_time_us bigint,
     OUT id bigint, OUT waits boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2967,12 +2971,17 @@ BEGIN
     SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
     INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
     INSERT INTO outbox.parked_message (
-        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, taken_at, due_at)
+        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds,
+        taken_at, parked_at, due_at)
     OVERRIDING SYSTEM VALUE
-    VALUES (id, subscription, message, message.attempt - 1, '55000', 'an earlier message of its aggregate has failed',
-            coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0,
-            outbox.consumer_stored_at(message.published_at, nats_time_us),
-            CASE WHEN holder.held_key IS NULL THEN timestamptz '-infinity' END);
+    SELECT id, subscription, message, message.attempt - 1, coalesce(f.error_code, '55000'),
+           coalesce(f.last_error, 'an earlier message of its aggregate has failed'),
+           coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0, stored_at,
+           least(f.failed_at, now()),
+           CASE WHEN holder.held_key IS NULL THEN coalesce(f.failed_at + delay_us * interval '1 us', '-infinity') END
+    FROM outbox.consumer_stored_at(message.published_at, nats_time_us) stored_at
+    LEFT JOIN outbox.subscription_failure f
+        ON f.subscription = subscription AND f.stream_sequence = message.stream_sequence;
 END $$;
 COMMENT ON FUNCTION outbox.consumer_store IS
 'for a subscription''s worker: stores a message that the inbox has accepted, behind those of its aggregate';
@@ -2982,9 +2991,11 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
 BEGIN
-    -- What unsubscribe() has left comes back, unless another consumer of the inbox has handled it meanwhile.
-    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE p.left_by
-        WHEN s.stream || '/' || s.durable THEN NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
+    -- What unsubscribe() has left comes back, if it passes the filter and is still new to the inbox.
+    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE
+        WHEN p.left_by IS DISTINCT FROM s.stream || '/' || s.durable THEN false
+        WHEN s.subject <> '' AND NOT outbox.subject_matches(s.subject, (p.message).subject) THEN true
+        ELSE NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
     UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
     WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
     UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
@@ -3008,7 +3019,7 @@ BEGIN
     UPDATE outbox.parked_message p
     SET attempts = attempts, error_code = error_code, last_error = error, unfinished = 0, retry = NOT parks,
         waits = p.waits AND NOT parks, holds = p.holds AND NOT (parks AND m.poison_policy = 'skip'),
-        parked_at = CASE WHEN p.waits THEN now() ELSE p.parked_at END,
+        parked_at = CASE WHEN p.waits OR NOT parks THEN now() ELSE p.parked_at END,
         due_at = CASE WHEN NOT parks THEN now() + delay_us * interval '1 us' END,
         taken_at = least(p.taken_at, outbox.consumer_stored_at((p.message).published_at, nats_time_us))
     WHERE p.id = id;
@@ -3039,7 +3050,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_settle IS
 'for a subscription''s worker: records a verdict, or a success if error_code is empty; returns how many are parked';
 CREATE FUNCTION outbox.consumer_next(
-    subscription integer, review boolean, follows_death boolean, OUT holds boolean, OUT has_room boolean,
+    subscription integer, review boolean, OUT holds boolean, OUT has_room boolean,
     OUT due_in_us bigint, OUT id bigint, OUT waits boolean, OUT attempts integer, OUT delay_us bigint,
     OUT deaths integer)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -3057,14 +3068,9 @@ BEGIN
                             WHERE p.subscription = subscription AND p.due_at IS NOT NULL OFFSET 999);
     SELECT greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM clock_timestamp())) * 1e6,
            least(greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM p.parked_at)), 86400) * 1e6,
-           p.id, p.waits, greatest(p.attempts, 0)
-    INTO due_in_us, delay_us, id, waits, attempts FROM outbox.parked_message p
+           p.id, p.waits, greatest(p.attempts, 0), p.unfinished
+    INTO due_in_us, delay_us, id, waits, attempts, deaths FROM outbox.parked_message p
     WHERE p.subscription = subscription AND p.due_at IS NOT NULL ORDER BY p.due_at, p.id LIMIT 1;
-    -- The try is recorded before it begins, so that a message that crashes the server is parked in the end.
-    IF follows_death AND due_in_us = 0 THEN
-        UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = id
-        RETURNING p.unfinished - 1 INTO deaths;
-    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.consumer_next IS
 'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';

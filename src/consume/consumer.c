@@ -297,6 +297,7 @@ take_arrived(const BrokerConsumeStatus *status)
 	if (after.drained_up_to != status->drained_up_to)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
+	consumer.full = after.full;
 	consumer.nats_time_us = after.server_time_us;
 	show_progress();
 	outbox_consumer_account_settle(&consumer, &after);
@@ -482,6 +483,8 @@ work(void)
 		outbox_consumer_apply(&consumer, failed);
 	if ((fresh = consumer_queue_next(&consumer.queue, 0, &next)) != NULL)
 		outbox_consumer_apply(&consumer, fresh);
+	else if (consumer.full && consumer.policy.has_room)
+		outbox_consumer_make_room(&consumer);
 	if (failed == NULL && fresh == NULL)
 		return Min(next, consumer.retry_at);
 	show_progress();

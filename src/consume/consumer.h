@@ -72,6 +72,7 @@ typedef struct Consumer
 	BrokerConsumer *connection; /* NULL: none */
 	bool		running;		/* it has got so far as to receive */
 	int64		stream_created_ns;
+	bool		full;			/* it receives nothing until messages leave the queue */
 	int64 nats_time_us; /* the server's clock shows at least this */
 	ConsumerQueue queue;
 	ConsumerAccount account;
@@ -93,6 +94,9 @@ extern bool outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config
 
 /* Tries this message, with as many later ones as may share its transaction. */
 extern void outbox_consumer_apply(Consumer *consumer, QueuedMessage *first);
+
+/* Moves the failed messages that may wait in outbox.parked_message there. */
+extern void outbox_consumer_make_room(Consumer *consumer);
 
 /* Handles the messages of outbox.parked_message that are due, for a limited time. */
 extern void outbox_consumer_retry_parked(Consumer *consumer);

@@ -13,11 +13,13 @@
 #include "access/xact.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
+#include "parser/parse_func.h"
 #include "pgstat.h"
 #include "storage/proc.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/timeout.h"
+#include "utils/varlena.h"
 
 #include "consume/consumer_event.h"
 #include "log/citus.h"
@@ -70,14 +72,16 @@ static void
 run_handler(const Consumer *consumer, ConsumerTry *try)
 {
 	int64 deadline = outbox_clock_now() + BATCH_US;
+	Oid handler = LookupFuncName(textToQualifiedNameList(cstring_to_text(consumer->handler)), 1, &consumer->message_type, true);
 
 	outbox_lock_waits_limit(false);
 	pgstat_report_activity(STATE_RUNNING, consumer->handler);
-	try->began = try->in_handler = true;
+	try->began = OidIsValid(handler) && DatumGetBool(DirectFunctionCall2(has_function_privilege_id, ObjectIdGetDatum(handler), CStringGetTextDatum("EXECUTE")));
+	try->in_handler = true;
 	do
 	{
 		if (try->items[try->done].is_new)
-			call_handler(consumer, try->items[try->done].value, try->count == 1);
+			call_handler(consumer, try->items[try->done].value, try->checked);
 		try->tally.applied += try->items[try->done].is_new;
 		try->tally.duplicates += !try->items[try->done].is_new;
 	} while (++try->done < try->count && MyProc->subxidStatus.count < PGPROC_MAX_CACHED_SUBXIDS / 2 && outbox_clock_now() <= deadline);
@@ -137,6 +141,22 @@ transact(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, Consumer
 	return error;
 }
 
+/* The same for work without the handler. If that cannot be done, the process ends. */
+static void
+record(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, ConsumerTry *))
+{
+	ErrorData *error;
+
+	while ((error = transact(consumer, try, work)) != NULL)
+	{
+		/* A cancel was meant for the handler, and a conflict passes. */
+		if (error->sqlerrcode == ERRCODE_QUERY_CANCELED || ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_TRANSACTION_ROLLBACK)
+			continue;
+		outbox_consumer_say(consumer, psprintf("could not commit: SQLSTATE %s", unpack_sql_state(error->sqlerrcode)));
+		ReThrowError(error);
+	}
+}
+
 /* ---------------------------------------------------------------- a failure */
 
 /* The cause of a failed try that ran alone. */
@@ -144,13 +164,9 @@ static ConsumerCause
 cause_of(const ErrorData *error, const ConsumerTry *try)
 {
 	int code = error->sqlerrcode;
-	/* An error from inside the handler has a line of context besides that of our call. */
-	bool is_from_call = try->in_handler && (error->context == NULL || strchr(error->context, '\n') == NULL);
 
 	if (error == &death)
 		return CAUSE_DEATH;
-	if (is_from_call && (code == ERRCODE_UNDEFINED_FUNCTION || code == ERRCODE_UNDEFINED_SCHEMA || code == ERRCODE_INSUFFICIENT_PRIVILEGE || code == ERRCODE_INTERNAL_ERROR))
-		return CAUSE_SUBSCRIPTION;
 	if (!try->began || code == ERRCODE_READ_ONLY_SQL_TRANSACTION || code == ERRCODE_DISK_FULL || code == OUTBOX_ERRCODE_STAND_IN)
 		return CAUSE_SUBSCRIPTION;
 	if (ERRCODE_TO_CATEGORY(code) == ERRCODE_TRANSACTION_ROLLBACK || ERRCODE_TO_CATEGORY(code) == ERRCODE_INSUFFICIENT_RESOURCES ||
@@ -185,20 +201,14 @@ fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
 	if (error->detail != NULL)
 		try->text = psprintf("%s: %s", try->text, error->detail);
 	try->text[pg_mbcliplen(try->text, (int) strlen(try->text), 1000)] = '\0';
-	while ((error = transact(consumer, try, record_verdict)) != NULL)
-	{
-		/* A cancel was meant for the handler, and a conflict passes. */
-		if (error->sqlerrcode == ERRCODE_QUERY_CANCELED || ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_TRANSACTION_ROLLBACK)
-			continue;
-		outbox_consumer_say(consumer, psprintf("could not commit: SQLSTATE %s", unpack_sql_state(error->sqlerrcode)));
-		ReThrowError(unconstify(ErrorData *, error));
-	}
+	record(consumer, try, record_verdict);
 	pg_atomic_fetch_add_u64(&consumer->self->failures, Max(try->verdict.attempts - try->history.attempts, 1));
 	if (try->first != NULL && try->verdict.place == PLACE_MEMORY)
 	{
 		try->first->attempts = try->verdict.attempts;
 		try->first->delay = try->verdict.delay;
 		try->first->not_before = outbox_clock_now() + try->verdict.delay;
+		try->first->may_move = try->verdict.may_move;
 		try->first->alone = true;
 	}
 }
@@ -265,7 +275,7 @@ handle_batch(Consumer *consumer, ConsumerTry *try)
 void
 outbox_consumer_apply(Consumer *consumer, QueuedMessage *first)
 {
-	ConsumerTry try = {.first = first, .items = palloc(consumer->batch_limit * sizeof(Handled))};
+	ConsumerTry try = {.first = first, .checked = first->alone || consumer->batch_size == 1, .items = palloc(consumer->batch_limit * sizeof(Handled))};
 	ErrorData *error = transact(consumer, &try, handle_batch);
 
 	/* Batches shrink when they end early, so that a slow or failing handler wastes little work. */
@@ -277,17 +287,39 @@ outbox_consumer_apply(Consumer *consumer, QueuedMessage *first)
 		return;
 	try.first = try.count > 0 ? try.items[0].message : first;
 	try.history = (ConsumerHistory) {PLACE_MEMORY, try.first->attempts, try.first->delay, 0, try.first->key == CONSUMER_QUEUE_ANY_AGGREGATE};
-	if (try.count <= 1 || (try.in_handler && try.done == 0))
+	if (try.checked || try.count == 0 || (try.in_handler && try.done == 0))
 		fail(consumer, &try, error);
 	else
 	{
-		/* The try was shared, so it counts against nobody. Outside the handler, any message may be the cause. */
+		/* The failure of a batch counts against nobody. Outside the handler, any message may be the cause. */
 		for (int i = 0; i < try.count; i++)
 			try.items[i].message->alone = !try.in_handler || i == try.done;
 	}
 }
 
 /* ---------------------------------------------------- messages in the table */
+
+static void
+move_waiting(Consumer *consumer, ConsumerTry *try)
+{
+	for (QueuedMessage *at = try->first; at != NULL; at = at->next)
+	{
+		if (at->may_move)
+			(void) outbox_consumer_set_aside(consumer, try, at);
+	}
+	outbox_consumer_record_position(consumer);
+}
+
+void
+outbox_consumer_make_room(Consumer *consumer)
+{
+	ConsumerTry try = {.first = consumer->queue.head};
+
+	while (try.first != NULL && !try.first->may_move)
+		try.first = try.first->next;
+	if (try.first != NULL)
+		record(consumer, &try, move_waiting);
+}
 
 static void
 handle_stored(Consumer *consumer, ConsumerTry *try)
@@ -309,11 +341,12 @@ outbox_consumer_retry_parked(Consumer *consumer)
 	while (error == NULL && outbox_clock_now() < deadline)
 	{
 		Handled item = {.is_new = true};
-		ConsumerTry try = {.items = &item, .count = 1};
+		ConsumerTry try = {.items = &item, .count = 1, .checked = true};
 
 		if (!outbox_consumer_next_retry(consumer, &try))
 			return;
 		error = consumer_verdict(CAUSE_DEATH, &try.history, &consumer->policy).place == PLACE_PARKED ? &death : transact(consumer, &try, handle_stored);
+		LockReleaseSession(DEFAULT_LOCKMETHOD);
 		if (error != NULL)
 			fail(consumer, &try, error);
 	}

@@ -7,12 +7,16 @@
  */
 #include "consume/consumer_store.h"
 
+#include "catalog/pg_subscription.h"
 #include "catalog/pg_type.h"
+#include "storage/lock.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/datum.h"
 
 #include "runtime/clock.h"
+
+#define TURN_US INT64CONST(200000)
 
 uint64
 outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued, int count)
@@ -36,8 +40,8 @@ outbox_consumer_set_aside(Consumer *consumer, ConsumerTry *try, QueuedMessage *q
 {
 	static SPIPlanPtr plan = NULL;
 	Handled item = {queued, outbox_consumer_message(consumer, queued)};
-	Oid types[4] = {INT4OID, consumer->message_type, INT8OID, INT8OID};
-	Datum values[4] = {Int32GetDatum(consumer->id), item.value, Int64GetDatum((int64) queued->key), Int64GetDatum(consumer->nats_time_us)};
+	Oid types[5] = {INT4OID, consumer->message_type, INT8OID, INT8OID, INT8OID};
+	Datum values[5] = {Int32GetDatum(consumer->id), item.value, Int64GetDatum((int64) queued->key), Int64GetDatum(queued->delay), Int64GetDatum(consumer->nats_time_us)};
 
 	/* The inbox takes it as if it were done, so that a repetition is a duplicate. */
 	consumer_queue_assume_done(queued);
@@ -47,9 +51,32 @@ outbox_consumer_set_aside(Consumer *consumer, ConsumerTry *try, QueuedMessage *q
 		return 0;
 	consumer->holds = true;
 	consumer->retry_at = 0;
-	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_store($1, $2, $3, $4)", 4, types, values);
+	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_store($1, $2, $3, $4, $5)", 5, types, values);
 	try->tally.parked += !DatumGetBool(outbox_spi_value(0, 2));
 	return DatumGetInt64(outbox_spi_value(0, 1));
+}
+
+/*
+ * Records a try before it begins, so that a message that crashes the server is parked in the end. A crash ends the tries
+ * of all subscriptions. So the messages that have met one take turns, under a lock that the caller releases after the try.
+ */
+static bool
+announce(Consumer *consumer, const ConsumerTry *try)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid type = INT8OID;
+	Datum id = Int64GetDatum(try->id);
+	LOCKTAG turn;
+
+	/* No object has this tag, because subscriptions of PostgreSQL have an OID. */
+	SET_LOCKTAG_OBJECT(turn, InvalidOid, SubscriptionRelationId, InvalidOid, 1);
+	if (try->history.deaths > 0 && LockAcquire(&turn, ExclusiveLock, true, true) == LOCKACQUIRE_NOT_AVAIL)
+	{
+		consumer->retry_at += TURN_US;
+		return false;
+	}
+	outbox_consumer_run_own(&plan, "UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = $1", 1, &type, &id);
+	return true;
 }
 
 bool
@@ -59,20 +86,21 @@ outbox_consumer_next_retry(Consumer *consumer, ConsumerTry *try)
 	MemoryContext context = CurrentMemoryContext;
 	uint32 changes = pg_atomic_read_u32(&consumer->database->consumers->parked_changes);
 	bool reviews = changes != consumer->reviewed;
-	Oid types[3] = {INT4OID, BOOLOID, BOOLOID};
-	Datum values[3] = {Int32GetDatum(consumer->id), BoolGetDatum(reviews), BoolGetDatum(consumer->follows_death)};
+	Oid types[2] = {INT4OID, BOOLOID};
+	Datum values[2] = {Int32GetDatum(consumer->id), BoolGetDatum(reviews)};
 	bool is_due;
 
 	/* Usually it only reads, and the lock would make its commit wait for the disk. */
 	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && (!(reviews || consumer->follows_death) || outbox_consumer_lock(consumer)));
-	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_next($1, $2, $3)", 3, types, values);
+	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_next($1, $2)", 2, types, values);
 	consumer->holds = DatumGetBool(outbox_spi_value(0, 1));
 	consumer->policy.has_room = DatumGetBool(outbox_spi_value(0, 2));
 	consumer->retry_at = outbox_spi_is_null(0, 3) ? PG_INT64_MAX : outbox_clock_now() + DatumGetInt64(outbox_spi_value(0, 3));
 	is_due = !outbox_spi_is_null(0, 3) && DatumGetInt64(outbox_spi_value(0, 3)) == 0;
 	try->id = DatumGetInt64(outbox_spi_value(0, 4));
 	try->history = (ConsumerHistory) {DatumGetBool(outbox_spi_value(0, 5)) ? PLACE_TABLE : PLACE_PARKED, DatumGetInt32(outbox_spi_value(0, 6)),
-									  DatumGetInt64(outbox_spi_value(0, 7)), DatumGetInt32(outbox_spi_value(0, 8))};
+									  DatumGetInt64(outbox_spi_value(0, 7)), consumer->follows_death ? DatumGetInt32(outbox_spi_value(0, 8)) : 0};
+	is_due = is_due && (!consumer->follows_death || announce(consumer, try));
 	outbox_consumer_commit();
 	MemoryContextSwitchTo(context);
 	consumer->reviewed = changes;

@@ -21,6 +21,7 @@ typedef struct QueuedMessage
 	int			attempts;		/* that failed */
 	int64_t		not_before;		/* of its next attempt */
 	int64_t delay; /* before that attempt */
+	bool may_move; /* it can wait for that attempt outside the queue */
 	bool alone; /* it shares no transaction */
 	void	   *message;		/* the caller's */
 	/* the queue's */

@@ -33,7 +33,8 @@ typedef struct ConsumerTry
 	Handled *items;
 	int count;
 	int done;
-	bool began; /* it got as far as the handler */
+	bool began; /* it got as far as a handler that it may call */
+	bool checked; /* deferred constraints are checked while the settings of the handler hold */
 	bool in_handler; /* with items[done] */
 	ConsumerTally tally;
 	/* If it has failed: */

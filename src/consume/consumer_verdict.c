@@ -29,11 +29,11 @@ consumer_verdict(ConsumerCause cause, const ConsumerHistory *history, const Cons
 	int64_t delay = least(doubled > policy->base_delay ? doubled : policy->base_delay, policy->max_delay);
 	bool is_long = delay > SHORT_DELAY_US || delay >= least(4 * policy->base_delay, policy->max_delay);
 	/* Moving is of no use if all later messages would follow. */
-	bool moves = policy->has_room && (is_spent || (is_long && cause != CAUSE_SUBSCRIPTION && !history->holds_all));
+	bool may_move = is_long && cause != CAUSE_SUBSCRIPTION && !history->holds_all;
 
 	if (is_deadly || (is_spent && !policy->blocks) || (counts && history->place == PLACE_PARKED))
-		return (ConsumerVerdict) {PLACE_PARKED, attempts, 0};
-	if (cause == CAUSE_DEATH)
-		return (ConsumerVerdict) {PLACE_TABLE, attempts, 0};
-	return (ConsumerVerdict) {moves || history->place != PLACE_MEMORY ? PLACE_TABLE : PLACE_MEMORY, attempts, delay};
+		return (ConsumerVerdict) {PLACE_PARKED, attempts, 0, false};
+	if (cause == CAUSE_DEATH || history->place != PLACE_MEMORY || (is_spent && policy->has_room))
+		return (ConsumerVerdict) {PLACE_TABLE, attempts, cause == CAUSE_DEATH ? 0 : delay, false};
+	return (ConsumerVerdict) {PLACE_MEMORY, attempts, delay, may_move};
 }

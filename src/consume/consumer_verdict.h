@@ -48,6 +48,7 @@ typedef struct ConsumerVerdict
 	ConsumerPlace place;
 	int attempts;
 	int64_t delay; /* until the next try, which runs alone */
+	bool may_move; /* from memory to the table, if waiting messages stop the fetching */
 } ConsumerVerdict;
 
 extern ConsumerVerdict consumer_verdict(ConsumerCause cause, const ConsumerHistory *history, const ConsumerPolicy *policy);

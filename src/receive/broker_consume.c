@@ -294,6 +294,7 @@ broker_consume_get_status(BrokerConsumer *consumer, BrokerConsumeStatus *status)
 	*status = consumer->status;
 	status->server_time_us = now_us + consumer->clock_offset_us;
 	status->delivery = consumer->last_delivery;
+	status->full = consumer->arrived_head == NULL && (consumer->unfinished_count > consumer->window / 2 || consumer->unfinished_bytes >= MAX_HELD_BYTES);
 	pthread_mutex_unlock(&consumer->lock);
 }
 

@@ -80,6 +80,7 @@ typedef struct BrokerConsumeStatus
 	bool		contiguous;		/* every sequence of the stream is for this consumer, so a gap is a loss */
 	bool		is_bucket;		/* a key-value bucket, where a value that was replaced is no loss */
 	bool		ack_confirmed;	/* the server has an acknowledgement of a message after the position */
+	bool		full;			/* the owner has taken all messages, and must finish some before more are requested */
 	uint64_t	reached;		/* where the owner's account begins */
 	uint64_t	drained_up_to;	/* no message up to this sequence will come any more; 0: unknown */
 	uint64_t	delivery;		/* the number of the last delivery */

@@ -13,7 +13,7 @@
 /*
  * The base delay is 100 ms, and the longest 30 s. "goes" has a letter for each place that the message comes from:
  * (m)emory, (t)able or (p)arked. It has such a group for each situation: usual, holding all later messages, without
- * room in the table, and both. The second text is for the policy block.
+ * room in the table, and both. The second text is for the policy block. A capital says that it may move.
  */
 static const struct
 {
@@ -28,15 +28,15 @@ static const struct
 } cases[] = {
 	{CAUSE_MESSAGE, 0, 10, 0, 0, {"mtp mtp mtp mtp", "mtp mtp mtp mtp"}, 1, 100},
 	{CAUSE_MESSAGE, 1, 10, 100, 2, {"mtp mtp mtp mtp", "mtp mtp mtp mtp"}, 2, 200},
-	{CAUSE_MESSAGE, 2, 10, 200, 0, {"ttp mtp mtp mtp", "ttp mtp mtp mtp"}, 3, 400},
-	{CAUSE_MESSAGE, 8, 10, 0, 0, {"ttp mtp mtp mtp", "ttp mtp mtp mtp"}, 9, 25600},
-	{CAUSE_MESSAGE, 9, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp mtp mtp"}, 10, 30000},
+	{CAUSE_MESSAGE, 2, 10, 200, 0, {"Mtp mtp Mtp mtp", "Mtp mtp Mtp mtp"}, 3, 400},
+	{CAUSE_MESSAGE, 8, 10, 0, 0, {"Mtp mtp Mtp mtp", "Mtp mtp Mtp mtp"}, 9, 25600},
+	{CAUSE_MESSAGE, 9, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp Mtp mtp"}, 10, 30000},
 	{CAUSE_MESSAGE, 0, 1, 0, 0, {"ppp ppp ppp ppp", "ttp ttp mtp mtp"}, 1, 100},
-	{CAUSE_MESSAGE, INT_MAX, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp mtp mtp"}, INT_MAX - 1, 30000},
+	{CAUSE_MESSAGE, INT_MAX, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp Mtp mtp"}, INT_MAX - 1, 30000},
 	{CAUSE_CONFLICT, 0, 1, 0, 0, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 0, 100},
 	{CAUSE_CONFLICT, 0, 1, 100, 0, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 0, 200},
-	{CAUSE_CONFLICT, 0, 1, 200, 0, {"ttt mtt mtt mtt", "ttt mtt mtt mtt"}, 0, 400},
-	{CAUSE_CONFLICT, 12, 10, 30000, 2, {"ttt mtt mtt mtt", "ttt mtt mtt mtt"}, 12, 30000},
+	{CAUSE_CONFLICT, 0, 1, 200, 0, {"Mtt mtt Mtt mtt", "Mtt mtt Mtt mtt"}, 0, 400},
+	{CAUSE_CONFLICT, 12, 10, 30000, 2, {"Mtt mtt Mtt mtt", "Mtt mtt Mtt mtt"}, 12, 30000},
 	{CAUSE_SUBSCRIPTION, 0, 1, 0, 0, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 0, 100},
 	{CAUSE_SUBSCRIPTION, 12, 10, 20000, 2, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 12, 30000},
 	{CAUSE_DEATH, 0, 1, 0, 1, {"ttt ttt ttt ttt", "ttt ttt ttt ttt"}, 0, 0},
@@ -58,7 +58,7 @@ check_case(size_t n, bool blocks)
 			ConsumerHistory history = {from, cases[n].attempts, cases[n].delay_ms * MS, cases[n].deaths, situation % 2};
 			ConsumerVerdict verdict = consumer_verdict(cases[n].cause, &history, &policy);
 
-			goes[4 * situation + from] = "mtp"[verdict.place];
+			goes[4 * situation + from] = (verdict.may_move ? "MTP" : "mtp")[verdict.place];
 			is_counted_right &= verdict.attempts == cases[n].attempts_then &&
 				(verdict.place == PLACE_PARKED || verdict.delay == cases[n].delay_then_ms * MS);
 		}
@@ -66,12 +66,12 @@ check_case(size_t n, bool blocks)
 	ok(strcmp(goes, cases[n].goes[blocks]) == 0 && is_counted_right, "case %zu, block %d: %s", n, blocks, goes);
 }
 
-static ConsumerPlace
-first_place(int base_ms, int max_ms)
+static bool
+may_move_at_once(int base_ms, int max_ms)
 {
 	ConsumerPolicy policy = {10, false, true, base_ms * MS, max_ms * MS};
 
-	return consumer_verdict(CAUSE_CONFLICT, &(ConsumerHistory) {0}, &policy).place;
+	return consumer_verdict(CAUSE_CONFLICT, &(ConsumerHistory) {0}, &policy).may_move;
 }
 
 int
@@ -82,7 +82,7 @@ main(void)
 		check_case(n, false);
 		check_case(n, true);
 	}
-	ok(first_place(1000, 30000) == PLACE_TABLE, "a long first delay is spent in the table");
-	ok(first_place(100, 10) == PLACE_TABLE, "and so is one that cannot grow");
+	ok(may_move_at_once(1000, 30000), "a long first delay may be spent in the table");
+	ok(may_move_at_once(100, 10), "and so may one that cannot grow");
 	return unit_done();
 }

@@ -37,8 +37,8 @@ CREATE FUNCTION outbox.handled_by(event_id uuid)
 RETURNS TABLE (consumer text, state text, since timestamptz, parked_id bigint)
 LANGUAGE sql STABLE STRICT SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH set_aside AS (
-        SELECT outbox.inbox_of(s) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
-        FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+        SELECT coalesce(outbox.inbox_of(s), p.left_by) AS consumer, p.waits, p.id, p.taken_at, p.parked_at
+        FROM outbox.parked_message p LEFT JOIN outbox.subscription s ON s.id = p.subscription
         WHERE (p.message).event_id = $1
     ), entries AS (
         SELECT i.consumer, i.accepted_at

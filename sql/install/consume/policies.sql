@@ -69,7 +69,7 @@ RETURN clock_timestamp() - make_interval(secs => greatest($2 / 1e6 - abs(extract
 COMMENT ON FUNCTION outbox.consumer_stored_at IS 'for a subscription''s worker: a message''s time on our clock';
 
 CREATE FUNCTION outbox.consumer_store(
-    subscription integer, message outbox.message, order_key bigint, nats_time_us bigint,
+    subscription integer, message outbox.message, order_key bigint, delay_us bigint, nats_time_us bigint,
     OUT id bigint, OUT waits boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -79,12 +79,17 @@ BEGIN
     SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
     INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
     INSERT INTO outbox.parked_message (
-        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds, taken_at, due_at)
+        id, subscription, message, attempts, error_code, last_error, order_key, waits, retry, holds,
+        taken_at, parked_at, due_at)
     OVERRIDING SYSTEM VALUE
-    VALUES (id, subscription, message, message.attempt - 1, '55000', 'an earlier message of its aggregate has failed',
-            coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0,
-            outbox.consumer_stored_at(message.published_at, nats_time_us),
-            CASE WHEN holder.held_key IS NULL THEN timestamptz '-infinity' END);
+    SELECT id, subscription, message, message.attempt - 1, coalesce(f.error_code, '55000'),
+           coalesce(f.last_error, 'an earlier message of its aggregate has failed'),
+           coalesce(holder.held_key, nullif(order_key, 0)), waits, waits, order_key <> 0, stored_at,
+           least(f.failed_at, now()),
+           CASE WHEN holder.held_key IS NULL THEN coalesce(f.failed_at + delay_us * interval '1 us', '-infinity') END
+    FROM outbox.consumer_stored_at(message.published_at, nats_time_us) stored_at
+    LEFT JOIN outbox.subscription_failure f
+        ON f.subscription = subscription AND f.stream_sequence = message.stream_sequence;
 END $$;
 COMMENT ON FUNCTION outbox.consumer_store IS
 'for a subscription''s worker: stores a message that the inbox has accepted, behind those of its aggregate';
@@ -95,9 +100,11 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     s outbox.subscription := (SELECT t FROM outbox.subscription t WHERE t.id = subscription);
 BEGIN
-    -- What unsubscribe() has left comes back, unless another consumer of the inbox has handled it meanwhile.
-    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE p.left_by
-        WHEN s.stream || '/' || s.durable THEN NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
+    -- What unsubscribe() has left comes back, if it passes the filter and is still new to the inbox.
+    DELETE FROM outbox.parked_message p WHERE p.subscription = 0 AND p.waits AND CASE
+        WHEN p.left_by IS DISTINCT FROM s.stream || '/' || s.durable THEN false
+        WHEN s.subject <> '' AND NOT outbox.subject_matches(s.subject, (p.message).subject) THEN true
+        ELSE NOT outbox.inbox_accept(outbox.inbox_of(s), (p.message).event_id) END;
     UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
     WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
     UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
@@ -124,7 +131,7 @@ BEGIN
     UPDATE outbox.parked_message p
     SET attempts = attempts, error_code = error_code, last_error = error, unfinished = 0, retry = NOT parks,
         waits = p.waits AND NOT parks, holds = p.holds AND NOT (parks AND m.poison_policy = 'skip'),
-        parked_at = CASE WHEN p.waits THEN now() ELSE p.parked_at END,
+        parked_at = CASE WHEN p.waits OR NOT parks THEN now() ELSE p.parked_at END,
         due_at = CASE WHEN NOT parks THEN now() + delay_us * interval '1 us' END,
         taken_at = least(p.taken_at, outbox.consumer_stored_at((p.message).published_at, nats_time_us))
     WHERE p.id = id;
@@ -156,7 +163,7 @@ COMMENT ON FUNCTION outbox.consumer_settle IS
 'for a subscription''s worker: records a verdict, or a success if error_code is empty; returns how many are parked';
 
 CREATE FUNCTION outbox.consumer_next(
-    subscription integer, review boolean, follows_death boolean, OUT holds boolean, OUT has_room boolean,
+    subscription integer, review boolean, OUT holds boolean, OUT has_room boolean,
     OUT due_in_us bigint, OUT id bigint, OUT waits boolean, OUT attempts integer, OUT delay_us bigint,
     OUT deaths integer)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -174,14 +181,9 @@ BEGIN
                             WHERE p.subscription = subscription AND p.due_at IS NOT NULL OFFSET 999);
     SELECT greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM clock_timestamp())) * 1e6,
            least(greatest(0, extract(epoch FROM p.due_at) - extract(epoch FROM p.parked_at)), 86400) * 1e6,
-           p.id, p.waits, greatest(p.attempts, 0)
-    INTO due_in_us, delay_us, id, waits, attempts FROM outbox.parked_message p
+           p.id, p.waits, greatest(p.attempts, 0), p.unfinished
+    INTO due_in_us, delay_us, id, waits, attempts, deaths FROM outbox.parked_message p
     WHERE p.subscription = subscription AND p.due_at IS NOT NULL ORDER BY p.due_at, p.id LIMIT 1;
-    -- The try is recorded before it begins, so that a message that crashes the server is parked in the end.
-    IF follows_death AND due_in_us = 0 THEN
-        UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = id
-        RETURNING p.unfinished - 1 INTO deaths;
-    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.consumer_next IS
 'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';

@@ -200,6 +200,15 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
             HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
                           stream, durable);
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+                  JOIN outbox.subscription o ON outbox.inbox_of(o) = outbox.inbox_of(s) AND o.id <> ALL (own)
+                  WHERE s.id = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'Another subscription shares its inbox, and may have skipped them as duplicates.',
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
+            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction.';
     END IF;
     -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
     WITH kept AS (
@@ -208,10 +217,6 @@ BEGIN
         FROM outbox.subscription s WHERE s.id = p.subscription AND s.id = ANY (own)
         RETURNING outbox.inbox_of(s) AS consumer, (p.message).event_id)
     DELETE FROM outbox.inbox i USING kept k WHERE i.consumer = k.consumer AND i.event_id = k.event_id;
-    IF FOUND THEN
-        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
-            USING HINT = 'To remove them, subscribe and then unsubscribe with forget => true.';
-    END IF;
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
@@ -225,7 +230,8 @@ LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.unsubscribe IS
 'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
 Messages that wait for a retry are kept until you subscribe again.
-The call is refused while the subscription has parked messages. `forget => true` removes both kinds and the inbox entries,
+The call is refused while the subscription has parked messages, or has set aside others and shares its inbox.
+`forget => true` removes both kinds and the inbox entries,
 unless the inbox is shared or was chosen by name';
 
 CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean

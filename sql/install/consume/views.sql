@@ -37,9 +37,7 @@ COMMENT ON FUNCTION outbox.shown_failure IS
 CREATE VIEW outbox.subscriptions WITH (security_barrier) AS
 SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
        CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
-       least(p.stream_sequence, (SELECT min(greatest((m.message).stream_sequence, 1)) - 1 FROM outbox.parked_message m
-                                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits)) AS position,
-       w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
        coalesce(w.last_error, (
            SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
            FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at

@@ -58,7 +58,7 @@ as_role('app', q{
 	SELECT outbox.subscribe('OUTBOX', 'retried', 'public.violate', max_attempts => 1000000);
 	SELECT outbox.subscribe('OUTBOX', 'deferred', 'public.defer', max_attempts => 1000000);
 	SELECT outbox.subscribe('OUTBOX', 'parked', 'public.convert', max_attempts => 1)});
-wait_for_query($node, $db, 'SELECT count(*) = 3 FROM outbox.parked_message') or die 'no failures';
+wait_for_query($node, $db, 'SELECT count(*) = 2 AND EXISTS (TABLE outbox.parked_message) FROM outbox.subscription_failure') or die 'no failures';
 
 my $replay = start_replay($node, $db,
 	q{query => 'SELECT * FROM outbox.events WHERE (payload ->> ''mail'')::integer > 0', target_stream => 'OUTBOX'});

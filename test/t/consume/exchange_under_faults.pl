@@ -127,7 +127,11 @@ while_working(sub { $nats->kill9; say_more(100); $nats->restart });
 check('immediate shutdown, NATS killed');
 
 while_working(sub { $nats->freeze; say_more(100); $nats->thaw });
-check('NATS frozen');
+foreach (1 .. 3)
+{
+	while_working(sub { $node->safe_psql($b, q{SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE backend_type = 'outbox consumer'}) });
+}
+check('NATS frozen, consumers terminated');
 
 # A message that ends the process, and with it the server, is parked after three tries alone.
 $node->safe_psql($b, q{
@@ -136,17 +140,24 @@ $node->safe_psql($b, q{
 	BEGIN
 		INSERT INTO effects (aggregate, i) VALUES (m.aggregate_id, (m.payload ->> 'i')::int);
 		IF m.event_type = 'deadly' THEN
+			PERFORM pg_sleep(0.2);
 			COPY killed FROM PROGRAM 'kill -9 $PPID; sleep 60';
 		END IF;
 		PERFORM outbox.enqueue('answer', m.aggregate_id, 'answered', m.payload);
 	END $$;
-	SELECT outbox.subscribe('OUTBOX', 'b', 'public.handle', max_attempts => 2)});
+	SELECT outbox.subscribe('OUTBOX', 'b', 'public.handle', max_attempts => 2);
+	CREATE FUNCTION nap(outbox.message) RETURNS void RETURN pg_sleep(1);
+	SELECT outbox.subscribe('OUTBOX', 'bystander', 'public.nap', 'outbox.order.1.deadly')});
+wait_for_query($node, $b, q{SELECT bool_and(state = 'active') FROM outbox.subscriptions}) or die 'not subscribed';
 # The crash may come before this session has answered.
 psql_if_up($node, $a, q{SELECT outbox.enqueue('order', '1', 'deadly', '{"i": 0}')});
 say_more(20);
 ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 3 AND error_code = '57P02'}, timeout => 120),
 	'a deadly message is parked') or diag($node->safe_psql($b, 'SELECT * FROM outbox.subscriptions'));
 check('deadly message');
+ok( wait_for_query($node, $b, q{
+		SELECT h.state = 'accepted' FROM outbox.parked_messages p, outbox.handled_by(p.event_id) h
+		WHERE h.consumer = 'OUTBOX/bystander'}), 'another subscription, which the crashes interrupt, handles it');
 
 check_no_crash($node, allow => qr/was terminated by signal 9/);
 done_testing();

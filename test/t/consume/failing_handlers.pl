@@ -15,7 +15,7 @@ use OutboxTest;
 use Test::More;
 
 my $UNTIL_REPAIRED = 1_000_000;
-my %counted = (error => 'P0001', deferred => '23503', commit => '22012', cancel => '57014');
+my %counted = (error => 'P0001', deferred => '23503', commit => '22012', cancel => '57014', inlined => '3F000');
 my @temporary = qw(lock conflict late_conflict);
 my @servers = map { OutboxNats->start(program => $_) } undef, $ENV{NEWER_NATS_SERVER} || ();
 my $node = new_cluster('main', extra => <<'CONF');
@@ -39,7 +39,7 @@ CREATE TABLE locked ();
 CREATE TABLE deferred (code text);
 CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE USING ERRCODE = NEW.code; END $$;
 CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON deferred INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse();
-CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION handle(m outbox.message) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
 	INSERT INTO effects VALUES (DEFAULT, m.stream, m.stream_sequence, m.attempt);
 	IF m.payload->>'how' = 'scratch' THEN
@@ -47,6 +47,7 @@ BEGIN
 	ELSIF m.attempt <= (m.payload->>'times')::integer AND NOT EXISTS (TABLE repaired) THEN
 		CASE m.payload->>'how'
 			WHEN 'error' THEN RAISE 'refused';
+			WHEN 'inlined' THEN RETURN 'no_schema.no_table';
 			WHEN 'deferred' THEN INSERT INTO deferred VALUES ('23503');
 			WHEN 'commit' THEN
 				EXECUTE format('DECLARE c%s CURSOR WITH HOLD FOR SELECT 1 / floor(random())', m.stream_sequence);
@@ -58,6 +59,7 @@ BEGIN
 			WHEN 'slow' THEN PERFORM pg_sleep(0.3);
 		END CASE;
 	END IF;
+	RETURN NULL;
 END $$;
 SQL
 
@@ -156,7 +158,7 @@ sub subscribe
 	return error_of(qq{
 		SET ROLE app;
 		BEGIN;
-		CREATE OR REPLACE FUNCTION handle_$stream(m outbox.message) RETURNS void RETURN handle(m);
+		CREATE OR REPLACE FUNCTION handle_$stream(m outbox.message) RETURNS regclass RETURN handle(m)::regclass;
 		SELECT outbox.subscribe('$stream', 'd', 'handle_$stream', $subject, ordered => $case->{ordered} = 1,
 			max_attempts => $case->{max_attempts}, batch_size => $case->{batch_size});
 		SELECT outbox.alter_subscription('$stream', 'd', poison_policy => '$case->{policy}');
@@ -212,7 +214,8 @@ sub wrong_lag
 	my ($oldest) = grep { $fates[ $_ - 1 ] eq 'waiting' } 1 .. @{ $case->{messages} } / 4 or return 0;
 	my $since = "(SELECT since FROM outbox.handled_by('" . event_id($case, $oldest) . "'))";
 
-	return shown($case, "lag > now() - coalesce($since, now()) + '0.2 s'") ne 't' && "the lag is below the age of $oldest";
+	return shown($case, "lag BETWEEN now() - coalesce($since, now()) + '0.2 s' AND now() - to_timestamp($^T - 1)") ne 't'
+	  && "the lag is not the age of $oldest";
 }
 
 # Only under skip may a message be overtaken, and only if it was parked.
@@ -221,8 +224,11 @@ sub wrong_end
 	my ($case) = @_;
 	my @fates = expected($case);
 	my @handled = split(/\n/, sql("SELECT sequence FROM effects WHERE stream = '$case->{stream}' ORDER BY n"));
+	my @blamed = grep { $_->{how} ne 'exit' && !$counted{ $_->{how} } } @{ $case->{messages} }[
+	  split(/\n/, sql("SELECT sequence - 1 FROM effects WHERE stream = '$case->{stream}' AND attempt > 1")) ];
 	my %last;
 
+	return "an attempt was counted against $blamed[0]{sequence}" if @blamed;
 	return "handled are @handled" if "@{[ sort { $a <=> $b } @handled ]}" ne "@{[ 1 .. @fates ]}";
 	foreach my $sequence (grep { $case->{policy} ne 'skip' || $fates[ $_ - 1 ] !~ /parked/ } @handled)
 	{

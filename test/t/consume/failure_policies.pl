@@ -106,14 +106,26 @@ shows("@many b1", 'a1 a101', 'a message that was parked before holds its aggrega
 sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')});
 
 begin_case(q{max_attempts => 100000}, 'a1');
-enqueue(qw(a1 a2 a3));
-wait_for_query($node, $db, 'SELECT count(*) = 3 FROM outbox.parked_message') or die 'nothing waits';
+enqueue(qw(a1 a2));
+wait_for_query($node, $db, 'SELECT attempts > 4 FROM outbox.subscription_failure') or die 'nothing is retried';
+alter(q{subject => 'outbox.a2'});
+shows('a2', '', 'a new filter drops a message that keeps failing');
+
+begin_case(q{subject => '', max_attempts => 1, poison_policy => 'block'}, 'a1');
+enqueue(qw(a1 a2 a3 a4.x));
+wait_for_query($node, $db, 'SELECT count(*) = 4 FROM outbox.parked_message') or die 'nothing waits';
+like( error_of(q{
+		BEGIN;
+		SELECT outbox.subscribe('NEW', 'd', 'public.handle'), outbox.alter_subscription('NEW', 'd', inbox => 'OUTBOX/d');
+		SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/shares its inbox/, 'a shared inbox relies on waiting messages');
 like(error_of(q{SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/NOTICE.*kept/, 'unsubscribe() keeps waiting messages');
+is(sql('SELECT DISTINCT h.state FROM outbox.parked_message, outbox.handled_by((message).event_id) h'),
+	'waiting', '... which handled_by() shows');
 is(sql(q{SELECT outbox.inbox_accept('OUTBOX/d', (message).event_id) FROM outbox.parked_message
 	WHERE (message).event_type = 'a2'}), 't', '... which are new to other consumers of the inbox');
 refuse();
-sql(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', max_attempts => 2)});
-shows('a1 a3', '', '... and the next subscription handles the rest');
+sql(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', 'outbox.*', max_attempts => 2)});
+shows('a1 a3', '', '... and the next subscription handles the rest that passes its filter');
 
 begin_case(q{poison_policy => 'park'}, 'a1');
 enqueue('a1');

@@ -67,7 +67,7 @@ foreach my $envelope (qw(binary structured bare))
 	my $ids = sql(qq{
 		SELECT outbox.enqueue('order', '$envelope 1', 'placed', '{"is": "first"}', aggregate_version => 1);
 		SELECT outbox.enqueue('order', '$envelope 1', 'paid', '{}', aggregate_version => 2)}) =~ s/\n/, /r;
-	shows('waiting = 2 AND failures > 2', "$envelope: an event waits for the one before it");
+	shows('held = 2 AND failures > 2', "$envelope: an event waits for the one before it");
 	sql('TRUNCATE gate');
 	ok(wait_for_query($node, 'postgres', qq{SELECT count(*) = 2 FROM outbox.events WHERE aggregate_id = '$envelope 1' AND publish_state = 'published'}), "$envelope: published");
 	sql(qq{SELECT outbox.replay(aggregate_type => 'order', aggregate_id => '$envelope 1', target_stream => 'OUTBOX')});

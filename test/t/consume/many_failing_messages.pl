@@ -39,13 +39,13 @@ sql(q{
 shows('SELECT applied, failures, waiting FROM outbox.subscriptions', '1|101|101',
 	'a message passes many that have had one attempt each');
 
-sql(q{SELECT count(outbox.enqueue('order', i::text, 'shaky', '{}')) FROM generate_series(101, 1100) i});
-shows('SELECT failures > 1032, (SELECT count(*) FROM outbox.parked_message) FROM outbox.subscriptions', 't|1000',
-	'no more than a thousand failed messages move to the table');
+sql(q{SELECT count(outbox.enqueue('order', i::text, 'shaky', '{}')) FROM generate_series(101, 1150) i});
+shows('SELECT held > 32 AND failures - held BETWEEN 1000 AND 1064 FROM outbox.subscriptions', 't',
+	'only about a thousand failed messages move to the table');
 
 sql(q{ALTER SYSTEM SET outbox.retry_max_delay = '10ms'});
 $node->restart;
-shows('SELECT applied, waiting FROM outbox.subscriptions', '1100|0', 'a new worker waits no longer than a new limit');
+shows('SELECT applied, waiting FROM outbox.subscriptions', '1150|0', 'a new worker waits no longer than a new limit');
 shows('SELECT (message).attempt FROM outbox.parked_message', 2, 'a parked message keeps the number of its last attempt');
 
 check_no_crash($node);

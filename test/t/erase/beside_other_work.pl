@@ -159,8 +159,7 @@ SKIP:
 	is(unfinished('lee') . stored('lee'), '0', 'scheduled messages are deleted');
 }
 
-sql(q{CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
-	BEGIN RAISE disk_full USING MESSAGE = m.payload; END$$; -- This error keeps the message in memory.
+sql(q{CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'bad %', m.payload; END$$;
 	SELECT outbox.subscribe('OUTBOX', 'failing', 'fail', subject => 'outbox.customer.gus.>', max_attempts => 1000)});
 put('gus', 1);
 until_true(q{SELECT last_error ~ 'secret-gus' FROM outbox.subscriptions}) or die 'no failure';
