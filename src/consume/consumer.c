@@ -180,7 +180,7 @@ has_invalid_setting(char *reason)
 {
 	bool		invalid;
 
-	outbox_consumer_leave_if_gone(outbox_consumer_begin(&consumer));
+	outbox_consumer_begin(&consumer, false);
 	invalid = outbox_config_forbids(OUTBOX_WORK_CONSUME, reason);
 	outbox_consumer_commit();
 	if (was_invalid && !invalid)
@@ -192,23 +192,10 @@ has_invalid_setting(char *reason)
 static void
 start_connection(int64 now)
 {
-	static bool guarded = false;
 	BrokerConsumeConfig config = {0};
 	char		reason[OUTBOX_TEXT_SIZE];
 
-	if (!outbox_consumer_load(&consumer, &config))
-	{
-		ereport(LOG,
-				(errmsg("outbox consumer exits: its subscription has changed")));
-		proc_exit(0);
-	}
-	if (!guarded)
-	{
-		outbox_consumer_leave_if_gone(outbox_consumer_begin(&consumer));
-		outbox_consumer_guard_names(&consumer);
-		outbox_consumer_commit();
-		guarded = true;
-	}
+	outbox_consumer_load(&consumer, &config);
 	if (has_invalid_setting(reason))
 	{
 		outbox_consumer_say(&consumer, reason);

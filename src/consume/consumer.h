@@ -89,8 +89,8 @@ typedef struct Consumer
 
 /* consumer_apply.c: each a transaction of its own, or several. */
 
-/* Reads the row and the position. False: the subscription is gone, or another one by now. */
-extern bool outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config);
+/* Reads the row and the position. The process ends if the subscription is gone, or another one by now. */
+extern void outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config);
 
 /* Tries this message, with as many later ones as may share its transaction. */
 extern void outbox_consumer_apply(Consumer *consumer, QueuedMessage *first);

@@ -141,7 +141,7 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 	account->delivery = status->delivery;
 	if (!account->unsaved)
 		return;
-	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
+	outbox_consumer_begin(consumer, true);
 	outbox_consumer_record_position(consumer);
 	if (account->missed > 0 || account->doubts > 0)
 		record_missed(consumer);

@@ -117,7 +117,7 @@ transact(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, Consumer
 	try->tally = (ConsumerTally) {0};
 	PG_TRY();
 	{
-		outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && outbox_consumer_lock(consumer));
+		outbox_consumer_begin(consumer, true);
 		consumer->is_trying = true;
 		work(consumer, try);
 		outbox_consumer_commit();

@@ -29,7 +29,7 @@ outbox_consumer_first_held(const Consumer *consumer, const QueuedMessage *queued
 	for (const QueuedMessage *at = queued; at != NULL && keys->nelems < count; at = at->next)
 		(void) accumArrayResult(keys, Int64GetDatum((int64) at->key), false, INT8OID, CurrentMemoryContext);
 	values[1] = makeArrayResult(keys, CurrentMemoryContext);
-	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_count_free($1, $2)", 2, types, values);
+	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_first_held($1, $2)", 2, types, values);
 	for (int i = DatumGetInt32(outbox_spi_value(0, 1)); i > 0 && queued != NULL; i--)
 		queued = queued->next;
 	return queued == NULL ? PG_UINT64_MAX : queued->sequence;
@@ -91,7 +91,7 @@ outbox_consumer_next_retry(Consumer *consumer, ConsumerTry *try)
 	bool is_due;
 
 	/* Usually it only reads, and the lock would make its commit wait for the disk. */
-	outbox_consumer_leave_if_gone(outbox_consumer_begin(consumer) && (!(reviews || consumer->follows_death) || outbox_consumer_lock(consumer)));
+	outbox_consumer_begin(consumer, reviews || consumer->follows_death);
 	outbox_consumer_run_own(&plan, "SELECT * FROM outbox.consumer_next($1, $2)", 2, types, values);
 	consumer->holds = DatumGetBool(outbox_spi_value(0, 1));
 	consumer->policy.has_room = DatumGetBool(outbox_spi_value(0, 2));

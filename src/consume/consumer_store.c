@@ -32,14 +32,31 @@
 /* That of the consumer whose transaction is open. */
 static pg_atomic_uint64 *alive_at;
 
-/* False: the extension is gone, or another one by now. */
-bool
-outbox_consumer_begin(const Consumer *consumer)
+static void
+leave_unless(bool is_here, const char *reason)
 {
+	if (is_here)
+		return;
+	ereport(LOG,
+			(errmsg("outbox consumer exits: %s", reason)));
+	proc_exit(0);
+}
+
+void
+outbox_consumer_begin(const Consumer *consumer, bool locks)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid			types[2] = {INT4OID, INT4OID};
+	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
+
 	alive_at = &consumer->self->alive_at;
 	pg_atomic_write_u64(alive_at, 0);
 	outbox_lock_waits_limit(true);
-	return outbox_transaction_begin_spi(consumer->sequence);
+	leave_unless(outbox_transaction_begin_spi(consumer->sequence), "the extension was removed");
+	if (!locks)
+		return;
+	outbox_consumer_run_own(&plan, "SELECT FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused FOR SHARE", 2, types, values);
+	leave_unless(SPI_processed > 0, "its subscription was changed or removed");
 }
 
 void
@@ -51,16 +68,6 @@ outbox_consumer_commit(void)
 	outbox_transaction_commit(true);
 	pg_atomic_write_u64(alive_at, outbox_clock_now());
 	pgstat_report_activity(STATE_IDLE, NULL);
-}
-
-void
-outbox_consumer_leave_if_gone(bool here)
-{
-	if (here)
-		return;
-	ereport(LOG,
-			(errmsg("outbox consumer exits: the extension or its subscription was removed")));
-	proc_exit(0);
 }
 
 /* --------------------------------------------- statements of our own */
@@ -204,21 +211,6 @@ outbox_consumer_record_failure(const Consumer *consumer, const ConsumerTry *try)
 	outbox_consumer_run_own(&plan, "SELECT outbox.consumer_failure($1, $2, $3, $4, $5)", 5, types, values);
 }
 
-/*
- * Keeps the subscription's row from being changed until the end of the
- * transaction. False: it is gone, or says something else by now.
- */
-bool
-outbox_consumer_lock(const Consumer *consumer)
-{
-	static SPIPlanPtr plan = NULL;
-	Oid			types[2] = {INT4OID, INT4OID};
-	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
-
-	outbox_consumer_run_own(&plan, "SELECT FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused FOR SHARE", 2, types, values);
-	return SPI_processed > 0;
-}
-
 /* ------------------------------------------------------------------- loading */
 
 static void
@@ -265,9 +257,10 @@ read_subscription(Consumer *consumer)
 	consumer->ack_wait_ms = DatumGetInt32(outbox_spi_value(0, 8));
 	consumer->batch_size = consumer->batch_limit = DatumGetInt32(outbox_spi_value(0, 9));
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
+	outbox_consumer_guard_names(consumer);
 }
 
-bool
+void
 outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 {
 	static SPIPlanPtr row_plan = NULL;
@@ -276,22 +269,17 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
 
 	want_durable_commits();
-	if (!outbox_consumer_begin(consumer))
-		return false;
+	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
 									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block'"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
-	if (SPI_processed == 0)
-	{
-		outbox_consumer_commit();
-		return false;
-	}
-	if (consumer->name == NULL)
-		read_subscription(consumer);
+	leave_unless(SPI_processed > 0, "its subscription has changed");
 	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
 	config->start_new = !outbox_spi_is_null(0, 11);
+	if (consumer->name == NULL)
+		read_subscription(consumer);
 	outbox_consumer_run_own(&position_plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns FROM outbox.subscription_position p WHERE p.subscription = $1",
 							1, types, values);
 	config->has_position = SPI_processed > 0;
@@ -311,7 +299,6 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	config->durable = consumer->durable;
 	config->filter = consumer->subject;
 	config->ack_wait_ms = consumer->ack_wait_ms;
-	return true;
 }
 
 /* Shows an error, "" for none. */

@@ -44,15 +44,12 @@ typedef struct ConsumerTry
 	ConsumerVerdict verdict;
 } ConsumerTry;
 
-/* A transaction, with a snapshot and SPI. False: the extension is gone, or another one by now. */
-extern bool outbox_consumer_begin(const Consumer *consumer);
+/*
+ * A transaction, with a snapshot and SPI. "locks" keeps the subscription from being changed until its end.
+ * The process ends if the extension, or the subscription to lock, is gone or another one by now.
+ */
+extern void outbox_consumer_begin(const Consumer *consumer, bool locks);
 extern void outbox_consumer_commit(void);
-
-/* Ends the process unless it is true. */
-extern void outbox_consumer_leave_if_gone(bool here);
-
-/* Keeps the subscription from being changed until the transaction's end. False: it is gone, or another one by now. */
-extern bool outbox_consumer_lock(const Consumer *consumer);
 
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);

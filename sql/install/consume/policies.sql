@@ -5,45 +5,28 @@
 -- Only the subscription's worker calls these functions and sets due_at, so no wake-up is lost between sessions.
 -- They turn enable_seqscan off because their plans are kept, and are usually made while the table is empty.
 
-CREATE FUNCTION outbox.consumer_holder(subscription integer, order_key bigint, OUT held_key bigint, OUT waits boolean)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-#variable_conflict use_variable
-BEGIN
-    IF order_key = -1 THEN
-        SELECT -1, p.waits INTO held_key, waits FROM outbox.parked_message p
-        WHERE p.subscription = subscription AND p.holds LIMIT 1;
-    ELSIF order_key <> 0 THEN
-        -- A message of an unknown aggregate is looked for first, because no later message may pass it.
-        SELECT p.order_key, p.waits INTO held_key, waits FROM outbox.parked_message p
-        WHERE p.subscription = subscription AND p.holds AND p.order_key = -1 LIMIT 1;
-        IF NOT FOUND THEN
-            SELECT p.order_key, p.waits INTO held_key, waits FROM outbox.parked_message p
-            WHERE p.subscription = subscription AND p.holds AND p.order_key = order_key LIMIT 1;
-        END IF;
-    END IF;
-END $$;
-COMMENT ON FUNCTION outbox.consumer_holder IS
-'for a subscription''s worker: the key behind which a new message must be set aside; null if it may be handled';
-
--- A call of consumer_holder() for each message would cost about as much as a simple handler.
-CREATE FUNCTION outbox.consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer
+-- A call for each message would cost about as much as a simple handler.
+CREATE FUNCTION outbox.consumer_first_held(
+    subscription integer, order_keys bigint[], OUT free integer, OUT held_key bigint, OUT waits boolean)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
 SET plan_cache_mode = force_generic_plan AS $$
 #variable_conflict use_variable
 DECLARE
-    holds_all boolean := EXISTS (
-        SELECT FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds AND p.order_key = -1);
+    -- No later message may pass one of an unknown aggregate.
+    common_key bigint := (SELECT -1 FROM outbox.parked_message p
+                          WHERE p.subscription = subscription AND p.holds AND p.order_key = -1 LIMIT 1);
 BEGIN
-    RETURN coalesce((
-        SELECT k.n - 1 FROM unnest(order_keys) WITH ORDINALITY k (key, n)
-        WHERE CASE WHEN holds_all OR k.key = -1 THEN (outbox.consumer_holder(subscription, k.key)).held_key
-                   ELSE (SELECT p.order_key FROM outbox.parked_message p
-                         WHERE p.subscription = subscription AND p.holds AND p.order_key = k.key LIMIT 1)
-              END IS NOT NULL
-        ORDER BY k.n LIMIT 1), cardinality(order_keys));
+    SELECT k.n - 1, coalesce(common_key, k.key), holder.waits INTO free, held_key, waits
+    FROM unnest(order_keys) WITH ORDINALITY k (key, n), LATERAL (
+        SELECT p.waits FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds AND k.key = -1
+        UNION ALL
+        SELECT p.waits FROM outbox.parked_message p
+        WHERE p.subscription = subscription AND p.holds AND p.order_key = coalesce(common_key, k.key) LIMIT 1) holder
+    WHERE k.key <> 0 ORDER BY k.n LIMIT 1;
+    free := coalesce(free, cardinality(order_keys));
 END $$;
-COMMENT ON FUNCTION outbox.consumer_count_free IS
-'for a subscription''s worker: how many of these messages may be handled before one must be set aside';
+COMMENT ON FUNCTION outbox.consumer_first_held IS
+'for a subscription''s worker: how many of these messages may be handled, and behind which key the next must wait';
 
 CREATE FUNCTION outbox.consumer_is_first(subscription integer, order_key bigint, id bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -74,7 +57,7 @@ CREATE FUNCTION outbox.consumer_store(
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    holder record := outbox.consumer_holder(subscription, order_key);
+    holder record := outbox.consumer_first_held(subscription, ARRAY[order_key]);
 BEGIN
     SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
     INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
@@ -108,7 +91,8 @@ BEGIN
     UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
     WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
     UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
-    WHERE p.subscription = subscription AND p.order_key IS NOT NULL AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
+    WHERE p.subscription = subscription AND p.order_key IS NOT NULL
+      AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
     UPDATE outbox.parked_message p SET due_at = '-infinity'
     WHERE p.subscription = subscription AND p.retry AND p.due_at IS NULL
       AND (NOT p.holds OR outbox.consumer_is_first(subscription, p.order_key, p.id));
@@ -189,5 +173,5 @@ COMMENT ON FUNCTION outbox.consumer_next IS
 'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_stored_at, consumer_store,
+    unnest('{consumer_first_held, consumer_is_first, consumer_stored_at, consumer_store,
              consumer_review, consumer_settle, consumer_next}'::name[]);

@@ -290,7 +290,8 @@ sub play
 		crash => sub { $node->stop('immediate'); $node->start },
 		terminate => sub { sql('SELECT pg_terminate_backend(pid) FROM outbox.subscriptions') },
 		nats => sub { $nats->stop; $nats->restart },
-		pause => sub { sql("SELECT outbox.${_}_subscription(stream, 'd') FROM outbox.subscriptions") for qw(pause resume) },
+		pause => sub {
+			sql("SELECT outbox.${_}_subscription(stream, 'd') FROM outbox.subscriptions") for qw(pause resume) },
 		unsubscribe => sub { subscribe_anew($_) foreach @cases });
 
 	srand($seed);
@@ -304,7 +305,8 @@ sub play
 	foreach my $step (sub { }, @interrupt{@early})
 	{
 		$step->();
-		all_come_to(\@missing, "seed $seed: a missing handler is tried again", sub { (shown($_[0], 'failures') || 0) < 9 });
+		all_come_to(\@missing, "seed $seed: a missing handler is tried again",
+			sub { (shown($_[0], 'failures') || 0) < 9 });
 	}
 	foreach my $case (@missing)
 	{

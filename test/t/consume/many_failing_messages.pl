@@ -46,7 +46,7 @@ shows('SELECT held > 32 AND failures - held BETWEEN 1000 AND 1064 FROM outbox.su
 sql(q{ALTER SYSTEM SET outbox.retry_max_delay = '10ms'});
 $node->restart;
 shows('SELECT applied, waiting FROM outbox.subscriptions', '1150|0', 'a new worker waits no longer than a new limit');
-shows('SELECT (message).attempt FROM outbox.parked_message', 2, 'a parked message keeps the number of its last attempt');
+shows('SELECT (message).attempt FROM outbox.parked_message', 2, 'a parked message names its last attempt');
 
 check_no_crash($node);
 done_testing();
