@@ -2956,6 +2956,27 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/policies.sql
 
+CREATE FUNCTION outbox.consumer_first_held(
+    subscription integer, order_keys bigint[], OUT free integer, OUT held_key bigint, OUT waits boolean)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    -- No later message may pass one of an unknown aggregate.
+    common_key bigint := (SELECT -1 FROM outbox.parked_message p
+                          WHERE p.subscription = subscription AND p.holds AND p.order_key = -1 LIMIT 1);
+BEGIN
+    SELECT k.n - 1, coalesce(common_key, k.key), holder.waits INTO free, held_key, waits
+    FROM unnest(order_keys) WITH ORDINALITY k (key, n), LATERAL (
+        SELECT p.waits FROM outbox.parked_message p WHERE p.subscription = subscription AND p.holds AND k.key = -1
+        UNION ALL
+        SELECT p.waits FROM outbox.parked_message p
+        WHERE p.subscription = subscription AND p.holds AND p.order_key = coalesce(common_key, k.key) LIMIT 1) holder
+    WHERE k.key <> 0 ORDER BY k.n LIMIT 1;
+    free := coalesce(free, cardinality(order_keys));
+END $$;
+COMMENT ON FUNCTION outbox.consumer_first_held IS
+'for a subscription''s worker: how many of these messages may be handled, and behind which key the next must wait';
 CREATE FUNCTION outbox.consumer_stored_at(published_at timestamptz, nats_time_us bigint) RETURNS timestamptz
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 RETURN clock_timestamp() - make_interval(secs => greatest($2 / 1e6 - abs(extract(epoch FROM $1)), 0));
@@ -2966,7 +2987,7 @@ CREATE FUNCTION outbox.consumer_store(
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    holder record := outbox.consumer_holder(subscription, order_key);
+    holder record := outbox.consumer_first_held(subscription, ARRAY[order_key]);
 BEGIN
     SELECT outbox.unused_id('parked_message'), s.poison_policy <> 'park' OR holder.waits IS NOT FALSE
     INTO id, waits FROM outbox.subscription s WHERE s.id = subscription;
@@ -2999,7 +3020,8 @@ BEGIN
     UPDATE outbox.parked_message p SET subscription = s.id, left_by = NULL
     WHERE p.subscription = 0 AND p.waits AND p.left_by = s.stream || '/' || s.durable;
     UPDATE outbox.parked_message p SET holds = NOT p.holds, due_at = NULL
-    WHERE p.subscription = subscription AND p.order_key IS NOT NULL AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
+    WHERE p.subscription = subscription AND p.order_key IS NOT NULL
+      AND p.holds <> (p.waits OR s.poison_policy <> 'skip');
     UPDATE outbox.parked_message p SET due_at = '-infinity'
     WHERE p.subscription = subscription AND p.retry AND p.due_at IS NULL
       AND (NOT p.holds OR outbox.consumer_is_first(subscription, p.order_key, p.id));
@@ -3075,7 +3097,7 @@ END $$;
 COMMENT ON FUNCTION outbox.consumer_next IS
 'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_holder, consumer_count_free, consumer_is_first, consumer_stored_at, consumer_store,
+    unnest('{consumer_first_held, consumer_is_first, consumer_stored_at, consumer_store,
              consumer_review, consumer_settle, consumer_next}'::name[]);
 
 -- ---- sql/install/consume/health.sql
@@ -4678,7 +4700,9 @@ BEGIN
         'bridge_identity() RETURNS jsonb',
         'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
                          aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
+        'consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
+        'consumer_holder(subscription integer, order_key bigint, OUT held_key bigint, OUT waits boolean)',
         'consumer_next_retry(subscription integer, review boolean, OUT id bigint, OUT delay_us bigint,
                              OUT holds boolean, OUT has_room boolean)',
         'consumer_park(subscription integer, consumer text, message outbox.message, attempts integer, error_code text,
