@@ -61,13 +61,16 @@ outbox_consumer_set_aside(Consumer *consumer, ConsumerTry *try, QueuedMessage *q
  * of all subscriptions. So the messages that have met one take turns, under a lock that the caller releases after the try.
  */
 static bool
-announce(Consumer *consumer, const ConsumerTry *try)
+announce(Consumer *consumer, ConsumerTry *try)
 {
 	static SPIPlanPtr plan = NULL;
-	Oid type = INT8OID;
-	Datum id = Int64GetDatum(try->id);
+	Oid types[2] = {INT8OID, BOOLOID};
+	Datum values[2] = {Int64GetDatum(try->id), BoolGetDatum(consumer->follows_death)};
 	LOCKTAG turn;
 
+	/* A clean stop has interrupted the last try, and ends the series. */
+	if (!consumer->follows_death)
+		try->history.deaths = 0;
 	/* No object has this tag, because subscriptions of PostgreSQL have an OID. */
 	SET_LOCKTAG_OBJECT(turn, InvalidOid, SubscriptionRelationId, InvalidOid, 1);
 	if (try->history.deaths > 0 && LockAcquire(&turn, ExclusiveLock, true, true) == LOCKACQUIRE_NOT_AVAIL)
@@ -75,7 +78,7 @@ announce(Consumer *consumer, const ConsumerTry *try)
 		consumer->retry_at += TURN_US;
 		return false;
 	}
-	outbox_consumer_run_own(&plan, "UPDATE outbox.parked_message p SET unfinished = least(p.unfinished, 1000) + 1 WHERE p.id = $1", 1, &type, &id);
+	outbox_consumer_run_own(&plan, "UPDATE outbox.parked_message p SET unfinished = CASE WHEN $2 THEN least(p.unfinished, 1000) + 1 ELSE 0 END WHERE p.id = $1", 2, types, values);
 	return true;
 }
 
@@ -99,8 +102,8 @@ outbox_consumer_next_retry(Consumer *consumer, ConsumerTry *try)
 	is_due = !outbox_spi_is_null(0, 3) && DatumGetInt64(outbox_spi_value(0, 3)) == 0;
 	try->id = DatumGetInt64(outbox_spi_value(0, 4));
 	try->history = (ConsumerHistory) {DatumGetBool(outbox_spi_value(0, 5)) ? PLACE_TABLE : PLACE_PARKED, DatumGetInt32(outbox_spi_value(0, 6)),
-									  DatumGetInt64(outbox_spi_value(0, 7)), consumer->follows_death ? DatumGetInt32(outbox_spi_value(0, 8)) : 0};
-	is_due = is_due && (!consumer->follows_death || announce(consumer, try));
+									  DatumGetInt64(outbox_spi_value(0, 7)), DatumGetInt32(outbox_spi_value(0, 8))};
+	is_due = is_due && ((!consumer->follows_death && try->history.deaths == 0) || announce(consumer, try));
 	outbox_consumer_commit();
 	MemoryContextSwitchTo(context);
 	consumer->reviewed = changes;

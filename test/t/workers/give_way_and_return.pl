@@ -88,7 +88,7 @@ sub at_work
 	my ($kinds, $name) = @_;
 
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
-	return await("SELECT kinds = '$kinds' FROM at_work WHERE datname = '$database'", $name);
+	return await("SELECT kinds SIMILAR TO '$kinds' FROM at_work WHERE datname = '$database'", $name);
 }
 
 sub drained
@@ -309,12 +309,14 @@ sub stop_server
 	return;
 }
 
+# If a consumer has ended in its handler, its message is in the database and needs no connection.
+my $without_nats = '(consumer )?relay replay';
 start_cleaner();
 $proxy->mode('swallow');
 $node->safe_psql('d', q{SELECT outbox.enqueue('order', '1', 'e', '{}')});
 stop_server('fast', 'black hole');
 $node->start;
-at_work('relay replay', 'before the connection: a relay, a replay');
+at_work($without_nats, 'before the connection: a relay, a replay');
 stop_server('smart', 'black hole before the connection');
 $proxy->mode('forward');
 $node->start;
@@ -331,7 +333,7 @@ $node->safe_psql('d', q{SELECT outbox.enqueue('order', '1', 'e', '{}')});
 stop_server('fast', 'slow');
 $proxy->mode('cut');
 $node->start;
-at_work('relay replay', 'absent: a relay, a replay');
+at_work($without_nats, 'absent: a relay, a replay');
 start_cleaner();
 stop_server('fast', 'absent');
 
@@ -348,7 +350,7 @@ foreach my $case (
 
 	$proxy->mode($mode);
 	$node->start;
-	at_work($mode eq 'cut' ? 'relay replay' : 'consumer relay replay', "$name: they are at work");
+	at_work($mode eq 'cut' ? $without_nats : 'consumer relay replay', "$name: they are at work");
 	start_cleaner();
 	$break->() if $break;
 	my $session = start_psql('d', 'session', q{SELECT await($$SELECT pg_read_file('postmaster.pid') ~ 'stopping'$$)},
