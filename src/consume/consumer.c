@@ -192,10 +192,17 @@ has_invalid_setting(char *reason)
 static void
 start_connection(int64 now)
 {
+	bool is_first = consumer.name == NULL;
 	BrokerConsumeConfig config = {0};
 	char		reason[OUTBOX_TEXT_SIZE];
 
 	outbox_consumer_load(&consumer, &config);
+	if (is_first)
+	{
+		outbox_consumer_begin(&consumer, false);
+		outbox_consumer_guard_names(&consumer);
+		outbox_consumer_commit();
+	}
 	if (has_invalid_setting(reason))
 	{
 		outbox_consumer_say(&consumer, reason);

@@ -257,7 +257,6 @@ read_subscription(Consumer *consumer)
 	consumer->ack_wait_ms = DatumGetInt32(outbox_spi_value(0, 8));
 	consumer->batch_size = consumer->batch_limit = DatumGetInt32(outbox_spi_value(0, 9));
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
-	outbox_consumer_guard_names(consumer);
 }
 
 void
