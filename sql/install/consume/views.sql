@@ -45,7 +45,7 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
                  UNION ALL
                  SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
                  FROM outbox.parked_message m
-                 WHERE m.subscription = s.id AND m.due_at IS NOT NULL AND m.waits AND m.attempts > 0) f
+                 WHERE m.subscription = s.id AND m.due_at > '-infinity' AND m.waits) f
            ORDER BY f.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
@@ -82,7 +82,7 @@ COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that h
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
 COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
-COMMENT ON COLUMN outbox.subscriptions.failures IS 'failed attempts since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS 'tries that have failed alone since the server started';
 COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
 COMMENT ON COLUMN outbox.subscriptions.last_error IS
 'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '

@@ -133,24 +133,31 @@ foreach (1 .. 3)
 }
 check('NATS frozen, consumers terminated');
 
-# A message that ends the process, and with it the server, is parked after as many attempts as allowed.
+# A message that ends the process, and with it the server, is parked after three tries alone.
 $node->safe_psql($b, q{
 	CREATE TABLE killed ();
 	CREATE OR REPLACE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
 	BEGIN
 		INSERT INTO effects (aggregate, i) VALUES (m.aggregate_id, (m.payload ->> 'i')::int);
 		IF m.event_type = 'deadly' THEN
+			PERFORM pg_sleep(0.2);
 			COPY killed FROM PROGRAM 'kill -9 $PPID; sleep 60';
 		END IF;
 		PERFORM outbox.enqueue('answer', m.aggregate_id, 'answered', m.payload);
 	END $$;
-	SELECT outbox.subscribe('OUTBOX', 'b', 'public.handle', max_attempts => 2)});
+	SELECT outbox.subscribe('OUTBOX', 'b', 'public.handle', max_attempts => 2);
+	CREATE FUNCTION nap(outbox.message) RETURNS void RETURN pg_sleep(1);
+	SELECT outbox.subscribe('OUTBOX', 'bystander', 'public.nap', 'outbox.order.1.deadly')});
+wait_for_query($node, $b, q{SELECT bool_and(state = 'active') FROM outbox.subscriptions}) or die 'not subscribed';
 # The crash may come before this session has answered.
 psql_if_up($node, $a, q{SELECT outbox.enqueue('order', '1', 'deadly', '{"i": 0}')});
 say_more(20);
-ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 2 AND error_code = '57P02'}, timeout => 120),
+ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 3 AND error_code = '57P02'}, timeout => 120),
 	'a deadly message is parked') or diag($node->safe_psql($b, 'SELECT * FROM outbox.subscriptions'));
 check('deadly message');
+ok( wait_for_query($node, $b, q{
+		SELECT h.state = 'accepted' FROM outbox.parked_messages p, outbox.handled_by(p.event_id) h
+		WHERE h.consumer = 'OUTBOX/bystander'}), 'another subscription, which the crashes interrupt, handles it');
 
 check_no_crash($node, allow => qr/was terminated by signal 9/);
 done_testing();
