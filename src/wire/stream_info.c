@@ -184,6 +184,7 @@ copy_time(OutboxJson object, const char *name, char *out, size_t size)
 /*
  * Every replica answers while there is no leader, and one of them also answers for a while after its start.
  * A server lists the replicas other than itself, and lists none before it has joined the stream's Raft group.
+ * A single server before 2.11 lets an edit ask for replicas, and stays the only one.
  * A leader that is cut off keeps its title for up to 20 seconds, although a silent majority may have elected another.
  */
 static bool
@@ -196,7 +197,7 @@ is_from_leader(OutboxJson cluster, int64_t replica_count)
 	int silent = 0;
 
 	if (!outbox_json_enter_array(&replicas))
-		return replica_count <= 1;
+		return replica_count <= 1 || !is_cluster(cluster);
 	if (!outbox_json_copy_string(&leader, name, sizeof(name)))
 		return false;
 	for (; outbox_json_element(&replicas); (void) outbox_json_skip(&replicas, MAX_DEPTH, true))
