@@ -40,19 +40,14 @@ attach(void)
 	return verify;
 }
 
-/* Two repairs at once would both send what is missing. The lock goes with the process. */
-static void
-lock_repairs(void)
+/* InvalidOid stands for the whole server. The lock goes with the process. */
+bool
+outbox_verify_lock_repairs(Oid database)
 {
 	LOCKTAG tag;
 
-	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_REPAIR);
-	if (LockAcquire(&tag, ExclusiveLock, true, true) == LOCKACQUIRE_NOT_AVAIL)
-		ereport(ERROR,
-				(errcode(ERRCODE_OBJECT_IN_USE),
-				 errmsg("another repair is running in this database"),
-				 errdetail("Both would send the same events."),
-				 errhint("Wait for it to end. See outbox.replay_progress.")));
+	SET_LOCKTAG_ADVISORY(tag, database, 0, 0, LOCK_CLASS_REPAIR);
+	return LockAcquire(&tag, ExclusiveLock, true, true) != LOCKACQUIRE_NOT_AVAIL;
 }
 
 /* Inside SPI. Returns whether the job covers a loss. */
@@ -88,8 +83,12 @@ begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
 	verify->job = job;
 	outbox_replay_give_way();
 	outbox_replay_begin();
-	if (order->repair)
-		lock_repairs();
+	if (order->repair && !outbox_verify_lock_repairs(MyDatabaseId))
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_IN_USE),
+				 errmsg("another repair is running in this database"),
+				 errdetail("Both would send the same events."),
+				 errhint("Wait for it to end. See outbox.replay_progress.")));
 	outbox_replay_lock(&order->batch_id);
 	verify->covers_loss = create_job(order);
 	if (!outbox_replay_begin_run(&order->batch_id, job))

@@ -361,6 +361,15 @@ outbox_verify_read_stream(OutboxVerify *verify, int index)
 	int64_t total;
 	int64_t server_time = 0;
 
+	/* Two repairs would count on the same room, and each would take the other's copies for newer messages. */
+	if (verify->order->repair)
+		outbox_verify_look(verify, stream, &stream->scan);
+	while (outbox_verify_has_size_limit(stream) && !outbox_verify_lock_repairs(InvalidOid))
+	{
+		if (!go_on(verify, 0, -1))
+			return false;
+		outbox_worker_pause(WAIT_MS, PG_WAIT_EXTENSION);
+	}
 	start_scan(verify, stream->name, psprintf("outbox_verify_%.8s", verify->job->id));
 	do
 	{

@@ -242,6 +242,9 @@ struct OutboxVerify
 	uint32 replay_calls;
 };
 
+/* verify.c */
+extern bool outbox_verify_lock_repairs(Oid database);
+
 /* verify_sort.c */
 typedef struct VerifySort VerifySort;
 
