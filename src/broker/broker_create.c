@@ -27,6 +27,9 @@
 
 #define REPLICAS 3
 
+/* That of nats-server 2.12. Some older ones, such as 2.10.27 and 2.11.0, empty a stream with "first_seq" at each restart. */
+#define FIRST_SEQ_API_LEVEL 2
+
 /* A cluster that has just started needs a moment before it can place a stream on all of its servers. */
 #define CLUSTER_PATIENCE_US (30 * INT64_C(1000000))
 
@@ -121,6 +124,9 @@ broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text)
 	};
 	AckReply refusal;
 
+	/* Mirrors and sources of a lost stream take only sequences above those that they have. */
+	if (stream->reached > 0 && stream->facts.api_level >= FIRST_SEQ_API_LEVEL)
+		defaults.first_sequence = (int64_t) (stream->reached + BROKER_SEQUENCE_GAP);
 	do
 	{
 		if (request_stream(side, &defaults, &refusal) || refusal.error_code == ERR_NAME_IN_USE)

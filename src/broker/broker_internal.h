@@ -57,6 +57,9 @@
 /* A new leader may answer before it has applied its log, so a replicated stream counts as behind only after this time. */
 #define BROKER_NEW_LEADER_US (5 * INT64_C(1000000))
 
+/* A stream that replaces a lost one leaves out so many sequences, which others may have used without our knowledge. */
+#define BROKER_SEQUENCE_GAP 100000
+
 /* No server refuses a protocol line of this length, for it would refuse our CONNECT, too. */
 #define BROKER_SAFE_LINE		150
 
@@ -114,6 +117,7 @@ typedef struct BrokerStream
 	OutboxStreamExtent extent;
 	int64_t		single_interest_us; /* when it was seen with interest retention and one replica; 0: it wasn't */
 	int64_t		few_peers_since_us; /* since when the cluster has too few servers to create it; 0: not so */
+	uint64_t	reached;		/* the highest sequence that a stream of this name is known to have had */
 	int			too_long_line;	/* the server closes the connection at a protocol line so long; 0: none is known */
 	bool		hidden;
 	bool		elsewhere;		/* it has answered although the API here said that it doesn't exist */

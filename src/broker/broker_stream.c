@@ -123,6 +123,18 @@ forget(BrokerStream *stream)
 	stream->hidden = stream->takes_schedules = false;
 }
 
+/* A user who may not ask is not made to ask again: the server logs each denial. */
+static void
+look_at_account(BrokerSide *side, BrokerStream *stream, int timeout_ms)
+{
+	natsMsg *answer;
+
+	stream->account_denied = broker_side_ask(side, "INFO", "", "", timeout_ms, &answer) == NATS_NOT_PERMITTED;
+	if (answer != NULL)
+		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
+	natsMsg_Destroy(answer);
+}
+
 /* The API has not shown the stream. Returns what is to be seen after the probe, and perhaps a creation. */
 static BrokerSight
 search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *stream, char *text)
@@ -148,6 +160,8 @@ search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *strea
 		broker_text(text, "stream \"%s\" is in another domain or account, and does not answer now", config->stream);
 		return sight;
 	}
+	if (creates && stream->reached > 0 && !stream->account_denied)
+		look_at_account(side, stream, config->connect_timeout_ms);
 	if (taker[0] == '\0')
 		return creates && broker_create_stream(side, stream, text) ? look_up(side, stream, text) : sight;
 
@@ -163,18 +177,6 @@ search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *strea
 		text[0] = '\0';
 	}
 	return sight;
-}
-
-/* A user who may not ask is not made to ask again: the server logs each denial. */
-static void
-look_at_account(BrokerSide *side, BrokerStream *stream)
-{
-	natsMsg *answer;
-
-	stream->account_denied = broker_side_ask(side, "INFO", "", "", ACCOUNT_TIMEOUT_MS, &answer) == NATS_NOT_PERMITTED;
-	if (answer != NULL)
-		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
-	natsMsg_Destroy(answer);
 }
 
 /*
@@ -195,7 +197,7 @@ broker_stream_look(BrokerSide *side, bool glance, bool may_create, BrokerStream 
 			sight = search(side, sight, may_create, stream, text);
 	}
 	if (sight == BROKER_SIGHT_SEEN && side->settings->config.stream_watch && !stream->account_denied)
-		look_at_account(side, stream);
+		look_at_account(side, stream, ACCOUNT_TIMEOUT_MS);
 	return sight;
 }
 

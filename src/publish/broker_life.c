@@ -81,6 +81,7 @@ void
 broker_life_start(Broker *broker, bool connect)
 {
 	const BrokerConfig *config = &broker->settings->config;
+	const BrokerMark *mark = broker->mark;
 	BrokerBackOff *schedule = connect ? &broker->reconnect : &broker->recheck;
 	BrokerErrand errand = {
 		.glance = !connect && broker_now_us() < broker->recheck.next_at_us,
@@ -90,6 +91,8 @@ broker_life_start(Broker *broker, bool connect)
 		.known = broker->stream,
 	};
 
+	if (mark != NULL)
+		errand.known.reached = mark->sequence > mark->witness.sequence ? mark->sequence : mark->witness.sequence;
 	if (errand.paused)
 		broker->recheck.pause_us = earlier(broker->recheck.pause_us, PAUSED_RECHECK_US / 2);
 	if (!errand.glance)

@@ -38,8 +38,8 @@ broker_mark_raise(Broker *broker, uint64_t sequence)
 
 	if (sequence <= mark->sequence)
 		return;
-	/* The first look after that finds the witness. */
-	if (mark->sequence == 0)
+	/* The first look after that finds the witness. After a leap, another relay may have created the stream again. */
+	if (mark->sequence == 0 || sequence - mark->sequence > BROKER_SEQUENCE_GAP / 2)
 		broker_watch_glance_soon(broker);
 	mark->sequence = sequence;
 	broker->mark_begun = broker->flight.begun;
@@ -101,6 +101,16 @@ is_another_stream(const BrokerWitness *witness, const BrokerStream *stream)
 		outbox_stream_time_ns(extent->first_time) > witness->stored_ns && outbox_stream_time_ns(extent->created) != witness->created_ns;
 }
 
+/* The stream was created to begin after a sequence that one of its name has had. After a loss, the mark itself is at the base. */
+static bool
+begins_later(const Broker *broker, uint64_t base)
+{
+	const BrokerClaim *claim = &broker->claim;
+	uint64_t had = broker->mark->witness.sequence != 0 ? broker->mark->witness.sequence : claim->named.sequence;
+
+	return (had != 0 && had <= base) || (claim->sequence != 0 && claim->sequence < base);
+}
+
 /* Writes the reason to the mark if the look proves a loss. */
 static bool
 finds_loss(Broker *broker, const BrokerAttempt *attempt)
@@ -116,7 +126,7 @@ finds_loss(Broker *broker, const BrokerAttempt *attempt)
 		claim->behind_since_us = 0;
 	else if (claim->behind_since_us == 0)
 		claim->behind_since_us = broker->looked_us;
-	if (is_another_stream(&mark->witness, stream))
+	if (is_another_stream(&mark->witness, stream) || begins_later(broker, (uint64_t) stream->extent.base_sequence))
 		broker_text(mark->loss, "it was created again at %s", stream->extent.created);
 	else if (attempt->named_is_replaced && !may_go_back)
 		broker_text(mark->loss, "it had stored event %s at sequence %llu, and now has another message there", claim->named.id, (unsigned long long) claim->named.sequence);
@@ -134,7 +144,7 @@ take_witness(BrokerMark *mark, const BrokerStream *stream)
 	int64_t first_ns = outbox_stream_time_ns(stream->extent.first_time);
 	int64_t last_ns = outbox_stream_time_ns(stream->extent.last_time);
 
-	if ((stream->facts.messages > 0 || stream->extent.forgets_unwanted) && last_ns > 0)
+	if (stream->extent.last_sequence > stream->extent.base_sequence && last_ns > 0)
 		mark->witness = (BrokerWitness) {(uint64_t) stream->extent.last_sequence, first_ns > last_ns ? first_ns : last_ns, outbox_stream_time_ns(stream->extent.created)};
 }
 
@@ -149,6 +159,7 @@ judge(Broker *broker, const BrokerAttempt *attempt)
 	if (finds_loss(broker, attempt))
 	{
 		begin_again(broker, last < mark->sequence ? last : mark->sequence);
+		broker_mark_raise(broker, (uint64_t) attempt->stream.extent.base_sequence);
 		return;
 	}
 	claim->is_open = claim->behind_since_us != 0;

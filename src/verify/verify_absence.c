@@ -107,7 +107,7 @@ static bool
 precedes_all_messages(const VerifyStream *stream, const VerifyEvent *event)
 {
 	const OutboxStreamExtent *extent = &stream->scan.extent;
-	bool has_no_gaps = extent->first_sequence > 1 && extent->last_sequence - extent->first_sequence + 1 == stream->scan.facts.messages;
+	bool has_no_gaps = extent->first_sequence > extent->base_sequence + 1 && extent->last_sequence - extent->first_sequence + 1 == stream->scan.facts.messages;
 	int64 margin = has_no_gaps ? 1 + (outbox_workers > 1 ? RECORD_JITTER_US : 0) : 0;
 
 	if (event->latest < stream->head_recorded + margin)
@@ -163,8 +163,8 @@ outbox_verify_judge(VerifyStream *stream, const VerifyStream *routed, const Veri
 	if (event->by_size != VERIFY_NOT_THERE)
 		return event->by_size;
 	/* What the stream has removed at its beginning may have been other producers' messages, and newer than the event. */
-	if (older.stored.messages == 0 && scan->extent.first_sequence > 1)
-		most = amount_add(most, (OutboxAmount) {Max(scan->extent.last_sequence - scan->facts.messages - stream->gone, 0), scan->largest});
+	if (older.stored.messages == 0 && scan->extent.first_sequence > scan->extent.base_sequence + 1)
+		most = amount_add(most, (OutboxAmount) {Max(scan->extent.last_sequence - scan->extent.base_sequence - scan->facts.messages - stream->gone, 0), scan->largest});
 	if (reason == VERIFY_NEAR_LIMIT || judge_amount(stream, most) != VERIFY_NOT_THERE)
 		return VERIFY_NEAR_LIMIT;
 	/* A copy in the route's stream would count, but it can't be seen once it is consumed or too old. */

@@ -335,6 +335,8 @@ outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defau
 		outbox_buffer_put_integer(request, defaults->replicas);
 	if (window_fits(config, window_ns) && put_default_key(request, config, "duplicate_window"))
 		outbox_buffer_put_integer(request, window_ns);
+	if (defaults->first_sequence != 0 && put_default_key(request, config, "first_seq"))
+		outbox_buffer_put_integer(request, defaults->first_sequence);
 	if (defaults->abilities && put_default_key(request, config, "allow_atomic"))
 		outbox_buffer_put_text(request, "true");
 	if (defaults->abilities && put_default_key(request, config, "allow_msg_ttl"))

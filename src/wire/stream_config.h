@@ -21,6 +21,7 @@ typedef struct OutboxStreamDefaults
 	const char *subjects;
 	int replicas;
 	int64_t duplicate_window_ms; /* 0 leaves it to the server */
+	int64_t first_sequence; /* so does 0 here */
 	bool abilities; /* atomic batches and times to live, which older servers don't know */
 } OutboxStreamDefaults;
 

@@ -246,12 +246,16 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	OutboxJson answer;
 	OutboxJson config;
 	OutboxJson state;
+	int64_t origin;
 
 	if (!begin(&answer, text, len) || !is_object(member(answer, "state")))
 		return false;
 	config = member(answer, "config");
 	state = member(answer, "state");
 	extent->first_sequence = number(state, "first_seq");
+	/* An edit can name a "first_seq" that the stream has not begun with. */
+	origin = number(config, "first_seq");
+	extent->base_sequence = origin > 0 && origin <= extent->first_sequence ? origin - 1 : 0;
 	extent->last_sequence = number(state, "last_seq");
 	extent->last_hole = highest(member(state, "deleted"));
 	extent->consumers = number(state, "consumer_count");
@@ -352,6 +356,7 @@ outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts)
 
 	if (!begin(&account, text, len) || is_object(member(account, "error")) || !is_object(member(account, "limits")))
 		return false;
+	facts->api_level = number(member(account, "api"), "level");
 	snprintf(tier_name, sizeof(tier_name), "R%lld", (long long) facts->replicas);
 	tier = member(member(account, "tiers"), tier_name);
 	if (is_object(tier))

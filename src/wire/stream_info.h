@@ -36,12 +36,14 @@ typedef struct OutboxStreamFacts
 	int64_t subjects;
 	int64_t account_bytes; /* in the stream's kind of storage, all replicas counted */
 	int64_t account_max_bytes;
+	int64_t api_level; /* of the server that answers for the account */
 	char lacking[96]; /* fields of our configuration that the stream doesn't have, with commas between them */
 } OutboxStreamFacts;
 
 /* What a reader of the stream needs beside the facts. Times are RFC 3339 texts, or empty. */
 typedef struct OutboxStreamExtent
 {
+	int64_t base_sequence; /* it was created to begin after this one, by "first_seq" */
 	int64_t first_sequence;
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
