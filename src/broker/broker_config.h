@@ -41,6 +41,7 @@ typedef struct BrokerMark
 	BrokerWitness witness;
 	bool refilled; /* the owner sets it: the next look moves the sequence to the stream's end */
 	bool in_doubt; /* a loss is about to be confirmed or ruled out */
+	bool alarmed; /* a loss is neither verified nor forgotten; the owner ends that */
 	bool absent; /* the server has said that the stream does not exist, and nothing has settled that since */
 	char loss[BROKER_TEXT_SIZE]; /* the evidence of a loss, until the owner empties it */
 } BrokerMark;

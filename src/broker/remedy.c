@@ -42,6 +42,7 @@ static const Remedy connection_remedies[] = {
 
 static const Remedy stream_remedies[] = {
 	{"\"no_ack\"", "Set \"no_ack\" to false in the stream's configuration." SEE("Stream without acknowledgements")},
+	{"lost its consumers", "Create the stream's consumers again." SEE("Stream lost events")},
 	{" outbox.stream_config", "Correct \"outbox.stream_config\" and reload, or create the stream yourself." SEE("Stream not created")},
 	{"does not exist", "Restore or create it. The relay creates it if \"outbox.stream_create\" is on and publishing is not paused." SEE("Stream not found")},
 	{"JetStream is not", "Start nats-server with JetStream (option -js), and enable it for the account." SEE("JetStream not enabled")},

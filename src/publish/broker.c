@@ -208,6 +208,9 @@ find_room(Broker *broker, int count)
 	/* Such a stream would store a copy of each sending, and none would ever count. */
 	if (broker->stream.facts.no_ack)
 		return BROKER_PUBLISH_FULL;
+	/* A full look may be creating the stream again, without its consumers. */
+	if (broker->stream.facts.awaits_consumer || (broker->stream.facts.interest_retention && broker->attempt != NULL && !broker->attempt->errand.glance))
+		return BROKER_PUBLISH_FULL;
 	if (needs_look(broker))
 	{
 		broker_watch_glance_soon(broker);

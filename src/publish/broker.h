@@ -40,7 +40,7 @@ typedef struct BrokerStatus
 	bool		takes_schedules;	/* ONLINE: the stream keeps messages until their time */
 	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
 	uint64_t	looks;			/* changes whenever hidden or facts may have changed */
-	OutboxStreamFacts facts;	/* ONLINE. With no_ack, no message is taken */
+	OutboxStreamFacts facts;	/* ONLINE. With no_ack or awaits_consumer, no message is taken */
 	char		server[BROKER_TEXT_SIZE];	/* URL connected to, without credentials */
 	char		text[BROKER_TEXT_SIZE]; /* OFFLINE: last error. ONLINE: trouble with the
 										 * stream (missing, not creatable), or "" */

@@ -17,7 +17,7 @@
 /* Attempts that hang in a place without a bound are given up, but not without end. */
 #define MAX_HUNG_ATTEMPTS 4
 
-/* The back-off for a missing stream stops here during a pause, so that the stream is created soon after the pause ends. */
+/* The back-off stops here while the stream waits for the end of a pause or for a consumer, so that publishing soon follows. */
 #define PAUSED_RECHECK_US INT64_C(1000000)
 
 static void
@@ -93,7 +93,7 @@ broker_life_start(Broker *broker, bool connect)
 
 	if (mark != NULL)
 		errand.known.reached = mark->sequence > mark->witness.sequence ? mark->sequence : mark->witness.sequence;
-	if (errand.paused)
+	if (errand.paused || broker->stream.facts.awaits_consumer)
 		broker->recheck.pause_us = earlier(broker->recheck.pause_us, PAUSED_RECHECK_US / 2);
 	if (!errand.glance)
 		schedule->next_at_us = BROKER_NEVER;
@@ -187,8 +187,13 @@ static void
 note_stream(Broker *broker, const BrokerAttempt *attempt)
 {
 	bool		seems_gone = broker_watch_note(broker, attempt);
+	OutboxStreamFacts *facts = &broker->stream.facts;
 
 	broker_mark_look(broker, attempt != NULL && attempt->error[0] == '\0' ? attempt : NULL);
+	facts->awaits_consumer = facts->interest_retention && broker->stream.extent.consumers == 0 && broker->mark != NULL &&
+		(broker->mark->alarmed || broker->mark->in_doubt);
+	if (facts->awaits_consumer)
+		broker_text(broker->stream_text, "stream \"%s\" has lost its consumers and would drop events, so they wait", broker->settings->config.stream);
 	if (broker->stream_text[0] == '\0' && seems_gone)
 		broker_life_suspect_stream(broker);
 	else if (broker->stream_text[0] != '\0' && broker->recheck.next_at_us == BROKER_NEVER)

@@ -55,6 +55,7 @@ begin_again(Broker *broker, uint64_t sequence)
 	mark->named.sequence = 0;
 	mark->witness = (BrokerWitness) {0};
 	mark->in_doubt = mark->absent = false;
+	mark->alarmed = true;
 	broker_mark_replaced(broker);
 }
 

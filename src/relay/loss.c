@@ -40,7 +40,9 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	BrokerMark stored;
 	uint64 sequence;
 
-	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint FROM outbox.load_mark($1, $2)", lengthof(types), types, values);
+	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint, EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = $1)::integer::bigint"
+				   " FROM outbox.load_mark($1, $2)",
+				   lengthof(types), types, values);
 	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7)}, .refilled = column(8) != 0, .absent = column(10) != 0};
 	strlcpy(stored.named.id, outbox_spi_text(0, 4), sizeof(stored.named.id));
 	sequence = column(9);
@@ -65,6 +67,7 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 			broker_mark_replaced(destination->broker);
 		}
 	}
+	mark->alarmed = column(12) != 0 || mark->loss[0] != '\0';
 }
 
 /* Inside SPI. Streams in use come first if there is no room for all. A relay whose former streams have changed must end. */

@@ -365,7 +365,7 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 		result = BROKER_PUBLISH_OK;
 		outbox_signals_block(&saved);
 		broker_get_status(destination->broker, &status);
-		while (status.state == BROKER_ONLINE && !status.facts.no_ack && may_send(relay, destination, status.in_flight, now))
+		while (status.state == BROKER_ONLINE && !status.facts.no_ack && !status.facts.awaits_consumer && may_send(relay, destination, status.in_flight, now))
 		{
 			int			count;
 

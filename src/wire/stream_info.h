@@ -20,6 +20,7 @@ typedef struct OutboxStreamFacts
 	bool workqueue_retention;
 	bool discards_new;
 	bool no_ack;
+	bool awaits_consumer; /* the publisher sets it: the stream would drop what its lost consumers want */
 	bool republishes;
 	bool allows_atomic;
 	bool allows_ttl;

@@ -86,6 +86,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 CREATE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
             WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
+            WHEN last_error ~ 'lost its consumers' THEN format('Create the consumers of stream %s again.', stream)
             WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
             WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
             WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)

@@ -291,7 +291,8 @@ BEGIN
     RETURN QUERY
         SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
                                             '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
-                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
                -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
                CASE WHEN l.unverifiable > 0 AND EXISTS (
                         SELECT FROM outbox.stream_loss s
