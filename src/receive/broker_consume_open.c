@@ -86,13 +86,17 @@ judge_position(BrokerConsumer *consumer, bool *is_new, char *error)
 {
 	const BrokerConsumeConfig *config = &consumer->config;
 	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	const OutboxStreamFacts *facts = &consumer->stream.facts;
 	jsConsumerInfo *info = NULL;
 	BrokerSight sight;
 
 	*is_new = config->position > (uint64_t) extent->last_sequence;
-	if (*is_new || config->stream_created_ns == 0 || config->stream_created_ns == outbox_stream_time_ns(extent->created))
+	if (!*is_new && (config->stream_created_ns == 0 || config->stream_created_ns == outbox_stream_time_ns(extent->created)))
 		return true;
-	if (consumer->stream.facts.messages > 0 && (uint64_t) extent->first_sequence <= config->mark.sequence)
+	/* A shorter stream that has an old message was restored, and follow_restored_stream() finds the place by the mark. */
+	if (*is_new && (facts->messages == 0 || facts->interest_retention || facts->workqueue_retention || config->mark.sequence <= (uint64_t) extent->last_sequence))
+		return true;
+	if (facts->messages > 0 && (uint64_t) extent->first_sequence <= config->mark.sequence)
 	{
 		*is_new = outbox_stream_time_ns(extent->first_time) > config->mark.stored_ns;
 		return true;
@@ -453,7 +457,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 		broker_text(error, "consumer \"%s\" is push based", consumer->config.durable);
 		return false;
 	}
-	if (!retains && consumer->config.mark.sequence > 0 && info->Delivered.Stream < consumer->config.position)
+	if (!retains && consumer->config.mark.sequence > 0 && (uint64_t) earlier((int64_t) info->Delivered.Stream, consumer->stream.extent.last_sequence) < consumer->config.position)
 		return delete_consumer(consumer, consumer->config.durable, js, bounds, error) && begin_consumer(consumer, js, bounds, error);
 	follow_restored_consumer(consumer, info);
 	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= (uint64_t) consumer->stream.extent.last_sequence : is_clean(consumer, info);
