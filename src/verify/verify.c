@@ -18,6 +18,7 @@
 #include "utils/memutils.h"
 
 #include "replay/replay_send.h"
+#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
 
@@ -65,10 +66,8 @@ create_job(VerifyOrder *order)
 	}
 	values[6] = CStringGetTextDatum(order->stream);
 	values[7] = BoolGetDatum(order->repair);
-	if (SPI_execute_with_args("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)",
-							  lengthof(types), types, values, nulls, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not create the job of a verify");
-	(void) SPI_execute_with_args("SELECT FROM outbox.stream_loss WHERE $1 = ANY (runs)", 1, types, values, NULL, false, 1);
+	outbox_spi_execute("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)", lengthof(types), types, values, nulls, false, 0);
+	outbox_spi_run("SELECT FROM outbox.stream_loss WHERE $1 = ANY (runs)", 1, types, values);
 	return SPI_processed > 0;
 }
 

@@ -13,6 +13,7 @@
 #include "storage/ipc.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 
 #include "verify/verify_private.h"
 #include "log/database.h"
@@ -36,13 +37,7 @@ create_order(const char *function, const char *step, dsm_segment **segment)
 	order = dsm_segment_address(*segment);
 	memset(order, 0, sizeof(*order));
 	memcpy(order->step, step, strlen(step) + 1);
-	if (!pg_strong_random(order->batch_id.data, UUID_LEN))
-		ereport(ERROR,
-				(errcode(ERRCODE_INTERNAL_ERROR),
-				 errmsg("could not generate a random number")));
-	/* These bits make it a UUID of version 4. */
-	order->batch_id.data[6] = (order->batch_id.data[6] & 0x0f) | 0x40;
-	order->batch_id.data[8] = (order->batch_id.data[8] & 0x3f) | 0x80;
+	order->batch_id = *DatumGetUUIDP(OidFunctionCall0(F_GEN_RANDOM_UUID));
 	namestrcpy(&order->caller, GetUserNameFromId(GetSessionUserId(), false));
 	return order;
 }

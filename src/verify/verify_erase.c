@@ -15,6 +15,7 @@
 #include "utils/memutils.h"
 
 #include "log/log.h"
+#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/meter.h"
 #include "runtime/test_points.h"
@@ -31,8 +32,7 @@ run(const OutboxVerify *verify, const char *query, const char *argument)
 	Oid types[] = {TEXTOID, TEXTOID, TEXTOID};
 	Datum values[] = {CStringGetTextDatum(verify->order->step), CStringGetTextDatum(verify->order->stream), CStringGetTextDatum(argument)};
 
-	if (SPI_execute_with_args(query, lengthof(types), types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not run \"%s\"", query);
+	outbox_spi_run(query, lengthof(types), types, values);
 }
 
 static const char *

@@ -13,11 +13,12 @@
 #include "executor/spi.h"
 #include "utils/memutils.h"
 
+#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "wire/encode.h"
 
-int
-outbox_verify_compare_uuids(const void *a, const void *b)
+static int
+compare_uuids(const void *a, const void *b)
 {
 	return memcmp(a, b, UUID_LEN);
 }
@@ -28,18 +29,16 @@ outbox_verify_identity_begin(OutboxVerify *verify)
 {
 	size_t size = 3 * strlen(verify->envelope->source) + 1;
 	char *source;
-	bool isnull;
 
 	outbox_replay_begin();
 	source = palloc(size);
 	(void) outbox_encode_ce_value(verify->envelope->source, source, size);
 	verify->source = outbox_sighting_hash(source, strlen(source));
-	if (SPI_execute("SELECT batch_id FROM outbox.replay_job ORDER BY batch_id", false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not list the replays");
+	outbox_spi_run("SELECT batch_id FROM outbox.replay_job ORDER BY batch_id", 0, NULL, NULL);
 	verify->batch_count = SPI_processed;
 	verify->batches = MemoryContextAlloc(TopMemoryContext, verify->batch_count * sizeof(pg_uuid_t));
 	for (size_t i = 0; i < verify->batch_count; i++)
-		verify->batches[i] = *DatumGetUUIDP(SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, 1, &isnull));
+		verify->batches[i] = *DatumGetUUIDP(outbox_spi_value(i, 1));
 	outbox_replay_end();
 }
 
@@ -47,7 +46,7 @@ outbox_verify_identity_begin(OutboxVerify *verify)
 int64
 outbox_verify_identity_flags(const OutboxVerify *verify, const OutboxSighting *seen)
 {
-	bool has_our_batch = seen->kind == OUTBOX_COPY_REPLAYED && bsearch(seen->batch_id, verify->batches, verify->batch_count, sizeof(pg_uuid_t), outbox_verify_compare_uuids) != NULL;
+	bool has_our_batch = seen->kind == OUTBOX_COPY_REPLAYED && bsearch(seen->batch_id, verify->batches, verify->batch_count, sizeof(pg_uuid_t), compare_uuids) != NULL;
 
 	return (seen->structured ? VERIFY_IS_STRUCTURED : 0) | (seen->source == verify->source ? VERIFY_HAS_OUR_SOURCE : 0) | (has_our_batch ? VERIFY_HAS_OUR_BATCH : 0);
 }

@@ -274,7 +274,6 @@ typedef enum VerifyLikeness
 	VERIFY_COPY
 } VerifyLikeness;
 
-extern int outbox_verify_compare_uuids(const void *a, const void *b);
 extern void outbox_verify_identity_begin(OutboxVerify *verify);
 extern int64 outbox_verify_identity_flags(const OutboxVerify *verify, const OutboxSighting *seen);
 extern VerifyLikeness outbox_verify_likeness(const VerifyStream *stream, const VerifyMessage *message, const VerifyEvent *event);

@@ -8,6 +8,7 @@
 #include "executor/spi.h"
 #include "utils/builtins.h"
 
+#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/wishes.h"
 
@@ -19,15 +20,7 @@ static const char *const kind_names[VERIFY_COUNTS] = {
 	[VERIFY_OUT_OF_ORDER] = "out_of_order",
 };
 
-/* These functions run inside SPI. */
-static void
-execute(const char *statement, int count, Oid *types, Datum *values)
-{
-	if (SPI_execute_with_args(statement, count, types, values, NULL, false, 0) < 0)
-		elog(ERROR, "could not record the results of a verify");
-}
-
-/* A stream that is no longer in use has no row yet. */
+/* Inside SPI. A stream that is no longer in use has no row yet. */
 static void
 record_stream(OutboxVerify *verify, const VerifyStream *stream)
 {
@@ -40,10 +33,10 @@ record_stream(OutboxVerify *verify, const VerifyStream *stream)
 		types[4 + i] = INT8OID;
 		values[4 + i] = Int64GetDatum(stream->counts[i]);
 	}
-	execute("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
+	outbox_spi_run("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
 			" FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
 			2, types, values);
-	execute("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
+	outbox_spi_run("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
 			" (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
 			" WHERE batch_id = $1 AND stream = $2",
 			lengthof(types), types, values);
@@ -88,11 +81,11 @@ outbox_verify_record(OutboxVerify *verify)
 
 	outbox_replay_begin();
 	/* Without the lock, the findings of two runs that end together would both stay. */
-	execute("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
-	execute("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
+	outbox_spi_run("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
+	outbox_spi_run("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
 	for (int i = 0; i < verify->finding_count; i++)
 		record_finding(verify, &verify->findings[i], "");
-	execute("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
+	outbox_spi_run("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
 			" = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
 			lengthof(types), types, values);
 	record_streams(verify);
@@ -138,7 +131,7 @@ keep_alarm(OutboxVerify *verify, const VerifyStream *stream)
 	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), CStringGetTextDatum(stream->name)};
 
 	if (stream->missing_of_others > 0)
-		execute("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
+		outbox_spi_run("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
 				lengthof(types), types, values);
 }
 
@@ -156,15 +149,15 @@ outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 	values[1] = Int64GetDatum(verify->attempted);
 	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NO_STREAM].detail);
 	values[3] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_THERE].detail);
-	execute("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
+	outbox_spi_run("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
 			lengthof(types), types, values);
 	record_streams(verify);
 	if (done)
 	{
-		execute("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		outbox_spi_run("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
 		for (int i = 0; i < verify->stream_count; i++)
 			keep_alarm(verify, &verify->streams[i]);
-		execute("SELECT WHERE outbox.close_losses($1)", 1, types, values);
+		outbox_spi_run("SELECT WHERE outbox.close_losses($1)", 1, types, values);
 		if (SPI_processed > 0)
 			outbox_wish(OUTBOX_WISH_RELAYS);
 	}
