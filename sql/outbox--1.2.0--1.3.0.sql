@@ -1044,6 +1044,18 @@ COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet ans
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+CREATE OR REPLACE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
+            WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
+            WHEN last_error ~ 'lost its consumers' THEN format('Create the consumers of stream %s again.', stream)
+            WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
+            WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
+            WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)
+                THEN format('Restore or create stream %s. The relay does not create it during the pause.', stream)
+            WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
+            WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
+            ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
+                        outbox.shell_word(stream)) END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
     ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
@@ -1537,7 +1549,8 @@ BEGIN
     RETURN QUERY
         SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
                                             '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
-                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
                -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
                CASE WHEN l.unverifiable > 0 AND EXISTS (
                         SELECT FROM outbox.stream_loss s
@@ -1568,8 +1581,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor'
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
-                                removed_before_loss}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
 
 -- ---- sql/install/verify/verify.sql
 
@@ -1640,7 +1652,11 @@ DECLARE
 BEGIN
     PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
     PERFORM outbox.refuse_spare() WHERE repair;
-    unchecked := outbox.removed_before_loss(stream);
+    -- The run may end the loss, so this comes first.
+    SELECT outbox.removed_events(max(l.to_position)) INTO unchecked
+    FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
+          UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
+    WHERE l.stream = coalesce(stream, l.stream);
     run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
     IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
         removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
@@ -4456,7 +4472,8 @@ BEGIN
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
-        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'removed_before_loss(stream text) RETURNS text']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

@@ -38,26 +38,24 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	Datum values[] = {CStringGetTextDatum(destination->stream), BoolGetDatum(with_ledger)};
 	BrokerMark *mark = &destination->mark;
 	BrokerMark stored;
-	uint64 sequence;
 
 	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint, EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = $1)::integer::bigint"
 				   " FROM outbox.load_mark($1, $2)",
 				   lengthof(types), types, values);
 	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7)}, .refilled = column(8) != 0, .absent = column(10) != 0};
 	strlcpy(stored.named.id, outbox_spi_text(0, 4), sizeof(stored.named.id));
-	sequence = column(9);
 	destination->paused = column(11) != 0;
 	if (!destination->saved.loaded || destination->saved.life != column(1))
 	{
 		destination->saved = (OutboxSavedMark) {true, column(1), stored.sequence, stored.witness.sequence != 0, stored.refilled, stored.absent};
 		*mark = stored;
-		mark->sequence = sequence;
+		mark->sequence = column(9);
 		if (destination->broker != NULL)
 			broker_mark_replaced(destination->broker);
 	}
 	else if (mark->loss[0] == '\0' && destination->broker != NULL)
 	{
-		broker_mark_raise(destination->broker, sequence);
+		broker_mark_raise(destination->broker, column(9));
 		/* The relay that noted an absence may not be there to see its end. */
 		if (stored.absent != destination->saved.absent)
 			mark->absent = destination->saved.absent = stored.absent;

@@ -40,21 +40,22 @@ outbox_call_start(BackgroundWorker *worker)
 	return handle;
 }
 
-/* Waits for the worker's end, and ends it if the call is cancelled. */
+static void
+end_worker(int code, Datum handle)
+{
+	TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
+}
+
+/* Waits for the worker's end, and ends it if the call is cancelled or its session ends. */
 void
 outbox_call_wait(const char *function, BackgroundWorkerHandle *handle, OutboxWorkerKind kind, const OutboxAnswer *answer)
 {
-	PG_TRY();
+	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	{
 		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
 			proc_exit(1);
 	}
-	PG_CATCH();
-	{
-		TerminateBackgroundWorker(handle);
-		PG_RE_THROW();
-	}
-	PG_END_TRY();
+	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	if (!answer->done && (answer->sqlstate == 0 || answer->sqlstate == ERRCODE_LOCK_NOT_AVAILABLE) && outbox_lock_waits_for_me(kind))
 		ereport(ERROR,
 				(errcode(ERRCODE_LOCK_NOT_AVAILABLE),

@@ -18,7 +18,6 @@
 #include "utils/memutils.h"
 
 #include "replay/replay_send.h"
-#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
 
@@ -28,18 +27,6 @@
 PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
 
 static OutboxVerify *current;
-
-static OutboxVerify *
-attach(void)
-{
-	OutboxVerify *verify;
-	dsm_handle handle;
-
-	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
-	verify = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
-	verify->order = outbox_call_attach(handle);
-	return verify;
-}
 
 /* InvalidOid stands for the whole server. The lock goes with the process. */
 bool
@@ -110,7 +97,7 @@ compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
 	outbox_verify_identity_begin(verify);
 	for (int i = 0; i < verify->stream_count; i++)
 	{
-		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, i))
+		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, &verify->streams[i]))
 			return false;
 	}
 	/* An erasure is on record before it deletes a message. */
@@ -190,8 +177,11 @@ OutboxVerifyMain(Datum main_arg)
 {
 	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
 	static const OutboxJobKind erasing = {.waits_for_place = true, .work = erase, .stop = stop};
+	dsm_handle handle;
 
 	outbox_job_worker_connect(DatumGetObjectId(main_arg));
-	current = attach();
+	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
+	current = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
+	current->order = outbox_call_attach(handle);
 	outbox_job_worker_run(current->order->step[0] == '\0' ? &kind : &erasing);
 }

@@ -10,7 +10,6 @@
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "storage/dsm.h"
-#include "storage/ipc.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
@@ -55,33 +54,18 @@ write_order(VerifyOrder *order, FunctionCallInfo fcinfo)
 	order->repair = !PG_ARGISNULL(5) && PG_GETARG_BOOL(5);
 }
 
+/* Raises an error unless the worker has carried out the order. */
 static void
-end_worker(int code, Datum handle)
+run_worker(const char *function, dsm_segment *segment)
 {
-	TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
-}
-
-/* The worker ends with the call, however that ends. */
-static void
-run_worker(const char *function, dsm_handle order, const OutboxAnswer *answer)
-{
+	const VerifyOrder *order = dsm_segment_address(segment);
+	dsm_handle handle = dsm_segment_handle(segment);
 	BackgroundWorker worker;
-	BackgroundWorkerHandle *handle;
 
 	outbox_worker_prepare(&worker, "OutboxVerifyMain", "outbox replay");
 	worker.bgw_main_arg = ObjectIdGetDatum(MyDatabaseId);
-	memcpy(worker.bgw_extra, &order, sizeof(order));
-	handle = outbox_call_start(&worker);
-	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
-	{
-		outbox_call_wait(function, handle, OUTBOX_WORKER_REPLAY, answer);
-	}
-	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
-}
-
-static void
-require_done(const char *function, const VerifyOrder *order)
-{
+	memcpy(worker.bgw_extra, &handle, sizeof(handle));
+	outbox_call_wait(function, outbox_call_start(&worker), OUTBOX_WORKER_REPLAY, &order->answer);
 	if (!order->begun && order->answer.sqlstate == 0)
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_RESOURCES),
@@ -102,8 +86,7 @@ outbox_verify_in_worker(PG_FUNCTION_ARGS)
 	write_order(order, fcinfo);
 	if (order->repair)
 		PreventCommandIfReadOnly("a repair by outbox.verify()");
-	run_worker("outbox.verify()", dsm_segment_handle(segment), &order->answer);
-	require_done("outbox.verify()", order);
+	run_worker("outbox.verify()", segment);
 	*batch_id = order->batch_id;
 	dsm_detach(segment);
 	PG_RETURN_UUID_P(batch_id);
@@ -119,8 +102,7 @@ outbox_erase_in_worker(PG_FUNCTION_ARGS)
 	Datum result;
 
 	text_to_cstring_buffer(PG_GETARG_TEXT_PP(1), order->stream, sizeof(order->stream));
-	run_worker("outbox.erase()", dsm_segment_handle(segment), &order->answer);
-	require_done("outbox.erase()", order);
+	run_worker("outbox.erase()", segment);
 	result = outbox_text_datum(order->erasure);
 	dsm_detach(segment);
 	PG_RETURN_DATUM(result);

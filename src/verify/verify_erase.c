@@ -15,7 +15,6 @@
 #include "utils/memutils.h"
 
 #include "log/log.h"
-#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/meter.h"
 #include "runtime/test_points.h"
@@ -57,8 +56,8 @@ add_candidate(StringInfo json, const OutboxSighting *seen, int64 flags)
 }
 
 /* Takes the next sightings of the scan. Call this outside a transaction. */
-static void
-take_sightings(OutboxVerify *verify, const OutboxSighting *sightings, size_t count)
+void
+outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count)
 {
 	StringInfoData json;
 
@@ -97,18 +96,17 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	strlcpy(stream.name, verify->order->stream, sizeof(stream.name));
 	verify->streams = &stream;
 	verify->erasure = &erasure;
-	verify->take = take_sightings;
 	outbox_verify_identity_begin(verify);
 	MemoryContextSwitchTo(TopMemoryContext);
 	initStringInfo(&sequences);
-	(void) outbox_verify_read_stream(verify, 0);
+	(void) outbox_verify_read_stream(verify, &stream);
 	OUTBOX_TEST_POINT("erase-read-stream");
 	CHECK_FOR_INTERRUPTS();
 	erasure.sequences = (int64_t *) sequences.data;
 	erasure.count = sequences.len / (int) sizeof(int64);
 	erasure.created = stream.scan.extent.created;
 	if (!dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ)
-		outbox_verify_look(verify, &stream, &deletion);
+		(void) outbox_verify_scan(verify, &stream, "", &deletion);
 	/* outbox.erase_stream() reads this. */
 	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d %d\n%s", (long long) erasure.count,
 			 (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,

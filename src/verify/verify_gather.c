@@ -43,7 +43,7 @@ go_on(OutboxVerify *verify, int64 done, int64 total)
 	OutboxReplayFigures figures = {.total = total, .done = done};
 
 	outbox_worker_check(0);
-	if (verify->erasure != NULL || (now < verify->tell_at && calls == verify->replay_calls))
+	if (verify->erasure != NULL || verify->recorded || (now < verify->tell_at && calls == verify->replay_calls))
 		return true;
 	verify->tell_at = now + TELL_US;
 	verify->replay_calls = calls;
@@ -278,7 +278,7 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 	}
 	count = (arrivals->bytes + got) / sizeof(OutboxSighting);
 	if (verify->erasure != NULL)
-		verify->take(verify, arrivals->sightings, count);
+		outbox_verify_erase_take(verify, arrivals->sightings, count);
 	for (size_t i = 0; i < count && verify->erasure == NULL; i++)
 	{
 		const OutboxSighting *seen = &arrivals->sightings[i];
@@ -340,45 +340,42 @@ finish_scan(const OutboxVerify *verify, const char *stream, BrokerScanResult *re
 		assume_limits(verify, stream, result);
 }
 
-/* Asks for the stream's limits and state, and reads no message. */
-void
-outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result)
-{
-	Arrivals none = {.bytes = 0};
-
-	start_scan(verify, stream->name, "");
-	while (take_messages(verify, 0, &none))
-		outbox_worker_check(0);
-	finish_scan(verify, stream->name, result);
-}
-
+/* Without a consumer's name, it reads no message. Returns false if the job was cancelled; a repair under way sees to that itself. */
 bool
-outbox_verify_read_stream(OutboxVerify *verify, int index)
+outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char *name, BrokerScanResult *result)
 {
-	VerifyStream *stream = &verify->streams[index];
 	Arrivals arrivals = {.bytes = 0};
 	int64_t done;
 	int64_t total;
-	int64_t server_time = 0;
 
-	/* Two repairs would count on the same room, and each would take the other's copies for newer messages. */
-	if (verify->order->repair)
-		outbox_verify_look(verify, stream, &stream->scan);
-	while (outbox_verify_has_size_limit(stream) && !outbox_verify_lock_repairs(InvalidOid))
-	{
-		if (!go_on(verify, 0, -1))
-			return false;
-		outbox_worker_pause(WAIT_MS, PG_WAIT_EXTENSION);
-	}
-	start_scan(verify, stream->name, psprintf("outbox_verify_%.8s", verify->job->id));
+	start_scan(verify, stream->name, name);
 	do
 	{
 		broker_scan_be_gentle(scan, has_live_traffic(verify));
 		broker_scan_progress(scan, &done, &total);
 		if (!go_on(verify, done, Max(done, total)))
 			return false;
-	} while (take_messages(verify, index, &arrivals));
-	finish_scan(verify, stream->name, &stream->scan);
+	} while (take_messages(verify, (int) (stream - verify->streams), &arrivals));
+	finish_scan(verify, stream->name, result);
+	return true;
+}
+
+bool
+outbox_verify_read_stream(OutboxVerify *verify, VerifyStream *stream)
+{
+	int64_t server_time = 0;
+
+	/* Two repairs would count on the same room, and each would take the other's copies for newer messages. */
+	if (verify->order->repair && !outbox_verify_scan(verify, stream, "", &stream->scan))
+		return false;
+	while (outbox_verify_has_size_limit(stream) && !outbox_verify_lock_repairs(InvalidOid))
+	{
+		if (!go_on(verify, 0, -1))
+			return false;
+		outbox_worker_pause(WAIT_MS, PG_WAIT_EXTENSION);
+	}
+	if (!outbox_verify_scan(verify, stream, psprintf("outbox_verify_%.8s", verify->job->id), &stream->scan))
+		return false;
 	/* Messages may have come and gone during the scan. */
 	stream->held = amount_max(stream->scan.read, (OutboxAmount) {stream->scan.facts.messages, stream->scan.facts.bytes});
 	stream->read_at = outbox_unix_us(GetCurrentTimestamp());

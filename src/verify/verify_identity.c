@@ -13,7 +13,6 @@
 #include "executor/spi.h"
 #include "utils/memutils.h"
 
-#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "wire/encode.h"
 

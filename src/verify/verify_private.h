@@ -208,7 +208,6 @@ struct OutboxVerify
 {
 	VerifyOrder *order;
 	BrokerErasure *erasure; /* NULL: this is a verify */
-	void (*take)(OutboxVerify *verify, const OutboxSighting *sightings, size_t count); /* gets an erasure's messages */
 	OutboxDatabase *database;
 	const OutboxReplayJob *job;
 	const OutboxEnvelope *envelope;
@@ -259,11 +258,12 @@ extern bool outbox_verify_file_read(BufFile *file, void *record, size_t size);
 
 /* verify_gather.c: these return false if the job was cancelled. */
 extern bool outbox_verify_read_log(OutboxVerify *verify);
-extern bool outbox_verify_read_stream(OutboxVerify *verify, int index);
-extern void outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result);
+extern bool outbox_verify_read_stream(OutboxVerify *verify, VerifyStream *stream);
+extern bool outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char *name, BrokerScanResult *result);
 
 /* verify_erase.c */
 extern void outbox_verify_erase(OutboxVerify *verify);
+extern void outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count);
 
 /* verify_identity.c */
 typedef enum VerifyLikeness

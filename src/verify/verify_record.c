@@ -8,7 +8,6 @@
 #include "executor/spi.h"
 #include "utils/builtins.h"
 
-#include "log/catalog.h"
 #include "verify/verify_private.h"
 #include "runtime/wishes.h"
 
@@ -34,12 +33,12 @@ record_stream(OutboxVerify *verify, const VerifyStream *stream)
 		values[4 + i] = Int64GetDatum(stream->counts[i]);
 	}
 	outbox_spi_run("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
-			" FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
-			2, types, values);
+				   " FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
+				   2, types, values);
 	outbox_spi_run("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
-			" (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
-			" WHERE batch_id = $1 AND stream = $2",
-			lengthof(types), types, values);
+				   " (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
+				   " WHERE batch_id = $1 AND stream = $2",
+				   lengthof(types), types, values);
 }
 
 static void
@@ -56,7 +55,6 @@ record_streams(OutboxVerify *verify)
 static void
 record_finding(OutboxVerify *verify, const VerifyFinding *finding, const char *addition)
 {
-	static SPIPlanPtr plan = NULL;
 	const VerifyMeaning *meaning = &outbox_verify_reasons[finding->reason];
 	int64 event_id[2] = {finding->id.halves[1], finding->id.halves[0]};
 	Oid types[] = {UUIDOID, INT8OID, TEXTOID, TEXTOID, UUIDOID, INT8OID, TEXTOID};
@@ -64,12 +62,9 @@ record_finding(OutboxVerify *verify, const VerifyFinding *finding, const char *a
 					  CStringGetTextDatum(verify->streams[finding->stream].name), PointerGetDatum(event_id), Int64GetDatum(finding->sequence),
 					  CStringGetTextDatum(psprintf("%s%s", meaning->detail, addition))};
 
-	if (plan == NULL)
-		plan = SPI_saveplan(SPI_prepare("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)"
-										" ON CONFLICT (batch_id, position, finding) DO UPDATE SET detail = $7",
-										lengthof(types), types));
-	if (SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_INSERT)
-		elog(ERROR, "could not record the findings of a verify");
+	outbox_spi_run("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)"
+				   " ON CONFLICT (batch_id, position, finding) DO UPDATE SET detail = $7",
+				   lengthof(types), types, values);
 }
 
 /* Records the comparison. A stream without events has only zeros. */
@@ -86,8 +81,8 @@ outbox_verify_record(OutboxVerify *verify)
 	for (int i = 0; i < verify->finding_count; i++)
 		record_finding(verify, &verify->findings[i], "");
 	outbox_spi_run("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
-			" = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
-			lengthof(types), types, values);
+				   " = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
+				   lengthof(types), types, values);
 	record_streams(verify);
 	outbox_replay_end();
 	verify->recorded = true;
@@ -132,7 +127,7 @@ keep_alarm(OutboxVerify *verify, const VerifyStream *stream)
 
 	if (stream->missing_of_others > 0)
 		outbox_spi_run("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
-				lengthof(types), types, values);
+					   lengthof(types), types, values);
 }
 
 /* Records the repair. Unless it is done, only the events up to the position reached were answered. */
@@ -150,7 +145,7 @@ outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NO_STREAM].detail);
 	values[3] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_THERE].detail);
 	outbox_spi_run("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
-			lengthof(types), types, values);
+				   lengthof(types), types, values);
 	record_streams(verify);
 	if (done)
 	{

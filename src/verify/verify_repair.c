@@ -38,7 +38,7 @@ measure_room(OutboxVerify *verify, VerifyStream *stream)
 	OutboxAmount needed;
 
 	if (outbox_verify_has_size_limit(stream) || now.end == BROKER_SCAN_NO_STREAM)
-		outbox_verify_look(verify, stream, &now);
+		(void) outbox_verify_scan(verify, stream, "", &now);
 	stream->measured_in = verify->batch_number;
 	if (now.extent.last_sequence == stream->expected_sequence && now.end != BROKER_SCAN_NO_STREAM)
 		return;

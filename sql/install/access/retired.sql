@@ -26,7 +26,8 @@ BEGIN
         'erase_lock_key(aggregate_type text, aggregate_id text) RETURNS bigint',
         'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
-        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record']
+        'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'removed_before_loss(stream text) RETURNS text']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

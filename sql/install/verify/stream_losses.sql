@@ -272,19 +272,6 @@ END $$;
 COMMENT ON FUNCTION outbox.removed_events(bigint) IS
 'says which events up to a position retention has removed, and which archive has them; null if it has removed none';
 
--- Call this before the run, which may end the loss.
-CREATE FUNCTION outbox.removed_before_loss(stream text) RETURNS text
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-BEGIN
-    RETURN (SELECT outbox.removed_events(max(l.to_position))
-            FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
-                  UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
-            WHERE l.stream = coalesce(stream, l.stream));
-END $$;
-COMMENT ON FUNCTION outbox.removed_before_loss(text) IS
-'part of outbox.verify(): the events that a lost or absent stream may have had, and that the log no longer has';
-
 CREATE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -325,5 +312,4 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor'
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
-                                removed_before_loss}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
