@@ -100,6 +100,7 @@ static void
 test_extents(void)
 {
 	ok(!extent_of(1, "").leaderless && !extent_of(1, CLUSTER(",\"leader\":\"a\"")).leaderless, "a single replica is its own leader");
+	ok(!extent_of(3, ",\"cluster\":{\"leader\":\"a\"}").leaderless, "so is a single server, whatever the stream asks for");
 	ok(!extent_of(3, CLUSTER(",\"leader\":\"a\"" OTHERS)).leaderless, "a leader lists the others");
 	ok(extent_of(3, CLUSTER(OTHERS)).leaderless, "a replica without a leader names none");
 	ok(extent_of(3, CLUSTER(",\"leader\":\"c\"" OTHERS)).leaderless, "a follower lists the leader among the others");

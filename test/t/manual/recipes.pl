@@ -1,4 +1,4 @@
-# The recipes of docs/recovery.md, replay.md and ha.md, each as it stands there, and with the permissions of connecting.md.
+# The recipes of docs/replay.md and ha.md, each as it stands there, and with the permissions of connecting.md.
 
 use strict;
 use warnings;
@@ -78,40 +78,9 @@ sub replay
 	return ok(wait_replay($node, $db, $id, 'done'), "replay($arguments)");
 }
 
-# ---------------------------------------------------------------- the stream was deleted
-
-ok(events($node, 300), 'events');
-$node->safe_psql($db, "SELECT outbox.purge(older_than => '0')");
-ok(events($node, 300), 'half of them are in the archive');
-$nats->tool('delete', 'OUTBOX');
-my ($recipe) = grep { $_->{text} =~ /archive =>/ } blocks('docs/recovery.md');
-$node->safe_psql($db, $recipe->{text} =~ s{/var/lib/outbox-archive}{$directory}r);
-is_complete('the stream was deleted', $nats->dump('OUTBOX'));
-ok(events($node, 100), 'and life goes on');
-is_complete('afterwards', $nats->dump('OUTBOX'));
-
-# ---------------------------------------------------------------- the broker lost acknowledged data
-
-my $store = $nats->store_dir;
-$nats->stop;
-system('cp', '-a', $store, "$store.old") == 0 or die;
-$nats->restart;
-ok(wait_relay($node, $db), 'connected again');
-ok(events($node, 200), 'events that are acknowledged');
-$nats->kill9;
-system('rm', '-rf', $store) == 0 && rename("$store.old", $store) or die;
-$nats->restart;
-ok(wait_relay($node, $db), 'connected again');
-is($nats->info('OUTBOX')->{messages}, 700, 'and lost');
-ok(events($node, 50), 'live events follow before anybody has noticed');
-is($node->safe_psql($db, 'SELECT missing, repaired FROM outbox.verify(repair => true)'), '200|200', 'a verify finds and repairs the loss');
-is(first_copies($nats->dump('OUTBOX'))->{payloads}, join(' ', 1 .. $count), 'the broker lost acknowledged data: all are there again');
-is(first_copies(grep { $_->{headers}{'x-replay'} && $_->{payload} > 700 } $nats->dump('OUTBOX'))->{payloads}, join(' ', 701 .. 900), 'only the lost events were sent');
-is_deeply(first_copies(grep { $_->{headers}{'x-replay'} && $_->{payload} > 700 } $nats->dump('OUTBOX'))->{backwards}, [], 'in order');
-
 # ---------------------------------------------------------------- last Tuesday
 
-$node->safe_psql($db, q{SELECT pg_sleep(0.01)});
+ok(events($node, $_), 'events') foreach 700, 200, 50;
 my ($from, $to) = split(/\|/, $node->safe_psql($db, q{SELECT min(created_at), max(created_at) FROM outbox.events WHERE payload_text::int BETWEEN 701 AND 800}));
 replay("from_time => '$from', to_time => '$to', subject => 'outbox.order.>', target_stream => 'TUESDAY', target_prefix => 'tuesday', rate => 1000");
 my %tuesday = map { $_->{payload} => 1 } $nats->dump('TUESDAY');

@@ -1,4 +1,5 @@
-# The steps of docs/recovery.md for a stream that is lost, restored or replaced by its mirror, as they are printed.
+# The steps of docs/recovery.md for backups, archives and promoted mirrors, with the manual's permissions.
+# verify/repair_beside_a_twin.pl draws losses and readers.
 
 use strict;
 use warnings;
@@ -25,25 +26,14 @@ sub contents
 	return @ids . ' ' . keys %ids;
 }
 
-# ---------------------------------------------------------------- the stream is lost
-
-my ($repair, $end_doubts) = steps('The stream is lost');
-
-events(10);
-has_handled(10, 'at first');
-marked($nats, 'OUTBOX');
-wipe($nats);
-reports('messages_in_doubt stream_lost_events', 'lost: health() says so');
-events(2);
-operate($repair);
-is(contents('OUTBOX'), '13 13', 'lost: the stream has each event once');
-has_handled(13, 'lost');
-operate($end_doubts);
-reports('ok', 'lost: all is well again');
-
 # ------------------------------------------------- it is restored from its backup
 
 my ($pause, $resume) = steps('The stream is restored from its backup');
+my (undef, $end_doubts) = steps('The stream is lost');
+
+events(13);
+has_handled(13, 'at first');
+
 my $backup = snapshot($nats, 'OUTBOX');
 
 events(4);

@@ -3,7 +3,6 @@
 use strict;
 use warnings;
 
-use File::Path qw(remove_tree);
 use OutboxSql;
 use OutboxStreams qw(ask make_stream $QUICK_RETRIES);
 use OutboxTest;
@@ -52,31 +51,13 @@ sub purge
 	return;
 }
 
-sub lost_stores
+sub range_of_time
 {
-	my $store = $nats->store_dir;
-
-	$nats->stop;
-	system('cp', '-a', $store, "$store.old") == 0 or die "could not copy $store";
-	$nats->restart;
-
 	my $since = sql('SELECT clock_timestamp()');
 
 	publish($node, 'order', 40);
-	$nats->kill9;
-	remove_tree($store);
-	rename("$store.old", $store) or die "could not restore $store: $!";
-	$nats->restart;
-	publish($node, 'order', 60);
-	counts_are($node, "to_time => '$since'", 'OUTBOX checked=2500', 'a restored stream has the older events');
-	counts_are($node, "from_time => '$since', repair => true", 'OUTBOX checked=100 missing=40 repaired=40', 'it lacks later ones, although their sequences are in use');
-
-	$nats->kill9;
-	remove_tree($store);
-	$nats->restart;
-	publish($node, 'order', 10);
-	counts_are($node, 'repair => true', 'OUTBOX checked=2610 missing=2600 repaired=2600', 'a wiped store is repaired');
-	counts_are($node, '', 'OUTBOX checked=2610', 'and is complete');
+	counts_are($node, "to_time => '$since'", 'OUTBOX checked=2500', 'a range of time leaves out later events');
+	counts_are($node, "from_time => '$since'", 'OUTBOX checked=40', 'or earlier ones');
 	return;
 }
 
@@ -122,7 +103,7 @@ foreach my $program (server_programs())
 	use_node($node);
 	deleted_messages();
 	purge();
-	lost_stores();
+	range_of_time();
 	strangers_and_disorder();
 	check_no_crash($node);
 	$node->stop;

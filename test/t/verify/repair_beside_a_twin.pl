@@ -23,8 +23,9 @@ use OutboxVerify qw(server_programs delete_messages);
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $SEEDS_IN_A_ROUND = 20;
-my ($first_seed, $last_seed) = ($ENV{OUTBOX_REPAIR_SEEDS} // '0-43') =~ /^(\d+)-(\d+)$/ or die 'OUTBOX_REPAIR_SEEDS must be like 100-199';
+my @DATABASES = qw(postgres other);
+my $SEEDS_IN_A_ROUND = 16;
+my ($first_seed, $last_seed) = ($ENV{OUTBOX_REPAIR_SEEDS} // '0-33') =~ /^(\d+)-(\d+)$/ or die 'OUTBOX_REPAIR_SEEDS must be like 100-199';
 my ($nats, $twins, $node, $round);
 my $repaired = 0;
 
@@ -63,12 +64,18 @@ sub draw_limited_stream
 	$case->{loss} = one_of($case,
 		qw(restored restored created_again deleted absent purged purged_in_part messages_deleted none));
 	$case->{limits} = draw_limits($case);
-	$case->{limits}{storage} = $case->{loss} eq 'restored' ? 'file' : one_of($case, qw(file file memory));
+	# Two databases share the stream. It has room for the events after the loss, and for some of the others.
+	if ($case->{seed} % 8 == 1)
+	{
+		$case->{shared} = 1;
+		$case->{loss} = one_of($case, qw(created_again deleted purged));
+		$case->{limits} = { max_msgs => @{ $case->{history}[3] } + 6 + draw($case, 20) };
+	}
+	$case->{limits}{storage} = $case->{loss} eq 'restored' || $case->{shared} || draw($case, 3) ? 'file' : 'memory';
 	# The first two parts come before restarts of the server, and the last one comes after the loss.
 	@{ $case->{history} }[ 0, 1 ] = ([], []) if $case->{limits}{storage} eq 'memory';
 	$case->{history}[3] = [] if $case->{loss} eq 'absent';
 	$case->{strangers} = $case->{loss} eq 'absent' ? 0 : one_of($case, 0, 0, 5);
-	$case->{shared} = draw($case, 2);
 	return;
 }
 
@@ -77,16 +84,18 @@ sub draw_readers
 {
 	my ($case) = @_;
 	my $is_newer = $nats->minor_version >= 12;
-	my @newer_losses = ('continued', $round->{archived} ? () : 'promoted');
+	my @losses = (qw(deleted created_again deleted restored), $is_newer ? qw(continued promoted) : ());
 
-	$case->{loss} = one_of($case, qw(deleted deleted created_again restored), $is_newer ? @newer_losses : ());
-	$case->{readers} = { map { $_ => 1 } grep { draw($case, 3) } qw(subscription outside mirror sources) };
+	# Each round has every kind of loss.
+	$case->{loss} = $losses[ $case->{seed} / 2 % @losses ];
+	$case->{loss} = 'deleted' if $round->{archived} && $case->{loss} eq 'promoted';
+	$case->{readers} = { map { $_ => 1 } grep { draw($case, 6) } qw(subscription outside mirror sources) };
 	$case->{limits} = { max_age => 7 * 86_400 * 10**9 };
 	$case->{lags} = draw($case, 2);
 	$case->{pending} = one_of($case, 0, 20, 20);
-	$case->{replicas} = $nats->minor_version < 11 && draw($case, 4) == 0;
+	$case->{replicas} = $nats->minor_version < 11 && draw($case, 2);
 	return if $round->{archived};
-	$case->{from_now} = draw($case, 3) == 0;
+	$case->{from_now} = draw($case, 2);
 	if ($case->{loss} =~ /deleted|continued/ && draw($case, 3) == 0)
 	{
 		$case->{limits}{retention} = 'interest';
@@ -191,7 +200,7 @@ sub play
 	my $listener = connect_to($nats, map { "$_->{name}.event.*" } @limited);
 
 	enqueue_unlimited(calls_of($part, grep { !$_->{limited} } @cases));
-	foreach my $db (qw(postgres other))
+	foreach my $db (@DATABASES)
 	{
 		my @calls = calls_of($part, grep { $db eq ($_->{shared} && $part % 2 ? 'other' : 'postgres') } @limited);
 
@@ -323,7 +332,8 @@ sub promote
 	my ($case) = @_;
 
 	$case->{stream} = "$case->{name}_heir";
-	make_stream($nats, $case->{stream}, verb => 'UPDATE', subjects => ["$case->{name}.event.>"]);
+	make_stream($nats, $case->{stream}, verb => 'UPDATE', subjects => ["$case->{name}.event.>"],
+		draw($case, 3) == 0 ? %{ $case->{limits} } : ());
 	return operate(route_call($case));
 }
 
@@ -350,17 +360,36 @@ sub prepare_readers_of
 	return sql("SELECT outbox.unsubscribe('$case->{name}', 'audit')");
 }
 
-# Both databases repair at once. Returns the events that they list as left out.
+# Both databases compare the stream during a pause, unless one has its turn first. Then NATS answers both at once.
+sub repair_at_once
+{
+	my ($case) = @_;
+	my $repair = "SET ROLE ops; SELECT outbox.verify(stream => '$case->{stream}', repair => true)";
+	my $since = sql('SELECT now()');
+	my $is_ready = "SELECT EXISTS (SELECT FROM outbox.verify_runs WHERE started_at > '$since' AND checked >= 0)
+		OR EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 107 AND database = 0)";
+	my $output = '';
+
+	sql_in($_, 'SELECT outbox.pause()') foreach @DATABASES;
+
+	my @calls = map { IPC::Run::start([ 'psql', '-Xqc', $repair, $node->connstr($_) ], '>&', \$output) } @DATABASES;
+
+	wait_for_query($node, $_, $is_ready) or die 'a repair has not begun' foreach @DATABASES;
+	$nats->freeze;
+	sql_in($_, 'SELECT outbox.resume(); SELECT pg_sleep(0.05)') foreach @DATABASES;
+	$nats->thaw;
+	$_->finish or die "a repair has failed: $output" foreach @calls;
+	return;
+}
+
+# Returns the events that are listed as left out.
 sub repair
 {
-	my $repair = 'SET ROLE ops; SET client_min_messages = error;' . (steps('The stream is lost'))[0];
-	my $other = IPC::Run::start([ 'psql', '-Xq', '-d', $node->connstr('other'), '-c', $repair ], '>&', \my $output);
 	my $listed = q{SELECT event_id FROM outbox.verify_findings
 		WHERE finding = 'unverifiable' OR finding = 'missing' AND NOT repaired};
 
-	sql($repair);
-	$other->finish or die "the other database's repair has failed: $output";
-	return { map { $_ => 1 } map { split(/\n/, sql_in($_, $listed)) } qw(postgres other) };
+	sql_in($_, 'SET ROLE ops; SET client_min_messages = error;' . (steps('The stream is lost'))[0]) foreach @DATABASES;
+	return { map { $_ => 1 } map { split(/\n/, sql_in($_, $listed)) } @DATABASES };
 }
 
 sub replay_what_no_repair_sends
@@ -399,11 +428,13 @@ sub acknowledged
 	return ($info->{state}{last_seq} // 0) + 1 - ($info->{config}{first_seq} // 1);
 }
 
+sub health { return sql('SELECT reason, detail FROM outbox.health()') }
+
 sub findings_of
 {
-	my ($case) = @_;
+	my ($case, $health) = @_;
 
-	return sql("SELECT reason FROM outbox.health() WHERE detail ~ '\\m$case->{name}(_heir)?\\M'");
+	return join(' ', ($health // health()) =~ /^(\w+)\|.*\b$case->{name}(?:_heir)?\b/gm);
 }
 
 sub check_alarm
@@ -439,6 +470,7 @@ sub check_repair
 	my @cases = @_;
 
 	@$_{qw(before sent)} = (contents($nats, $_->{stream}), acknowledged($_->{stream})) foreach @cases;
+	repair_at_once($_) foreach grep { $_->{shared} } @cases;
 
 	my $listed = repair();
 
@@ -477,7 +509,10 @@ sub check_readers
 	}
 	operate((steps('The stream is lost'))[1]);
 	operate(sql(q{SELECT substring(remedy FROM 'SELECT .*') FROM outbox.health() WHERE reason = 'messages_missed'}));
-	$_->{wrong}{'health() still reports'} = findings_of($_) foreach @cases;
+
+	my $health = health();
+
+	$_->{wrong}{'health() still reports'} = findings_of($_, $health) foreach @cases;
 	$node->stop;
 	edit_replicas(1, @cases);
 	# The streams must outlast a restart. It also spares the mirrors their long wait for a lost consumer.
@@ -579,7 +614,7 @@ sub run_round
 	  or die 'the scheduled events are not due';
 	replay_what_no_repair_sends(@read);
 	lose($_) foreach grep { $_->{loss} eq 'absent' } @cases;
-	check_repair(grep { $_->{limited} } @cases);
+	check_repair(grep { $_->{limited} } @cases) if !$round->{archived};
 	check_readers(@read);
 	report($_) foreach @cases;
 	check_no_crash($node);

@@ -87,11 +87,6 @@ like(advice('UNSURE'), qr/repair => true/, 'health() still advises the repair');
 run_remedy('UNSURE');
 like(advice('UNSURE'), qr/forget_loss/, 'and only then to forget the loss');
 
-route('ABSENT', '{"max_msgs": 10}');
-events('ABSENT', 30);
-ask($nats, 'STREAM.DELETE.ABSENT');
-repair_gives('ABSENT', 'checked=30 missing=10 expired=20 repaired=10', 'an absent stream has the limits that it will be created with');
-
 route('LATEST', '{"max_msgs_per_subject": 1}');
 publish($node, 'latest', 5, aggregates => 5);
 create_again('LATEST');
