@@ -25,7 +25,8 @@ use Test::More;
 
 my @DATABASES = qw(postgres other);
 my $SEEDS_IN_A_ROUND = 16;
-my ($first_seed, $last_seed) = ($ENV{OUTBOX_REPAIR_SEEDS} // '0-33') =~ /^(\d+)-(\d+)$/ or die 'OUTBOX_REPAIR_SEEDS must be like 100-199';
+my ($first_seed, $last_seed) = ($ENV{OUTBOX_REPAIR_SEEDS} // '0-33') =~ /^(\d+)-(\d+)$/
+  or die 'OUTBOX_REPAIR_SEEDS must be like 100-199';
 my ($nats, $twins, $node, $round);
 my $repaired = 0;
 
