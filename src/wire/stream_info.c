@@ -120,6 +120,15 @@ is_cluster(OutboxJson cluster)
 	return outbox_json_copy_string(&name, text, sizeof(text)) && text[0] != '\0' && !is_word(cluster, "leader", text);
 }
 
+/* A single server before 2.11 lets an edit ask for replicas, and stays the only one. */
+static int64_t
+count_replicas(OutboxJson answer)
+{
+	OutboxJson cluster = member(answer, "cluster");
+
+	return is_object(cluster) && !is_cluster(cluster) && member(cluster, "replicas").failed ? 1 : number(member(answer, "config"), "num_replicas");
+}
+
 /* False if the text is not one well-formed value. */
 static bool
 begin(OutboxJson *answer, const char *text, size_t len)
@@ -158,7 +167,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->allows_atomic = is_true(config, "allow_atomic");
 	facts->allows_ttl = is_true(config, "allow_msg_ttl");
 	facts->allows_schedules = is_true(config, "allow_msg_schedules");
-	facts->replicas = number(config, "num_replicas");
+	facts->replicas = count_replicas(answer);
 	facts->duplicate_window_ns = number(config, "duplicate_window");
 	facts->max_age_ns = number(config, "max_age");
 	facts->max_bytes = number(config, "max_bytes");
@@ -184,7 +193,6 @@ copy_time(OutboxJson object, const char *name, char *out, size_t size)
 /*
  * Every replica answers while there is no leader, and one of them also answers for a while after its start.
  * A server lists the replicas other than itself, and lists none before it has joined the stream's Raft group.
- * A single server before 2.11 lets an edit ask for replicas, and stays the only one.
  * A leader that is cut off keeps its title for up to 20 seconds, although a silent majority may have elected another.
  */
 static bool
@@ -197,7 +205,7 @@ is_from_leader(OutboxJson cluster, int64_t replica_count)
 	int silent = 0;
 
 	if (!outbox_json_enter_array(&replicas))
-		return replica_count <= 1 || !is_cluster(cluster);
+		return replica_count <= 1;
 	if (!outbox_json_copy_string(&leader, name, sizeof(name)))
 		return false;
 	for (; outbox_json_element(&replicas); (void) outbox_json_skip(&replicas, MAX_DEPTH, true))
@@ -264,9 +272,9 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	copy_time(state, "last_ts", extent->last_time, sizeof(extent->last_time));
 	extent->is_mirror = is_object(member(config, "mirror"));
 	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
-	extent->forgets_unwanted = is_word(config, "retention", "interest") && number(config, "num_replicas") <= 1 && member(answer, "ts").failed;
+	extent->forgets_unwanted = is_word(config, "retention", "interest") && count_replicas(answer) <= 1 && member(answer, "ts").failed;
 	extent->unsafe_to_overwrite = is_unsafe_to_overwrite(config);
-	extent->leaderless = !is_from_leader(member(answer, "cluster"), number(config, "num_replicas"));
+	extent->leaderless = !is_from_leader(member(answer, "cluster"), count_replicas(answer));
 	return true;
 }
 
