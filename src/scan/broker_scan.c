@@ -304,14 +304,9 @@ broker_scan_result(const BrokerScan *scan)
 }
 
 void
-broker_scan_be_gentle(BrokerScan *scan, bool gentle)
+broker_scan_pace(BrokerScan *scan, bool gentle, int64_t *done, int64_t *total)
 {
 	atomic_store(&scan->gentle, gentle);
-}
-
-void
-broker_scan_progress(BrokerScan *scan, int64_t *done, int64_t *total)
-{
 	*done = atomic_load(&scan->messages);
 	*total = atomic_load(&scan->total);
 }

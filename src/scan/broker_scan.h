@@ -59,11 +59,11 @@ extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *nam
 extern int broker_scan_fd(const BrokerScan *scan);
 extern const BrokerScanResult *broker_scan_result(const BrokerScan *scan);
 
-/* A gentle scan asks for fewer messages at a time, and pauses as long as it has worked. */
-extern void broker_scan_be_gentle(BrokerScan *scan, bool gentle);
-
-/* Says how many messages were read, and how many the stream had when it was last asked. */
-extern void broker_scan_progress(BrokerScan *scan, int64_t *done, int64_t *total);
+/*
+ * Sets the pace, and says how many messages were read, and how many the stream had when it was last asked.
+ * A gentle scan asks for fewer messages at a time, and pauses as long as it has worked.
+ */
+extern void broker_scan_pace(BrokerScan *scan, bool gentle, int64_t *done, int64_t *total);
 
 /* Ends the scan, and waits at most grace_ms for its thread. The process must leave by _exit(), see broker_destroy(). */
 extern void broker_scan_destroy(BrokerScan *scan, int grace_ms);

@@ -76,8 +76,8 @@ note_message(Copies *copies, const VerifyStream *streams, const VerifyMessage *m
 
 	if (likeness == VERIFY_OTHER || (message->stream != event->stream && message->stream != event->routed))
 		return;
-	/* A mirror copies the messages that wait for their time, but never delivers them, even after its promotion. */
-	if (message->kind == OUTBOX_COPY_WAITING && !streams[message->stream].scan.facts.allows_schedules)
+	/* A mirror copies the messages that wait for their time, but may never deliver them, even if it allows schedules once promoted. */
+	if (message->kind == OUTBOX_COPY_WAITING && (message->stream != event->stream || !streams[message->stream].scan.facts.allows_schedules))
 		return;
 	if (likeness != VERIFY_COPY)
 	{

@@ -351,8 +351,7 @@ outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char 
 	start_scan(verify, stream->name, name);
 	do
 	{
-		broker_scan_be_gentle(scan, has_live_traffic(verify));
-		broker_scan_progress(scan, &done, &total);
+		broker_scan_pace(scan, has_live_traffic(verify), &done, &total);
 		if (!go_on(verify, done, Max(done, total)))
 			return false;
 	} while (take_messages(verify, (int) (stream - verify->streams), &arrivals));
