@@ -52,6 +52,9 @@ sub start
 sub _write_config
 {
 	my ($self) = @_;
+	my $login = "<password>$self->{password}</password><networks><ip>127.0.0.1</ip></networks><quota>default</quota>";
+	my $limits = '<max_rows_to_read>10</max_rows_to_read><read_overflow_mode>break</read_overflow_mode>'
+	  . '<max_threads>1</max_threads>';
 
 	append_to_file("$self->{dir}/config.xml", <<"XML");
 <yandex>
@@ -70,10 +73,16 @@ sub _write_config
 XML
 	append_to_file("$self->{dir}/users.xml", <<"XML");
 <yandex>
-  <profiles><default><max_memory_usage>500000000</max_memory_usage></default></profiles>
+  <profiles>
+    <default><max_memory_usage>500000000</max_memory_usage></default>
+    <limited>$limits</limited>
+    <readonly>$limits<readonly>1</readonly></readonly>
+  </profiles>
   <users>
     <default><password>test</password><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota></default>
     <archive><password>$self->{password}</password><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota></archive>
+    <limited>$login<profile>limited</profile></limited>
+    <readonly>$login<profile>readonly</profile></readonly>
   </users>
   <quotas><default></default></quotas>
 </yandex>
@@ -91,13 +100,14 @@ sub definition
 	return $definition =~ s/;$//r;
 }
 
-# For outbox.archive_url; password and table may be others.
+# For outbox.archive_url; password and table may be others. The users "limited" and "readonly" get partial results.
 sub url
 {
 	my ($self, %opt) = @_;
 	my $password = ($opt{password} // $self->{password}) =~ s/([^A-Za-z0-9_.~-])/sprintf('%%%02X', ord($1))/ger;
 
-	return "http://archive:$password\@127.0.0.1:" . ($opt{port} // $self->{port}) . '/' . ($opt{table} // 'outbox_events');
+	return 'http://' . ($opt{user} // 'archive') . ":$password\@127.0.0.1:"
+	  . ($opt{port} // $self->{port}) . '/' . ($opt{table} // 'outbox_events');
 }
 
 sub _ask

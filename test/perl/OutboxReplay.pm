@@ -40,7 +40,7 @@ sub replay_problems
 	my ($nats, $stream, $id, $originals, %opt) = @_;
 	my $prefix = $opt{prefix} // '';
 	my (@problems, %seen, @ids);
-	my %original = map { $_->{headers}{'ce-id'} => $_ } @$originals;
+	my %original = map { $_->{msg_id} => $_ } @$originals;
 
 	foreach my $message (grep { ($_->{headers}{'x-replay-batch-id'} // '') eq $id } $nats->dump($stream))
 	{
@@ -67,7 +67,8 @@ sub replay_problems
 		push @problems, "$at: other headers: " . join(' ', %headers) if join("\0", map { $_, $headers{$_} } sort keys %headers) ne join("\0", map { $_, $expected{$_} } sort keys %expected);
 	}
 	push @problems, map { "$_ is missing" } grep { !$seen{$_} } sort keys %original;
-	my @in_order = sort { $original{$a}{headers}{'ce-sequence'} cmp $original{$b}{headers}{'ce-sequence'} } @ids;
+	my %position = map { $_ => attribute($original{$_}, 'sequence') // 0 } @ids;
+	my @in_order = sort { $position{$a} <=> $position{$b} } @ids;
 	push @problems, 'not in the order of positions' if "@ids" ne "@in_order";
 	return @problems;
 }
