@@ -11,7 +11,7 @@
  *
  * Two more bound what any relay can reach. --unacked: messages made beforehand,
  * no window, an ack for the last one only; the server does nothing but store.
- * With --rate they go in bursts, a millisecond apart.
+ * With --rate, these and asynchronous messages go in bursts, a millisecond apart.
  * --sync with --rate: the time from the call to the stream's own time stamp.
  *
  * The main thread publishes, the library's threads call on_ack(); what both
@@ -227,6 +227,13 @@ print_result(const char *mode, long asked, int64_t elapsed_us)
 }
 
 static void
+keep_rate(int64_t start, long sent)
+{
+	while (options.rate > 0 && (now_us() - start) * options.rate < sent * 1000000)
+		nanosleep(&(struct timespec) {.tv_nsec = 1000000}, NULL);
+}
+
+static void
 run_async(jsCtx *js)
 {
 	int64_t		start = now_us();
@@ -235,6 +242,7 @@ run_async(jsCtx *js)
 	{
 		natsMsg    *msg = make_message(number);
 
+		keep_rate(start, number);
 		if (!wait_in_flight(options.window, options.window * 3 / 4))
 			break;
 		pthread_mutex_lock(&progress.mutex);
@@ -280,8 +288,7 @@ run_unacked(natsConnection *connection, jsCtx *js)
 	start = now_us();
 	for (long number = 0; number < options.count - 1; number++)
 	{
-		while (options.rate > 0 && (now_us() - start) * options.rate < number * 1000000)
-			nanosleep(&(struct timespec) {.tv_nsec = 1000000}, NULL);
+		keep_rate(start, number);
 		check(natsConnection_PublishMsg(connection, messages[number]), "publish");
 	}
 	check(js_PublishMsg(&ack, js, messages[options.count - 1], NULL, NULL), "publish");

@@ -51,8 +51,20 @@ live() {
 	record "$1_p99_us" "$(value_of acked_p99_us "$line")"
 }
 
+# live_beside_publisher RATE: a bare NATS client sends as many messages as the replay did, with the same window.
+live_beside_publisher() {
+	local publisher
+	wait_for 60 "SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'outbox replay'" || die 'the replay does not end'
+	fresh_stream
+	"$bench/limit" -s "$NATS_URL" --stream OUTBOX --headers full --send-asap --window 16 --rate "$1" --count "$(($1 * (live_seconds + 1)))" >"$WORK/bare.out" &
+	publisher=$!
+	live bare
+	wait "$publisher" || die 'the bare client has failed'
+	record bare_sent "$(value_of events_per_s "$(cat "$WORK/bare.out")")"
+}
+
 live_and_replay() {
-	local before after
+	local before after moved
 	release_relay
 	fresh_stream
 	live alone
@@ -62,7 +74,9 @@ live_and_replay() {
 	live beside
 	after=$(sql -c "SELECT done FROM outbox.replays ORDER BY requested_at DESC LIMIT 1")
 	sql -c "SELECT outbox.replay_cancel(batch_id) FROM outbox.replays WHERE state = 'running'" >/dev/null
-	record beside_replayed "$(divide "$((after - before))" "$((live_seconds + 1))" 0)"
+	moved=$(divide "$((after - before))" "$((live_seconds + 1))" 0)
+	record beside_replayed "$moved"
+	live_beside_publisher "$moved"
 	hold_relay
 }
 
@@ -77,7 +91,7 @@ run_replay() {
 	drain_and_replay "$((rounds * events))" _whole
 	record_ratios ratio_whole replay_whole drain_whole
 	each_round live_and_replay
-	record_ratios p99_ratio beside_p99_us alone_p99_us
+	record_ratios p99_ratio beside_p99_us bare_p99_us
 }
 
 report_replay() {
@@ -86,7 +100,8 @@ report_replay() {
 
 		$events events of 256 bytes over 10,000 aggregates are drained by the relay and then replayed from the log into an empty stream; the time of
 		a replay includes counting its events. Then the same, once, with $((rounds * events)) events: one job, by
-		\`outbox.replay(target_stream => 'OUTBOX', from_position => ...)\`. Then 100 live events in a second, alone and beside a replay.
+		\`outbox.replay(target_stream => 'OUTBOX', from_position => ...)\`. Then 100 live events in a second, alone, beside a replay,
+		and beside a bare NATS client that sends as many messages.
 
 	TEXT
 	table_head '' events/s
@@ -95,12 +110,14 @@ report_replay() {
 	table_row "relay, drain of $((rounds * events))" "$(spread drain_whole)"
 	table_row "replay of $((rounds * events)), one job" "$(spread replay_whole)"
 	table_row 'replay beside 100 live events in a second' "$(spread beside_replayed)"
+	table_row 'bare client beside them' "$(spread bare_sent)"
 	cat <<-TEXT
 
-		From the return of the commit to the acknowledgement, live events took $(spread alone_p50_us) us (p99 $(spread alone_p99_us) us) alone and
-		$(spread beside_p50_us) us (p99 $(spread beside_p99_us) us) beside the replay.
+		From the return of the commit to the acknowledgement, live events took $(spread alone_p50_us) us (p99 $(spread alone_p99_us) us) alone,
+		$(spread beside_p50_us) us (p99 $(spread beside_p99_us) us) beside the replay, and
+		$(spread bare_p50_us) us (p99 $(spread bare_p99_us) us) beside the bare client.
 	TEXT
 	target 'replay / drain' ratio at_least 0.8
 	target "replay / drain, $((rounds * events)) events" ratio_whole at_least 0.8
-	target 'live p99 beside a replay / alone' p99_ratio at_most 2
+	target 'live p99 beside a replay / beside a bare client' p99_ratio at_most 1.25
 }

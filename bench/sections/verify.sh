@@ -63,35 +63,44 @@ live_beside_verify() {
 	line=$(sql -c "SELECT done $running AND outbox.replay_cancel(batch_id)")
 	[ -n "$line" ] || die 'the verify has ended before the live events'
 	record beside_read "$line"
+	moved=$line
 	wait "$caller" || true
 }
 
-# read_bare MESSAGES SECONDS: asks for the headers of so many messages at that interval, and does nothing with them.
+# read_bare RATE: asks for the headers of so many messages in a second, 32 at a time, and does nothing with them.
 read_bare() {
-	local name=bare_$round api="\$JS.API.CONSUMER" config receiver
+	local name=bare_$round api="\$JS.API.CONSUMER" config receiver asked=0 start=${EPOCHREALTIME/[.,]/}
 	config='{"stream_name":"OUTBOX","config":{"name":"'$name'","ack_policy":"none","headers_only":true,"mem_storage":true}}'
 	exec 3<>"/dev/tcp/127.0.0.1/$NATS_PORT" 4<> <(:)
 	cat <&3 >"$WORK/bare.out" &
 	receiver=$!
 	printf '%s\r\n' 'CONNECT {"verbose":false,"headers":true}' 'SUB _INBOX.bare 1' "PUB $api.CREATE.OUTBOX.$name _INBOX.bare ${#config}" "$config" >&3
 	while [ -e "$WORK/bare.on" ]; do
-		read -r -t "$2" -u 4 || true
-		printf '%s\r\n' "PUB $api.MSG.NEXT.OUTBOX.$name _INBOX.bare ${#1}" "$1" >&3
+		read -r -t 0.002 -u 4 || true
+		for (( ; asked * 1000000 < (${EPOCHREALTIME/[.,]/} - start) * $1; asked += 32)); do
+			printf '%s\r\n' "PUB $api.MSG.NEXT.OUTBOX.$name _INBOX.bare 2" 32 >&3
+		done
 	done
 	kill "$receiver"
 }
 
-# This shows what nats-server's own work for such a reading costs.
+# This shows what nats-server's own work costs for as many messages as the verify has just read.
 live_beside_bare() {
 	local reader
 	touch "$WORK/bare.on"
-	read_bare 32 0.004 &
+	read_bare "$((2 * moved / (2 * live_seconds + 1)))" &
 	reader=$!
 	live bare
 	rm "$WORK/bare.on"
 	wait "$reader"
 	line=$(grep -c '^HMSG' "$WORK/bare.out") || die 'the bare reader got no messages'
 	record bare_read "$line"
+}
+
+live_beside_both() {
+	local moved
+	live_beside_verify
+	live_beside_bare
 }
 
 run_verify() {
@@ -107,10 +116,11 @@ run_verify() {
 	each_round drain_and_verify
 	record_ratios ratio verify drain
 	release_relay
-	each_round in_turns 'live alone' live_beside_verify live_beside_bare
+	each_round in_turns 'live alone' live_beside_both
 	hold_relay
 	record_ratios p99_ratio beside_p99_us alone_p99_us
 	record_ratios bare_ratio bare_p99_us alone_p99_us
+	record_ratios over_bare beside_p99_us bare_p99_us
 	((many > 0)) || return 0
 	drain_more "$((many - stored))" drain_many
 	verify_all _many
@@ -132,7 +142,7 @@ report_verify() {
 	cat <<-TEXT
 
 		Then 200 live events in a second come for $live_seconds s: alone, while a verify reads the log and the stream, and beside a bare
-		reader of headers that asks as a verify does. The time is from commit to acknowledgement.
+		reader of headers that reads as many messages. The time is from commit to acknowledgement.
 
 	TEXT
 	table_head 'live events' 'p99, us' 'p99 / alone' 'messages read meanwhile'
@@ -142,5 +152,5 @@ report_verify() {
 	target 'verify / drain' ratio at_least 1
 	target 'memory of a verify, MB' memory at_most 64 1
 	((many == 0)) || target "memory of a verify of $many events, MB" memory_many at_most 64 1
-	target 'live p99 beside a verify / alone' p99_ratio at_most 2
+	target 'live p99 beside a verify / beside a bare client' over_bare at_most 1.25
 }
