@@ -1320,6 +1320,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
 
+-- ---- sql/update/1.3.0/replay_job.sql
+
+ALTER TABLE outbox.replay_job ADD COLUMN stored text;
+
 -- ---- sql/install/replay/jobs.sql
 
 CREATE OR REPLACE FUNCTION outbox.replay_resume(batch_id uuid) RETURNS boolean
@@ -1385,9 +1389,14 @@ BEGIN
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
                                         coalesce(j.updated_at, j.requested_at),
                                         ': ' || outbox.without_source_text(j.last_error)),
-               format(CASE j.state WHEN 'stopped' THEN 'Repair the cause, then run SELECT outbox.replay_resume(%1$L);'
-                                   ELSE 'See the server log, and check that one of max_worker_processes is free;' END
-                      || ' to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id)
+               CASE WHEN j.state = 'stopped' AND j.last_error LIKE '%; start a new replay %'
+                    THEN 'Start a new replay as the error says; to abandon this one'
+                    WHEN j.state = 'stopped'
+                    THEN format('Repair the cause, then run SELECT outbox.replay_resume(%L);', j.batch_id)
+                         || ' to abandon the replay instead'
+                    ELSE 'See the server log, and check that one of max_worker_processes is free;'
+                         || ' to abandon the replay instead'
+               END || format(', run SELECT outbox.replay_cancel(%L);', j.batch_id)
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
           AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
@@ -1459,6 +1468,97 @@ BEGIN
         RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
     END IF;
 END $$;
+CREATE FUNCTION outbox.report_unarchived(job outbox.replay_job, dry_run boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rest text;
+    remedy constant text := 'Replay the archive with a to_position before that, and the rest from the log.';
+BEGIN
+    job.source := 'log';
+    EXECUTE format('SELECT $1 || position FROM (%s ORDER BY l.position LIMIT 1) r', outbox.replay_query(job))
+    INTO rest USING 'matching events are still in the log, from position ';
+    IF rest IS NULL THEN
+        RETURN;
+    ELSIF job.to_time = 'infinity' AND job.to_position = 9223372036854775807 THEN
+        RAISE NOTICE USING MESSAGE = rest, DETAIL = 'The replay covers what the archive has.';
+    ELSIF dry_run THEN
+        RAISE WARNING USING MESSAGE = rest, DETAIL = 'The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = rest, DETAIL = 'The replay would be incomplete.', HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_unarchived IS
+'refuses a replay of an archive that ends among events of the log; a dry run, and one without an end, are only told';
+CREATE VIEW outbox.sent_payloads AS
+-- With a second FROM item, nobody can write into the log through the view.
+SELECT l.position, l.payload_kind AS kind, l.payload AS bytes FROM outbox.log l, (SELECT) read_only;
+COMMENT ON VIEW outbox.sent_payloads IS 'the exact bytes of each payload, for the command outbox-replay';
+COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
+COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
+COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+    END IF;
+    IF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 COMMENT ON FUNCTION outbox.replay IS
 'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
@@ -1469,6 +1569,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader',
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subject_matches, subject_of, replay_query, replay_survey, check_replay, is_nats_url,
              is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0'), ('owner', 'ALL', 'report_unarchived', '1.3.0');
 
 -- ---- sql/install/verify/stream_losses.sql
 

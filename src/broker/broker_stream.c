@@ -23,6 +23,9 @@
 /* A cluster without a leader doesn't answer for the account, and publishing must not wait long for that. */
 #define ACCOUNT_TIMEOUT_MS 500
 
+/* The list of so many deleted sequences has about 10 MB. */
+#define MAX_LISTED_HOLES 1000000
+
 /* Returns why the answer can't be used, or NULL after reading it into the stream. */
 static const char *
 read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *stream)
@@ -79,6 +82,9 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 	const OutboxStreamFacts *facts = &stream->facts;
 	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
+	if (sight == BROKER_SIGHT_SEEN && config->lists_holes && facts->max_per_subject > 0 &&
+		stream->extent.last_sequence - stream->extent.first_sequence < facts->messages + MAX_LISTED_HOLES)
+		sight = broker_stream_ask(side, "{\"deleted_details\":true}", stream, text);
 	if (sight != BROKER_SIGHT_SEEN)
 		return sight;
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;

@@ -70,6 +70,11 @@ typedef struct ArchiveManifest
 	int64_t		previous_range;
 	int64_t		previous_last_position;
 	char		previous_last_time[ARCHIVE_TIME_SIZE];
+
+	/* These settings were in force when the file was written. They are empty before version 1.3.0. */
+	char subject_template[ARCHIVE_NAME_SIZE];
+	char envelope[16];
+	char source[2048];
 } ArchiveManifest;
 
 /* -------------------------------------------------------------- archive_file.c */

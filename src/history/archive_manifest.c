@@ -25,6 +25,9 @@
 /* The first fields that are read describe the previous range. A manifest has all of them or none. */
 #define PREVIOUS_FIELDS 3
 
+/* Earlier releases did not write the last fields. */
+#define OPTIONAL_FIELDS 4
+
 /* ----------------------------------------------------------------- writing */
 
 static void
@@ -60,6 +63,9 @@ outbox_archive_manifest_text(const ArchiveManifest *manifest)
 	put_text(&out, "database", manifest->database);
 	put_text(&out, "system_identifier", manifest->system_identifier);
 	put_text(&out, "id_keys", manifest->id_keys);
+	put_text(&out, "subject_template", manifest->subject_template);
+	put_text(&out, "envelope", manifest->envelope);
+	put_text(&out, "cloudevents_source", manifest->source);
 	put_number(&out, "range", manifest->range);
 	if (manifest->has_previous)
 	{
@@ -154,6 +160,9 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 		{"text_bytes", NULL, 0, &manifest->text_bytes, false},
 		{"file_bytes", NULL, 0, &manifest->file_bytes, false},
 		{"sha256", manifest->sha256, sizeof(manifest->sha256), NULL, false},
+		{"subject_template", manifest->subject_template, sizeof(manifest->subject_template), NULL, false},
+		{"envelope", manifest->envelope, sizeof(manifest->envelope), NULL, false},
+		{"cloudevents_source", manifest->source, sizeof(manifest->source), NULL, false},
 		{"id_keys", manifest->id_keys, sizeof(manifest->id_keys), NULL, false}};
 	size_t		count = sizeof(fields) / sizeof(fields[0]);
 
@@ -161,8 +170,7 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 	if (!read_object(text, fields, count))
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest is not a JSON object with the expected keys");
 	manifest->has_previous = fields[0].found || fields[1].found || fields[2].found;
-	/* The last field is optional. */
-	for (size_t i = manifest->has_previous ? 0 : PREVIOUS_FIELDS; i < count - 1; i++)
+	for (size_t i = manifest->has_previous ? 0 : PREVIOUS_FIELDS; i < count - OPTIONAL_FIELDS; i++)
 	{
 		if (!fields[i].found)
 			return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest has no \"%s\"", fields[i].key);

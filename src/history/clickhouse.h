@@ -1,36 +1,59 @@
 /*
  * clickhouse.h
- *	  A handle of libcurl for the URL of a ClickHouse table.
+ *	  The client of a ClickHouse table, for the archive and for replays.
  */
 #ifndef OUTBOX_CLICKHOUSE_H
 #define OUTBOX_CLICKHOUSE_H
 
 #include <curl/curl.h>
 
+#include "wire/buffer.h"
 #include "wire/url.h"
 
 typedef struct OutboxClickhouse
 {
-	CURL	   *curl;
-	CURLU	   *url;
-	char	   *password;		/* NULL if there is none */
-	char		table[OUTBOX_TABLE_SIZE];
-	char		error[CURL_ERROR_SIZE];
+	char table[OUTBOX_TABLE_SIZE]; /* as the URL has it, perhaps with its database */
+	const char *name; /* without the database */
+	char database[OUTBOX_TABLE_SIZE + 2]; /* an expression */
+	OutboxBuffer answer; /* to the last request, followed by a NUL. A long one ends early, with a whole line */
+	char error[1000]; /* in printable ASCII, without the password */
+
+	/* The rest is private. */
+	CURLM *multi;
+	CURL *curl;
+	CURLU *url;
+	struct curl_slist *headers;
+	char *password;
+	bool (*go_on)(void *arg);
+	bool is_cut;
+	char curl_error[CURL_ERROR_SIZE];
 } OutboxClickhouse;
 
-/* Prepares a zeroed struct for POST requests, which fail after so long a silence. Close it even if this fails. */
-extern bool outbox_clickhouse_open(OutboxClickhouse *server, const char *url, long silence_seconds);
+/*
+ * Connects a zeroed struct, which must be closed even if this fails. While a request waits, go_on is called outside
+ * of libcurl. It may return false or raise an error. Each function that returns false has set the error.
+ */
+extern bool outbox_clickhouse_open(OutboxClickhouse *server, const char *url, bool (*go_on)(void *arg));
 extern void outbox_clickhouse_close(OutboxClickhouse *server);
 
-/* Replaces the URL's password by asterisks, because a server's error may repeat what it was sent. */
-extern void outbox_clickhouse_hide_password(const OutboxClickhouse *server, char *text);
+extern bool outbox_clickhouse_post(OutboxClickhouse *server, const char *body, size_t length);
 
-#define OUTBOX_CLICKHOUSE_QUESTION_SIZE (OUTBOX_TABLE_SIZE + 512)
+/* Runs "SELECT" with this rest, which must give one row. Returns its values with tabs between them, or NULL. */
+extern const char *outbox_clickhouse_select(OutboxClickhouse *server, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Writes a query whose answer is a short prefix, followed by 1 if the table has the column "stream" as documented, and by 0 otherwise. */
-extern void outbox_clickhouse_stream_question(const char *table, const char *prefix, char query[OUTBOX_CLICKHOUSE_QUESTION_SIZE]);
+/* Gives this value, in all later requests, to the rows of system.settings that meet a condition. */
+extern bool outbox_clickhouse_set(OutboxClickhouse *server, const char *condition, const char *value);
 
-/* Writes a string of ClickHouse's SQL, in quotes. A text that doesn't fit is cut. */
-extern void outbox_clickhouse_quote(char *out, size_t size, const char *text);
+/* Finds out whether the table has the column "stream" as documented. */
+extern bool outbox_clickhouse_has_streams(OutboxClickhouse *server, bool *has_streams);
+
+/* Sets the error, and returns false. */
+extern bool outbox_clickhouse_fail(OutboxClickhouse *server, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* Appends some SQL and a quoted value, unless that is NULL. A NUL follows the buffer's text. */
+extern void outbox_clickhouse_put_value(OutboxBuffer *query, const char *sql, const char *value);
+
+/* Writes a URL without its user and password. */
+extern void outbox_clickhouse_mask(const char *url, char *buffer, size_t size);
 
 #endif /* OUTBOX_CLICKHOUSE_H */

@@ -38,11 +38,10 @@ typedef struct File
 {
 	char	   *path;
 	OutboxSpan span;
-	char id_keys[ARCHIVE_KEYS_SIZE];
+	ArchiveManifest manifest;
 	ArchiveReader *reader;		/* NULL: not open yet, or not any more */
 	int64_t		position;		/* of the line */
 	char	   *text;			/* the line */
-	size_t		text_size;
 	size_t		length;
 	bool		is_read;		/* the line has been taken apart */
 } File;
@@ -58,26 +57,19 @@ typedef struct ArchiveSource
 	int64_t		behind;			/* nothing up to this position is wanted */
 	OutboxHanded handed;
 	const File *handed_from; /* its file */
+	const File *read_from; /* the file of the last line */
 	OutboxFileSpan *spans;		/* of all files of the database, wanted or not */
 	int			span_count;
 	bool		has_files;
 	OutboxLine	line;
 } ArchiveSource;
 
-static bool
-complain(OutboxReplaySource *source, const char *text)
-{
-	snprintf(source->error, sizeof(source->error), "%s", text);
-	return false;
-}
-
 /* ------------------------------------------------------------------- files */
 
 static bool
 complain_of_file(ArchiveSource *source, const char *path, const char *text)
 {
-	snprintf(source->base.error, sizeof(source->base.error), "archive file \"%.500s\" can't be used: %.600s", path, text);
-	return false;
+	return outbox_source_fail(&source->base, "archive file \"%.500s\" can't be used: %.600s", path, text);
 }
 
 /* The next line becomes the file's; at the end it is closed. */
@@ -91,7 +83,7 @@ advance(ArchiveSource *source, File *file)
 	switch (outbox_archive_next(file->reader, &line, &file->length, &error))
 	{
 		case ARCHIVE_FAILED:
-			return complain(&source->base, error.text);
+			return outbox_source_fail(&source->base, "%s", error.text);
 		case ARCHIVE_END:
 			outbox_archive_close(file->reader);
 			file->reader = NULL;
@@ -99,21 +91,10 @@ advance(ArchiveSource *source, File *file)
 		case ARCHIVE_LINE:
 			break;
 	}
-	if (file->length + 1 > file->text_size)
-	{
-		char	   *larger = realloc(file->text, file->length * 2 + 1);
-
-		if (larger == NULL)
-			return complain(&source->base, "out of memory");
-		file->text = larger;
-		file->text_size = file->length * 2 + 1;
-	}
-	memcpy(file->text, line, file->length + 1);
+	/* The reader never looks at a line again, so it can be taken apart where it is. */
+	file->text = (char *) line;
 	if (!outbox_archive_line_position(line, file->length, &file->position))
-	{
-		snprintf(source->base.error, sizeof(source->base.error), "a line of archive file \"%s\" doesn't begin with a position", file->path);
-		return false;
-	}
+		return outbox_source_fail(&source->base, "a line of archive file \"%s\" doesn't begin with a position", file->path);
 	return true;
 }
 
@@ -121,16 +102,13 @@ advance(ArchiveSource *source, File *file)
 static bool
 open_file(ArchiveSource *source, File *file)
 {
-	ArchiveManifest manifest;
 	ArchiveError error;
 
-	if (!outbox_archive_manifest_read(file->path, &manifest, &error))
-		return complain(&source->base, error.text);
-	if (!outbox_archive_verify(file->path, &manifest, source->wish.go_on, NULL, &error))
+	if (!outbox_archive_verify(file->path, &file->manifest, source->wish.go_on, NULL, &error))
 		return complain_of_file(source, file->path, error.text);
 	file->reader = outbox_archive_open(file->path, &error);
 	if (file->reader == NULL)
-		return complain(&source->base, error.text);
+		return outbox_source_fail(&source->base, "%s", error.text);
 	return advance(source, file);
 }
 
@@ -172,7 +150,7 @@ is_of_copy(const ArchiveSource *source, const File *file, const OutboxRow *row)
 {
 	const File *last = source->handed_from;
 
-	return last != NULL && last != file && file->span.range <= last->span.range && file->id_keys[0] != '\0' && last->id_keys[0] != '\0' &&
+	return last != NULL && last != file && file->span.range <= last->span.range && file->manifest.id_keys[0] != '\0' && last->manifest.id_keys[0] != '\0' &&
 		row->position - source->handed.position >= SHORTEST_JUMP && row->created_at < source->handed.created_at - CLOCK_SLACK_US;
 }
 
@@ -192,6 +170,9 @@ read_line(ArchiveSource *source, File *file, OutboxRow *row)
 				 (long long) file->position, file->path, wrong);
 		return OUTBOX_SOURCE_FAILED;
 	}
+	if (source->wish.use_settings != NULL && file != source->read_from)
+		source->wish.use_settings(&file->manifest);
+	source->read_from = file;
 	if (!source->line.published || !outbox_replay_filter_matches(source->wish.filter, source->wish.envelope, row))
 		return OUTBOX_SOURCE_LATER;
 	if (is_of_copy(source, file, row))
@@ -240,7 +221,6 @@ close_source(OutboxReplaySource *base)
 	{
 		outbox_archive_close(source->files[i].reader);
 		free(source->files[i].path);
-		free(source->files[i].text);
 	}
 	free(source->files);
 	free(source->spans);
@@ -271,27 +251,26 @@ check_related(ArchiveSource *source, const File *lower, const File *higher)
 	char key[ARCHIVE_KEYS_SIZE];
 	int length;
 
-	for (const char *rest = lower->id_keys; sscanf(rest, "%191s%n", key, &length) == 1; rest += length)
+	for (const char *rest = lower->manifest.id_keys; sscanf(rest, "%191s%n", key, &length) == 1; rest += length)
 	{
-		if (strstr(higher->id_keys, key) != NULL)
+		if (strstr(higher->manifest.id_keys, key) != NULL)
 			return true;
 	}
-	return lower->id_keys[0] == '\0' || higher->id_keys[0] == '\0' ||
+	return lower->manifest.id_keys[0] == '\0' || higher->manifest.id_keys[0] == '\0' ||
 		(higher->span.first_position - lower->span.last_position >= SHORTEST_JUMP && higher->span.first_time > lower->span.last_time) ||
 		complain_of_file(source, higher->path, "the directory has files of two servers; separate them by the id_keys in their manifests");
 }
 
 static bool
-add_file(ArchiveSource *source, const char *path, const OutboxSpan *span, const char *id_keys)
+add_file(ArchiveSource *source, const char *path, const OutboxSpan *span, const ArchiveManifest *manifest)
 {
 	File	   *files = realloc(source->files, sizeof(File) * ((size_t) source->file_count + 1));
 
 	if (files == NULL)
-		return complain(&source->base, "out of memory");
+		return outbox_source_fail(&source->base, "out of memory");
 	source->files = files;
-	files[source->file_count] = (File) {.path = strdup(path), .span = *span};
-	memcpy(files[source->file_count].id_keys, id_keys, ARCHIVE_KEYS_SIZE);
-	return files[source->file_count++].path != NULL || complain(&source->base, "out of memory");
+	files[source->file_count] = (File) {.path = strdup(path), .span = *span, .manifest = *manifest};
+	return files[source->file_count++].path != NULL || outbox_source_fail(&source->base, "out of memory");
 }
 
 static int64_t
@@ -299,7 +278,7 @@ time_or(const char *text, int64_t unknown)
 {
 	int64_t		time;
 
-	return outbox_replay_parse_time(text, &time) ? time : unknown;
+	return outbox_read_time(text, &time, NULL) ? time : unknown;
 }
 
 static OutboxFileSpan
@@ -331,64 +310,70 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 		return !may_be_wanted || complain_of_file(source, path, "the manifest belongs to another file");
 	spans = realloc(source->spans, sizeof(OutboxFileSpan) * ((size_t) source->span_count + 1));
 	if (spans == NULL)
-		return complain(&source->base, "out of memory");
+		return outbox_source_fail(&source->base, "out of memory");
 	source->spans = spans;
 	spans += source->span_count++;
 	*spans = span_of(&manifest);
-	return !outbox_replay_wants(source->wish.filter, source->behind, &spans->own) || add_file(source, path, &spans->own, manifest.id_keys);
+	if (last > source->base.last_position)
+	{
+		source->base.last_position = last;
+		source->base.last_time = spans->own.last_time;
+	}
+	return !outbox_replay_wants(source->wish.filter, source->behind, &spans->own) || add_file(source, path, &spans->own, &manifest);
 }
 
-/* Fails if a name is that of a manifest whose file is wanted and isn't there. */
+/* Whether a file with another database's name is from before this one was renamed or restored. */
 static bool
-check_manifest(ArchiveSource *source, const char *directory, const char *name)
+had_other_name(const ArchiveSource *source, const ArchiveManifest *manifest)
 {
-	const char *dot = strchr(name, '.');
-	char		path[PATH_SIZE];
-	ArchiveManifest manifest;
-	ArchiveError error;
-	OutboxFileSpan span;
+	OutboxSpan	span = span_of(manifest).own;
 
-	if (dot == NULL || strcmp(dot, ".manifest.json") != 0)
-		return true;
-	snprintf(path, sizeof(path), "%s/%.*s", directory, (int) (dot - name), name);
-	if (!outbox_archive_manifest_read(path, &manifest, &error))
-		return true;
-	span = span_of(&manifest);
-	snprintf(path, sizeof(path), "%s/%s", directory, manifest.file);
-	return access(path, F_OK) == 0 || !outbox_replay_wants(source->wish.filter, source->behind, &span.own) ||
-		complain_of_file(source, path, "it is missing, and only its manifest is there");
+	for (int i = 0; i < source->wish.known.count; i++)
+	{
+		const OutboxSpan *known = &source->wish.known.spans[i];
+
+		if (known->range == span.range && known->last_position == span.last_position && known->first_time == span.first_time)
+			return true;
+	}
+	return source->wish.was_ours != NULL && source->wish.was_ours(manifest);
 }
 
 /* One of the names in the directory. prefix: of the database's files; while it is "" it becomes that of the first one. */
 static bool
-take_name(ArchiveSource *source, const char *directory, const char *name, char *prefix, bool given)
+take_name(ArchiveSource *source, const char *name, char *prefix)
 {
 	static const size_t tail = 2 * 20 + 1;	/* two positions and what is between them */
-	const char *dot = strchr(name, '.');
-	size_t		length = dot == NULL ? 0 : (size_t) (dot - name);
+	size_t		stem = strcspn(name, ".");	/* a database's name is encoded, and has neither dots nor hyphens */
 	int64_t		first;
 	int64_t		last;
+	bool		is_file = outbox_archive_parse_name(name, &first, &last, NULL);
 	char		path[PATH_SIZE];
+	ArchiveManifest manifest;
+	ArchiveError error;
+	OutboxSpan	span;
 
-	if (!outbox_archive_parse_name(name, &first, &last, NULL))
+	if (stem <= tail || (!is_file && strcmp(name + stem, ".manifest.json") != 0))
 		return true;
-	/* The name of a database has no dots: it is encoded as a token of a subject. */
-	length -= tail;
-	if (!given && prefix[0] == '\0')
-		memcpy(prefix, name, length), prefix[length] = '\0';
-	if (strlen(prefix) != length || memcmp(prefix, name, length) != 0)
+	if (prefix[0] == '\0')
+		memcpy(prefix, name, stem - tail);
+	snprintf(path, sizeof(path), "%s/%.*s", source->wish.place, (int) (is_file ? strlen(name) : stem), name);
+	if (strncmp(name, prefix, strlen(prefix)) != 0)
 	{
-		if (given)
+		if (source->wish.database == NULL)
+			return outbox_source_fail(&source->base, "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
+									  prefix, (int) (stem - tail), name);
+		if (!outbox_archive_manifest_read(path, &manifest, &error) || !had_other_name(source, &manifest))
 			return true;
-		snprintf(source->base.error, sizeof(source->base.error),
-				 "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
-				 prefix, (int) length, name);
-		return false;
 	}
-	if ((size_t) snprintf(path, sizeof(path), "%s/%s", directory, name) >= sizeof(path))
-		return complain(&source->base, "the path of an archive file is too long");
-	source->has_files = true;
-	return take_file(source, path, first, last);
+	source->has_files |= is_file;
+	if (is_file)
+		return take_file(source, path, first, last);
+	if (!outbox_archive_manifest_read(path, &manifest, &error))
+		return true;
+	span = span_of(&manifest).own;
+	snprintf(path, sizeof(path), "%s/%s", source->wish.place, manifest.file);
+	return access(path, F_OK) == 0 || !outbox_replay_wants(source->wish.filter, source->behind, &span) ||
+		complain_of_file(source, path, "it is missing, and only its manifest is there");
 }
 
 static bool
@@ -400,26 +385,16 @@ read_directory(ArchiveSource *source, const char *directory, const char *databas
 	bool		ok = true;
 
 	if (dir == NULL)
-	{
-		snprintf(source->base.error, sizeof(source->base.error), "could not open archive directory \"%s\": %s", directory, strerror(errno));
-		return false;
-	}
+		return outbox_source_fail(&source->base, "could not open archive directory \"%s\": %s", directory, strerror(errno));
 	if (database != NULL)
 		outbox_archive_prefix(database, prefix);
 	while (ok && (entry = readdir(dir)) != NULL)
-		ok = take_name(source, directory, entry->d_name, prefix, database != NULL);
-	rewinddir(dir);
-	while (ok && (entry = readdir(dir)) != NULL)
-		ok = strncmp(entry->d_name, prefix, strlen(prefix)) != 0 || check_manifest(source, directory, entry->d_name);
+		ok = take_name(source, entry->d_name, prefix);
 	closedir(dir);
+	if (ok && !source->has_files && database == NULL)
+		return outbox_source_fail(&source->base, "there are no archive files in directory \"%s\"", directory);
 	if (ok && !source->has_files)
-	{
-		if (database == NULL)
-			snprintf(source->base.error, sizeof(source->base.error), "there are no archive files in directory \"%s\"", directory);
-		else
-			snprintf(source->base.error, sizeof(source->base.error), "there are no archive files of database \"%s\" in directory \"%s\"", database, directory);
-		return false;
-	}
+		return outbox_source_fail(&source->base, "there are no archive files of database \"%s\" in directory \"%s\"", database, directory);
 	if (ok && source->file_count > 0)
 		qsort(source->files, (size_t) source->file_count, sizeof(File), compare_files);
 	for (int i = 1; ok && i < source->file_count; i++)
@@ -441,33 +416,10 @@ outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char e
 	source->base.close = close_source;
 	source->wish = *wish;
 	source->behind = behind;
-	if (read_directory(source, wish->directory, wish->database) &&
+	if (read_directory(source, wish->place, wish->database) &&
 		!outbox_replay_find_gap(source->spans, source->span_count, &wish->known, wish->filter, behind, source->base.error))
 		return (OutboxReplaySource *) source;
 	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
 	close_source(&source->base);
 	return NULL;
-}
-
-bool
-outbox_replay_archive_database(const char *directory, char *name, size_t size)
-{
-	DIR		   *dir = opendir(directory);
-	struct dirent *entry;
-	ArchiveManifest manifest;
-	ArchiveError error;
-	char		path[4096];
-	bool		found = false;
-
-	while (dir != NULL && !found && (entry = readdir(dir)) != NULL)
-	{
-		if (!outbox_archive_parse_name(entry->d_name, NULL, NULL, NULL) ||
-			(size_t) snprintf(path, sizeof(path), "%s/%s", directory, entry->d_name) >= sizeof(path))
-			continue;
-		found = outbox_archive_manifest_read(path, &manifest, &error) &&
-			(size_t) snprintf(name, size, "%s", manifest.database) < size;
-	}
-	if (dir != NULL)
-		closedir(dir);
-	return found;
 }

@@ -1,29 +1,31 @@
 /*
  * replay_archive.h
- *	  Events of a replay from the files of an archive.
+ *	  Events of a replay from an archive, in files or in ClickHouse.
  *
  * Plain C.
  */
 #ifndef OUTBOX_REPLAY_ARCHIVE_H
 #define OUTBOX_REPLAY_ARCHIVE_H
 
+#include "history/archive_file.h"
 #include "history/replay_gap.h"
 
 /* What is wanted of an archive; all of it must live as long as the source. */
 typedef struct OutboxArchiveWish
 {
-	const char *directory;
-	const char *database;		/* whose files; NULL: those of the only one there */
+	const char *place;			/* a directory, or the URL of a table */
+	const char *database;		/* whose events; NULL: those of the only one in the directory */
 	const OutboxReplayFilter *filter;
 	const OutboxEnvelope *envelope;
-	bool (*go_on)(void *arg);	/* called now and then while a file is checked, its false ends that; may be NULL */
+	bool (*go_on)(void *arg);	/* called now and then during long work, which its false ends */
 	OutboxKnownRanges known;
+	bool (*was_ours)(const ArchiveManifest *manifest); /* optional: whether a file with another name is of this database */
+	void (*use_settings)(const ArchiveManifest *manifest); /* optional: may change the envelope before a file's events are read */
+	bool		with_streams;	/* reads the column "stream", which the table must have */
 } OutboxArchiveWish;
 
 /* The events that match, behind a position. NULL: error says why not. */
 extern OutboxReplaySource *outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE]);
-
-/* The database that a directory's files are of, as far as the first one tells; false: there is none that does. */
-extern bool outbox_replay_archive_database(const char *directory, char *name, size_t size);
+extern OutboxReplaySource *outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE]);
 
 #endif							/* OUTBOX_REPLAY_ARCHIVE_H */

@@ -8,6 +8,7 @@
 #define OUTBOX_REPLAY_FILTER_H
 
 #include "wire/envelope.h"
+#include "wire/units.h"
 
 /* All that is given must match; ranges include both ends. */
 typedef struct OutboxReplayFilter
@@ -24,9 +25,6 @@ typedef struct OutboxReplayFilter
 } OutboxReplayFilter;
 
 extern bool outbox_replay_filter_matches(const OutboxReplayFilter *filter, const OutboxEnvelope *envelope, const OutboxRow *row);
-
-/* "2024-10-27T00:30:00.123400Z", "2024-10-27 00:30:00", "2024-10-27"; with an offset or in UTC. False: it is no time. */
-extern bool outbox_replay_parse_time(const char *text, int64_t *unix_us);
 
 /* Events of a type, or of all. */
 typedef struct OutboxReplayCount

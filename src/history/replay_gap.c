@@ -111,6 +111,8 @@ outbox_replay_find_gap(OutboxFileSpan *files, int count, const OutboxKnownRanges
 	{
 		OutboxFileSpan key = {.own = known->spans[i]};
 
+		if (key.own.elsewhere && !(outbox_replay_has_end(filter) && key.own.range > files[count - 1].own.range))
+			continue;
 		if (key.own.events > 0 && (has_start || key.own.range > files[0].own.range) && outbox_replay_wants(filter, behind, &key.own) &&
 			bsearch(&key, files, (size_t) count, sizeof(OutboxFileSpan), compare_ranges) == NULL)
 			return describe_gap(&key.own, behind, error);

@@ -20,6 +20,7 @@ typedef struct OutboxSpan
 	int64_t		last_position;
 	int64_t		first_time;
 	int64_t		last_time;
+	bool		elsewhere;		/* the server has not archived it under the name of this directory or URL */
 } OutboxSpan;
 
 /* A manifest describes its file, and since version 1.1.0 the end of the previous range that has events. */
@@ -30,7 +31,7 @@ typedef struct OutboxFileSpan
 	OutboxSpan	previous;
 } OutboxFileSpan;
 
-/* The server knows which ranges it has archived in a place. The command knows of none. */
+/* The server knows which ranges it has removed. The command knows of none. */
 typedef struct OutboxKnownRanges
 {
 	const OutboxSpan *spans;
@@ -42,6 +43,13 @@ static inline bool
 outbox_replay_has_start(const OutboxReplayFilter *filter, int64_t behind)
 {
 	return behind > 0 || filter->from_position > 0 || filter->from_time > INT64_MIN;
+}
+
+/* Likewise, a replay without an end stops at the newest event of its archive. */
+static inline bool
+outbox_replay_has_end(const OutboxReplayFilter *filter)
+{
+	return filter->to_position < INT64_MAX || filter->to_time < INT64_MAX;
 }
 
 /* Tells whether the replay may want events of a span. */

@@ -58,7 +58,7 @@ read_time(OutboxJson *json, int64_t *time, bool *found)
 
 	if (!outbox_json_null(json) && outbox_json_string(json, &text, NULL))
 	{
-		*found = outbox_replay_parse_time(text, time);
+		*found = outbox_read_time(text, time, NULL);
 		json->failed |= !*found;
 	}
 }

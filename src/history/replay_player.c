@@ -21,6 +21,8 @@
 
 #include "wire/error_class.h"
 
+#define STREAM_DOES_NOT_MATCH 10060
+
 #define MIN_WINDOW 8
 #define FIRST_WINDOW 64
 
@@ -158,7 +160,9 @@ note_trouble(OutboxPlayer *player, OutboxPlayerTrouble trouble, int64_t position
 		return;
 	player->trouble = trouble;
 	player->trouble_position = position;
-	if (code != 0)
+	if (code == STREAM_DOES_NOT_MATCH)
+		snprintf(player->text, sizeof(player->text), "JetStream error %d: %s; " OUTBOX_START_ANEW " with a prefix", code, text);
+	else if (code != 0)
 		snprintf(player->text, sizeof(player->text), "JetStream error %d: %s", code, text);
 	else
 		snprintf(player->text, sizeof(player->text), "%s", text);
@@ -248,7 +252,7 @@ is_refusal(const BrokerOutcome *outcome)
 }
 
 static void
-take(OutboxPlayer *player, const BrokerOutcome *outcome, int64_t now_us, OutboxLiveTraffic live)
+take(OutboxPlayer *player, OutboxStored *stored, const BrokerOutcome *outcome, int64_t now_us, OutboxLiveTraffic live)
 {
 	OutboxPlayed *played = outcome->cookie;
 
@@ -261,20 +265,24 @@ take(OutboxPlayer *player, const BrokerOutcome *outcome, int64_t now_us, OutboxL
 	if (outcome->kind == BROKER_ACKED)
 	{
 		played->acked = true;
+		played->stored = stored;
+		played->sequence = (int64_t) outcome->sequence;
 		player->duplicates += outcome->duplicate;
 		adjust_window(player, outcome->round_trip_us, now_us, live);
 	}
 	else if (is_refusal(outcome) && pass_over(player, played->position, outcome->code, outcome->text))
-		played->acked = played->passed_over = true;
+		played->acked = true;
 	else
 		note_trouble(player, is_refusal(outcome) ? OUTBOX_PLAYER_REFUSED : OUTBOX_PLAYER_UNKNOWN, played->position,
 					 outcome->code, outcome->text);
 	while (player->head < player->tail && player->flight[player->head % OUTBOX_PLAYER_WINDOW].acked)
 	{
-		player->reached = player->flight[player->head % OUTBOX_PLAYER_WINDOW].position;
-		player->reached_time = player->flight[player->head % OUTBOX_PLAYER_WINDOW].created_at;
-		player->done += !player->flight[player->head % OUTBOX_PLAYER_WINDOW].passed_over;
-		player->head++;
+		played = &player->flight[player->head++ % OUTBOX_PLAYER_WINDOW];
+		player->reached = played->position;
+		player->reached_time = played->created_at;
+		player->done += played->stored != NULL;
+		if (played->stored != NULL && (played->stored->events++ == 0 || played->sequence < played->stored->first_sequence))
+			played->stored->first_sequence = played->sequence;
 	}
 }
 
@@ -306,7 +314,7 @@ outbox_player_poll(OutboxPlayer *player, int64_t now_us, OutboxLiveTraffic live)
 		{
 			count = broker_poll(player->brokers[b], outcomes, 64);
 			for (int i = 0; i < count; i++)
-				take(player, &outcomes[i], now_us, live);
+				take(player, &player->stored[b], &outcomes[i], now_us, live);
 		} while (count == 64);
 	}
 	if (player->window > player->max_window)

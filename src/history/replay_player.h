@@ -17,11 +17,21 @@
 #include "history/traffic.h"
 #include "wire/route.h"
 
+/* An error has these words if a resume would not help. outbox.replay_findings() looks for them. */
+#define OUTBOX_START_ANEW "start a new replay"
+
 /* Messages in flight at most. */
 #define OUTBOX_PLAYER_WINDOW 1024
 
 /* Round trips of which the shortest tells whether there is a queue: a single one may be late for other reasons. */
 #define OUTBOX_PLAYER_SAMPLES 8
+
+/* What a stream has acknowledged, up to the position that is reached. */
+typedef struct OutboxStored
+{
+	int64_t		events;
+	int64_t		first_sequence;
+} OutboxStored;
 
 /* One message in flight. */
 typedef struct OutboxPlayed
@@ -29,8 +39,9 @@ typedef struct OutboxPlayed
 	int64_t		position;
 	int64_t		created_at;
 	uint64_t	aggregate;
-	bool		acked;
-	bool		passed_over;	/* it was refused, and counts as answered */
+	OutboxStored *stored;		/* of its stream; NULL until it is acknowledged */
+	int64_t		sequence;
+	bool		acked;			/* or refused and passed over */
 	int			next;			/* in flight with the same bucket, as an index + 1; 0: the last one */
 } OutboxPlayed;
 
@@ -45,6 +56,7 @@ typedef enum OutboxPlayerTrouble
 typedef struct OutboxPlayer
 {
 	Broker	   *brokers[1 + OUTBOX_MAX_ROUTED_STREAMS];	/* one for each stream; the caller may add more */
+	OutboxStored stored[1 + OUTBOX_MAX_ROUTED_STREAMS];
 	int			broker_count;
 	int64_t		rate;			/* messages in a second; 0: no limit */
 	int			window;			/* messages in flight at the moment ... */

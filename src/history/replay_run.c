@@ -25,12 +25,16 @@
 #define SUBJECTS_SIZE (2 * OUTBOX_MAX_SUBJECT + OUTBOX_MAX_TEMPLATE)
 
 void
-outbox_run_end(OutboxRun *run, OutboxRunState state, const char *text)
+outbox_run_end(OutboxRun *run, OutboxRunState state, const char *format, ...)
 {
+	va_list arguments;
+
 	if (run->state != OUTBOX_RUN_RUNNING)
 		return;
 	run->state = state;
-	snprintf(run->text, sizeof(run->text), "%s", text);
+	va_start(arguments, format);
+	vsnprintf(run->text, sizeof(run->text), format, arguments);
+	va_end(arguments);
 }
 
 /* -------------------------------------------------------------- connections */
@@ -46,7 +50,7 @@ outbox_run_route_to(const OutboxEnvelope *envelope, const char *stream)
 	return NULL;
 }
 
-/* What a created stream listens to. One target for the events of several routes takes all that has the prefix. */
+/* What a created stream listens to. A named target takes all that has the prefix, because routes and events have their own subjects. */
 static bool
 name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[SUBJECTS_SIZE])
 {
@@ -57,7 +61,7 @@ name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[SUBJ
 	if (envelope->subject_prefix != NULL)
 	{
 		prefix = snprintf(subjects, SUBJECTS_SIZE, "%s.", envelope->subject_prefix);
-		if (run->target_stream != NULL && envelope->routes.count > 0)
+		if (run->target_stream != NULL)
 			template = "{aggregate_type}";
 	}
 	return prefix < SUBJECTS_SIZE && outbox_encode_stream_subjects(template, subjects + prefix, (size_t) (SUBJECTS_SIZE - prefix)) >= 0;
@@ -174,7 +178,7 @@ add_message(OutboxRun *run, OutboxRow *row)
 	if (run->source->refused != NULL)
 		run->source->refused(run->source, row->position, text);
 	else
-		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, text);
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "%s", text);
 	return 0;
 }
 
@@ -188,12 +192,12 @@ read_batch(OutboxRun *run)
 	run->batch_at = run->batch_count = 0;
 	while (got == OUTBOX_SOURCE_ROW && run->state == OUTBOX_RUN_RUNNING && run->batch_count < OUTBOX_RUN_BATCH && bytes < BATCH_BYTES)
 	{
-		got = run->owner->next(run->source, &row);
+		got = run->source->next(run->source, &row);
 		if (got == OUTBOX_SOURCE_ROW)
 			bytes += add_message(run, &row);
 	}
 	if (got == OUTBOX_SOURCE_FAILED)
-		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, run->source->error);
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "%s", run->source->error);
 	run->source_ended = got == OUTBOX_SOURCE_END;
 	if (run->source->rest != NULL)
 		run->source->rest(run->source);
@@ -255,7 +259,7 @@ retry(OutboxRun *run, int64_t now_us)
 	run->tried_at_done = player->done;
 	if (run->tries > MAX_TRIES)
 	{
-		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, player->text);
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "%s", player->text);
 		return;
 	}
 	if (run->owner->before_retry != NULL)
@@ -266,11 +270,68 @@ retry(OutboxRun *run, int64_t now_us)
 	open_source(run);
 }
 
+/* Whether a stream has removed messages that it had acknowledged, other than for its consumers or for an erasure. */
+static bool
+has_removed(const OutboxRun *run, const OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
+{
+	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0;
+	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
+		(facts->max_bytes > 0 && facts->messages > 0 && facts->max_bytes - facts->bytes < facts->bytes / facts->messages * 2);
+
+	if (extent->last_sequence - stored->first_sequence < stored->events - 1)
+		return true;
+	if ((is_consumed || run->has_erased) && (!is_full || facts->discards_new))
+		return false;
+	return facts->messages < stored->events || extent->first_sequence > stored->first_sequence || extent->last_hole >= stored->first_sequence;
+}
+
+/* Returns true when a new look has shown that a stream still has its events, or that only its acknowledgements can be had. */
+static bool
+confirm_target(OutboxRun *run, int at, int64_t now_us)
+{
+	const OutboxStored *stored = &run->player.stored[at];
+	OutboxStreamExtent extent;
+	BrokerStatus status;
+	BrokerLook look;
+	sigset_t saved;
+
+	outbox_signals_block(&saved);
+	look = broker_look(run->player.brokers[at], &run->looks[at], &extent);
+	broker_get_status(run->player.brokers[at], &status);
+	outbox_signals_restore(&saved);
+	if (look == BROKER_LOOK_FAILED && ++run->tries > MAX_TRIES)
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "all events were sent, but stream \"%s\" does not say whether it has them. %s", run->streams[at], status.text);
+	else if (look == BROKER_LOOK_FAILED)
+		run->retry_at = now_us + (RETRY_BASE_US << (run->tries - 1));
+	else if (look == BROKER_LOOK_DONE && has_removed(run, stored, &status.facts, &extent))
+		outbox_run_end(run, OUTBOX_RUN_REFUSED,
+					   "stream \"%s\" no longer has all of the %lld events that it took, and holds %lld messages: its limits, its retention policy "
+					   "or a deletion removed some; " OUTBOX_START_ANEW " into a stream that keeps them",
+					   run->streams[at], (long long) stored->events, (long long) status.facts.messages);
+	return look == BROKER_LOOK_DONE || look == BROKER_LOOK_HIDDEN;
+}
+
+/* The only place that calls a run done, once its source has ended and each message is answered. A repair's verify judges its streams. */
+static void
+conclude(OutboxRun *run, int64_t now_us)
+{
+	int64_t done = run->done_before + run->player.done;
+
+	if (done < run->expected && run->player.lenient == NULL)
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "the source has changed: it has yielded only %lld of the %lld events that it had at first",
+					   (long long) done, (long long) run->expected);
+	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
+	{
+		if (run->player.stored[i].events > 0 && !confirm_target(run, i, now_us))
+			return;
+	}
+	outbox_run_end(run, OUTBOX_RUN_DONE, "done");
+}
+
 /* Call this only when nothing is in flight. */
 static void
 judge(OutboxRun *run, int64_t now_us)
 {
-	int64_t done = run->done_before + run->player.done;
 	BrokerStatus status;
 
 	if (run->cancelled)
@@ -278,17 +339,23 @@ judge(OutboxRun *run, int64_t now_us)
 	else if (run->player.trouble == OUTBOX_PLAYER_UNKNOWN)
 		retry(run, now_us);
 	else if (run->player.trouble == OUTBOX_PLAYER_REFUSED)
-		outbox_run_end(run, OUTBOX_RUN_REFUSED, run->player.text);
+		outbox_run_end(run, OUTBOX_RUN_REFUSED, "%s", run->player.text);
 	else if (outbox_run_find_trouble(run, BROKER_ONLINE, &status))
-		outbox_run_end(run, OUTBOX_RUN_REFUSED, status.text);
-	else if (all_is_sent(run) && done < run->expected && run->player.lenient == NULL)
+		outbox_run_end(run, OUTBOX_RUN_REFUSED, "%s", status.text);
+	else if (all_is_sent(run) && now_us >= run->retry_at)
+		conclude(run, now_us);
+}
+
+void
+outbox_run_recall(OutboxRun *run, const char *stream, OutboxStored stored)
+{
+	const Broker *broker = broker_of(run, stream);
+
+	for (int i = 0; i < run->player.broker_count; i++)
 	{
-		run->state = OUTBOX_RUN_BAD_SOURCE;
-		snprintf(run->text, sizeof(run->text), "the source has changed: it has yielded only %lld of the %lld events that it had at first",
-				 (long long) done, (long long) run->expected);
+		if (run->player.brokers[i] == broker)
+			run->player.stored[i] = stored;
 	}
-	else if (all_is_sent(run))
-		outbox_run_end(run, OUTBOX_RUN_DONE, "");
 }
 
 void

@@ -50,7 +50,6 @@ typedef struct OutboxRunOwner
 {
 	int64_t (*now)(void); /* microseconds of a clock that is never set back */
 	OutboxReplaySource *(*open)(OutboxRun *run, int64_t after);
-	OutboxSourceResult (*next)(OutboxReplaySource *source, OutboxRow *row);
 	/* Stores a new connection in *broker, which is one of the player's. */
 	void (*connect)(OutboxRun *run, const OutboxRunTarget *target, Broker **broker);
 	void (*before_retry)(OutboxRun *run); /* optional; the player still shows its trouble */
@@ -68,15 +67,17 @@ struct OutboxRun
 
 	/* The owner may change these between two steps. */
 	int64_t expected; /* events of all runs; a source with fewer has changed. -1: not known */
+	bool has_erased; /* outbox.erase() may have deleted some of the messages */
 	bool paused;
 	bool cancelled; /* the run ends when nothing is in flight */
 
 	OutboxRunState state;
 	char text[OUTBOX_SOURCE_TEXT_SIZE]; /* why it has ended */
 	OutboxPlayer player;
+	const char *streams[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* of the player's brokers */
 
 	/* The rest is private. */
-	const char *streams[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* of the player's brokers */
+	uint64_t looks[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* their tickets of broker_look() */
 	OutboxReplaySource *source;
 	bool source_ended;
 	OutboxRunMessage batch[OUTBOX_RUN_BATCH];
@@ -101,6 +102,9 @@ outbox_run_routed_stream(const OutboxEnvelope *envelope, const OutboxRow *row)
 
 extern void outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after);
 
+/* Tells a run that has begun what a stream has acknowledged to earlier runs. The name must outlive the run. */
+extern void outbox_run_recall(OutboxRun *run, const char *stream, OutboxStored stored);
+
 /* Takes answers and sends what may be sent. Returns the microseconds until there is more to send; -1: after an answer. */
 extern int64_t outbox_run_step(OutboxRun *run, OutboxLiveTraffic live);
 
@@ -108,7 +112,7 @@ extern int64_t outbox_run_step(OutboxRun *run, OutboxLiveTraffic live);
 extern int64_t outbox_run_wait_limit(const OutboxRun *run, int64_t wait_us);
 
 /* The first reason counts. */
-extern void outbox_run_end(OutboxRun *run, OutboxRunState state, const char *text);
+extern void outbox_run_end(OutboxRun *run, OutboxRunState state, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
 /* Whether a connection is offline or, for BROKER_ONLINE, has a stream that acknowledges nothing. */
 extern bool outbox_run_find_trouble(const OutboxRun *run, BrokerState state, BrokerStatus *status);

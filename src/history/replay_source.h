@@ -9,6 +9,9 @@
 #ifndef OUTBOX_REPLAY_SOURCE_H
 #define OUTBOX_REPLAY_SOURCE_H
 
+#include <stdarg.h>
+#include <stdio.h>
+
 #include "wire/envelope.h"
 
 #define OUTBOX_SOURCE_TEXT_SIZE 1200
@@ -35,7 +38,21 @@ typedef struct OutboxReplaySource
 	 */
 	void (*refused)(struct OutboxReplaySource *source, int64_t position, const char *text);
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	int64_t		last_position;	/* of all that an archive has of the database, wanted or not */
+	int64_t		last_time;
 } OutboxReplaySource;
+
+/* Sets the error, and returns false. */
+static inline bool __attribute__((format(printf, 2, 3)))
+outbox_source_fail(OutboxReplaySource *source, const char *format, ...)
+{
+	va_list		arguments;
+
+	va_start(arguments, format);
+	vsnprintf(source->error, sizeof(source->error), format, arguments);
+	va_end(arguments);
+	return false;
+}
 
 /* 64 bits of an aggregate, for the order of its events. */
 static inline uint64_t

@@ -34,9 +34,6 @@
 /* In pg_locks: locktype advisory, objsubid 105; classid and objid are the beginning of the batch's id. */
 #define LOCK_CLASS_REPLAY 105
 
-#define COLUMNS "batch_id, source, source_text, subject, event_type, aggregate_type, aggregate_id, from_time, to_time, " \
-				"from_position, to_position, target_url, target_stream, target_prefix, rate, total, done, repeated, ahead, position_reached, has_start"
-
 static Oid my_sequence = InvalidOid; /* the extension's life that this process began with */
 
 /* ------------------------------------------------------------ transactions */
@@ -79,7 +76,7 @@ outbox_replay_attach(OutboxDatabase **database)
 /* -------------------------------------------------------------- reading rows */
 
 /* Text of a column in the caller's memory, NULL for null. */
-static const char *
+static char *
 text_at(HeapTuple tuple, TupleDesc desc, const char *name)
 {
 	return SPI_getvalue(tuple, desc, SPI_fnumber(desc, name));
@@ -211,12 +208,13 @@ outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job)
 	outbox_spi_run("UPDATE outbox.replay_job j SET state = 'running', runs = runs + 1, started_at = pg_catalog.clock_timestamp(),"
 				   " updated_at = pg_catalog.clock_timestamp(), run_done = done, last_error = NULL, finished_at = NULL"
 				   " WHERE batch_id = $1 AND state IN ('queued', 'running')"
-				   " RETURNING " COLUMNS ", CASE WHEN source = 'query' THEN outbox.replay_query(j) END AS query",
+				   " RETURNING *, CASE WHEN source = 'query' THEN outbox.replay_query(j) END AS query",
 				   1, types, values);
 	if (SPI_processed == 0)
 		return false;
 	spi = MemoryContextSwitchTo(TopMemoryContext);
 	read_tuple(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, job);
+	job->stored = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "stored");
 	job->query = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "query");
 	MemoryContextSwitchTo(spi);
 	return true;
@@ -246,11 +244,12 @@ outbox_replay_claim(OutboxReplayJob *job, bool *more)
 static void
 write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, const char *state, bool wait)
 {
-	Oid			types[9] = {UUIDOID, INT8OID, INT8OID, INT8OID, INT8OID, INT8OID, TIMESTAMPTZOID, TEXTOID, TEXTOID};
-	Datum		values[9] = {UUIDPGetDatum(&job->batch_id), Int64GetDatum(figures->total), Int64GetDatum(figures->done),
-					   Int64GetDatum(figures->repeated), Int64GetDatum(figures->ahead), Int64GetDatum(figures->reached),
-					   TimestampTzGetDatum(figures->time_reached), (Datum) 0, CStringGetTextDatum(state)};
-	char		nulls[] = "         ";
+	Oid			types[] = {UUIDOID, INT8OID, INT8OID, INT8OID, INT8OID, INT8OID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID};
+	Datum		values[] = {UUIDPGetDatum(&job->batch_id), Int64GetDatum(figures->total), Int64GetDatum(figures->done),
+					  Int64GetDatum(figures->repeated), Int64GetDatum(figures->ahead), Int64GetDatum(figures->reached),
+					  TimestampTzGetDatum(figures->time_reached), (Datum) 0, CStringGetTextDatum(state),
+					  CStringGetTextDatum(figures->stored != NULL ? figures->stored : "")};
+	char		nulls[] = "          ";
 	char		query[1024];
 
 	if (figures->total < 0)
@@ -264,12 +263,12 @@ write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, co
 	/* Who is about to cancel may have all the time in the world: the network isn't to wait for that. */
 	snprintf(query, sizeof(query),
 			 "UPDATE outbox.replay_job SET total = $2, done = $3, repeated = $4, ahead = $5, position_reached = $6,"
-			 " time_reached = $7, last_error = $8, updated_at = pg_catalog.clock_timestamp(),"
+			 " time_reached = $7, last_error = $8, stored = coalesce(nullif($10, ''), stored), updated_at = pg_catalog.clock_timestamp(),"
 			 " finished_at = CASE WHEN state <> 'running' THEN finished_at WHEN $9 <> 'running' THEN pg_catalog.clock_timestamp() END,"
 			 " state = CASE WHEN state = 'running' THEN $9 ELSE state END"
 			 " WHERE batch_id = (SELECT j.batch_id FROM outbox.replay_job j WHERE j.batch_id = $1 FOR UPDATE%s)",
 			 wait ? "" : " SKIP LOCKED");
-	outbox_spi_execute(query, 9, types, values, nulls, false, 0);
+	outbox_spi_execute(query, lengthof(types), types, values, nulls, false, 0);
 }
 
 /* Inside SPI. */

@@ -40,6 +40,7 @@ typedef struct OutboxReplayJob
 	int64		repeated;
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
+	char	   *stored;			/* what the streams have acknowledged to earlier runs */
 } OutboxReplayJob;
 
 /* What a run writes into the row. */
@@ -52,6 +53,7 @@ typedef struct OutboxReplayFigures
 	int64		reached;
 	TimestampTz	time_reached;	/* 0: none */
 	const char *error;			/* NULL: none */
+	const char *stored;			/* NULL: unchanged */
 } OutboxReplayFigures;
 
 /* What the row says. */

@@ -86,7 +86,7 @@ outbox_job_worker_finish(OutboxJobWorker *worker, const OutboxReplayFigures *fig
 		ereport(LOG,
 				(errmsg("outbox replay %s is %s after position %lld: %s", job->id, state,
 						(long long) figures->reached, figures->error),
-				 errhint("outbox.health() prints the call that resumes a stopped replay. See docs/failures.md, \"Replay stopped\".")));
+				 errhint("outbox.health() says how to go on. See docs/failures.md, \"Replay stopped\".")));
 	else
 		ereport(LOG,
 				(errmsg("outbox replay %s is %s: %lld events", job->id, state, (long long) figures->done)));

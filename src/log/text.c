@@ -10,6 +10,7 @@
 #include "catalog/namespace.h"
 #include "mb/pg_wchar.h"
 #include "utils/builtins.h"
+#include "utils/memutils.h"
 
 static char *
 valid_copy(const char *text, int encoding)
@@ -24,22 +25,25 @@ valid_copy(const char *text, int encoding)
 }
 
 const char *
-outbox_text_to_utf8(const char *text)
+outbox_text_try_utf8(const char *text, int length)
 {
 	int encoding = GetDatabaseEncoding();
-	int length = (int) strlen(text);
-	int size = length * MAX_CONVERSION_GROWTH + 1;
-	char *converted;
-	Oid function;
+	int size = (int) Min((int64) length * MAX_CONVERSION_GROWTH + 1, (int64) MaxAllocSize);
+	char *converted = palloc(size);
+	Oid function = FindDefaultConversionProc(encoding, PG_UTF8);
 
-	if (encoding == PG_UTF8)
-		return text;
-	function = FindDefaultConversionProc(encoding, PG_UTF8);
-	converted = palloc(size);
 	if (OidIsValid(function) &&
 		pg_do_encoding_conversion_buf(function, encoding, PG_UTF8, (unsigned char *) text, length, (unsigned char *) converted, size, true) == length)
 		return converted;
-	return valid_copy(text, PG_UTF8);
+	return NULL;
+}
+
+const char *
+outbox_text_to_utf8(const char *text)
+{
+	const char *converted = GetDatabaseEncoding() == PG_UTF8 ? text : outbox_text_try_utf8(text, (int) strlen(text));
+
+	return converted != NULL ? converted : valid_copy(text, PG_UTF8);
 }
 
 Datum

@@ -16,4 +16,7 @@ extern Datum outbox_text_datum(const char *text);
 /* Returns a copy in which each byte that is not ASCII is a question mark. It needs no transaction. */
 extern char *outbox_text_to_ascii(const char *text);
 
+/* Converts from a server encoding other than UTF-8, or returns NULL. Needs a transaction. */
+extern const char *outbox_text_try_utf8(const char *text, int length);
+
 #endif /* OUTBOX_TEXT_H */

@@ -119,6 +119,17 @@ extern void broker_mark_raise(Broker *broker, uint64_t sequence);
 /* Whether the subject is not among the stream's. While those are unknown, stream_subjects stands for them. */
 extern bool broker_is_stray(const Broker *broker, const char *subject);
 
+typedef enum BrokerLook
+{
+	BROKER_LOOK_PENDING,
+	BROKER_LOOK_FAILED,			/* the next call tries again */
+	BROKER_LOOK_HIDDEN,			/* the API does not show the stream to this user */
+	BROKER_LOOK_DONE			/* the facts of the status are new. They and the extent are zeros if there is no such stream */
+} BrokerLook;
+
+/* Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending. */
+extern BrokerLook broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent);
+
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 
 /*

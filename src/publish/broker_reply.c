@@ -129,6 +129,8 @@ read_error(const BrokerLink *link, const AckReply *ack, BrokerOutcome *outcome)
 		outcome->code = ack->error_code;
 		outcome->status = ack->status;
 		broker_text(outcome->text, "%s", reason);
+		if (strcmp(ack->stream, link->settings->config.stream) != 0)
+			broker_text(outcome->text, "%s: these subjects belong to stream \"%s\"", reason, ack->stream);
 	}
 }
 

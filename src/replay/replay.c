@@ -62,6 +62,32 @@ static Replay replay;
 
 /* ----------------------------------------------------------------- progress */
 
+/* Returns a line for each stream, for a later run; NULL if this one has added nothing. The text lives until the next call. */
+static const char *
+write_stored(const OutboxRun *run)
+{
+	static char text[lengthof(run->streams) * (BROKER_TEXT_SIZE + 48)];
+	int			length = 0;
+
+	for (int i = 0; i < run->player.broker_count; i++)
+		length += sprintf(text + length, "%lld %lld %.255s\n", (long long) run->player.stored[i].events,
+						  (long long) run->player.stored[i].first_sequence, run->streams[i]);
+	return run->player.done > 0 ? text : NULL;
+}
+
+static void
+recall_stored(OutboxRun *run, char *text)
+{
+	for (char *line; (line = strsep(&text, "\n")) != NULL;)
+	{
+		OutboxStored stored = {.events = strtoll(line, &line, 10)};
+
+		stored.first_sequence = strtoll(line, &line, 10);
+		if (stored.events > 0 && stored.first_sequence > 0 && line[0] == ' ')
+			outbox_run_recall(run, line + 1, stored);
+	}
+}
+
 /* The text lives until the next call. */
 static void
 get_figures(OutboxReplayFigures *figures)
@@ -83,6 +109,7 @@ get_figures(OutboxReplayFigures *figures)
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),
 		.reached = player->reached,
 		.time_reached = player->reached_time == 0 ? 0 : player->reached_time - outbox_unix_us(0),
+		.stored = write_stored(&replay.run),
 		.error = text[0] == '\0' ? NULL : text,
 	};
 }
@@ -96,7 +123,7 @@ tell(OutboxRun *run)
 	get_figures(&figures);
 	word = outbox_replay_tell(replay.job, &figures);
 	/* outbox.erase() takes the new figures as a sign that none of its events is sent any more. */
-	outbox_replay_load_erasures(replay.job, replay.worker->database);
+	run->has_erased = outbox_replay_load_erasures(replay.job, replay.worker->database);
 	run->paused = word == OUTBOX_REPLAY_WAIT;
 	run->cancelled = word == OUTBOX_REPLAY_CEASE;
 	replay.tell_at = outbox_clock_now() + TELL_US;
@@ -164,16 +191,6 @@ open_source(OutboxRun *run, int64_t after)
 	if (replay.total < 0)
 		run->expected = replay.total = replay.job->done + run->player.done + count;
 	return source;
-}
-
-static OutboxSourceResult
-next_row(OutboxReplaySource *source, OutboxRow *row)
-{
-	OutboxSourceResult got = outbox_replay_is_outside(replay.job) ? outbox_replay_outside_next(source, row) : source->next(source, row);
-
-	if (got == OUTBOX_SOURCE_FAILED)
-		outbox_job_worker_check();
-	return got;
 }
 
 static bool
@@ -274,6 +291,9 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 		run->player.max_window = traffic == OUTBOX_LIVE_IDLE ? OUTBOX_PLAYER_WINDOW : LIVE_WINDOW;
 		run->player.in_groups = traffic != OUTBOX_LIVE_IDLE;
 		wait_us = outbox_run_step(run, traffic);
+		/* A source also fails because the process is to end, and then the job must go on. */
+		if (run->state == OUTBOX_RUN_BAD_SOURCE)
+			outbox_job_worker_check();
 		if (run->state != OUTBOX_RUN_RUNNING)
 			break;
 		if (replay.counter != NULL && (now >= replay.count_at || (wait_us != 0 && traffic == OUTBOX_LIVE_IDLE)))
@@ -305,7 +325,7 @@ outbox_replay_prepare(OutboxJobWorker *worker)
 const char *
 outbox_replay_send(OutboxReplayOpen open, int64 count)
 {
-	static const OutboxRunOwner owner = {now_us, open_source, next_row, connect_to, tell};
+	static const OutboxRunOwner owner = {now_us, open_source, connect_to, tell};
 	const OutboxReplayJob *job = replay.job;
 	OutboxRun  *run = &replay.run;
 
@@ -334,6 +354,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		tell(run);
 	}
 	outbox_run_begin(run, job->rate, job->reached);
+	recall_stored(run, job->stored);
 	if (!run_to_end(replay.worker, run))
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)

@@ -42,18 +42,22 @@ add_erasure(HeapTuple tuple, TupleDesc desc)
 	}
 }
 
-/* Reads the erasures at first, and again whenever the replayers were called. Call this outside a transaction. */
-void
+/*
+ * Reads the erasures at first, and again whenever the replayers were called. Returns whether one was made since the
+ * job was requested. Call this outside a transaction.
+ */
+bool
 outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database)
 {
 	static uint32 loaded_calls;
+	static bool is_recent;
 	uint32 calls = pg_atomic_read_u32(&database->replayers->replay_calls);
 	HASHCTL shape = {.keysize = sizeof(uint64), .entrysize = sizeof(Erased)};
 	Oid type = TEXTOID;
 	Datum source;
 
 	if (erased != NULL && calls == loaded_calls)
-		return;
+		return is_recent;
 	loaded_calls = calls;
 	if (erased == NULL)
 		erased = hash_create("outbox erasures", 64, &shape, HASH_ELEM | HASH_BLOBS);
@@ -63,7 +67,11 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 		elog(ERROR, "could not read outbox.erasures");
 	for (uint64 i = 0; i < SPI_processed; i++)
 		add_erasure(SPI_tuptable->vals[i], SPI_tuptable->tupdesc);
+	outbox_spi_run(psprintf("SELECT FROM outbox.erasures e, outbox.replay_job j WHERE j.batch_id = '%s' AND e.erased_at > j.requested_at LIMIT 1", job->id),
+				   0, NULL, NULL);
+	is_recent = SPI_processed > 0;
 	outbox_replay_end();
+	return is_recent;
 }
 
 /* The aggregate's hash is that of outbox_source_aggregate(), or that of the log. */

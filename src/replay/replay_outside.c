@@ -6,25 +6,22 @@
  */
 #include "postgres.h"
 
-#include <signal.h>
-
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "commands/dbcommands.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
-#include "postmaster/bgworker.h"
 #include "storage/pmsignal.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
-#include "broker/signals.h"
-#include "history/archive_http.h"
+#include "history/clickhouse.h"
 #include "history/replay_archive.h"
-#include "history/replay_clickhouse.h"
 #include "history/replay_filter.h"
 #include "log/log.h"
+#include "log/text.h"
 #include "replay/replay_sources.h"
+#include "runtime/worker.h"
 
 bool
 outbox_replay_is_outside(const OutboxReplayJob *job)
@@ -32,19 +29,11 @@ outbox_replay_is_outside(const OutboxReplayJob *job)
 	return strcmp(job->source, "archive") == 0 || strcmp(job->source, "clickhouse") == 0;
 }
 
-/*
- * Who wants to end this process needn't wait for a file to be checked, or for a
- * server. Signals are blocked meanwhile, or they aren't; a worker ignores the one
- * that cancels.
- */
+/* Who wants to end this process needn't wait for a file to be checked, or for a server. */
 static bool
 go_on(void *arg)
 {
-	sigset_t	pending;
-
-	sigpending(&pending);
-	return PostmasterIsAliveInternal() && !ProcDiePending && !QueryCancelPending && !sigismember(&pending, SIGTERM) &&
-		(MyBgworkerEntry != NULL || !sigismember(&pending, SIGINT));
+	return PostmasterIsAlive() && !ProcDiePending && !QueryCancelPending;
 }
 
 /* In the current memory context. A conversion takes a transaction. */
@@ -74,38 +63,6 @@ unix_time(TimestampTz time)
 	return TIMESTAMP_IS_NOEND(time) ? PG_INT64_MAX : outbox_unix_us(time);
 }
 
-/* The next event of such a source. libcurl may start a thread, which must not run our signal handlers. */
-OutboxSourceResult
-outbox_replay_outside_next(OutboxReplaySource *source, OutboxRow *row)
-{
-	OutboxSourceResult result;
-	sigset_t	saved;
-
-	outbox_signals_block(&saved);
-	result = source->next(source, row);
-	outbox_signals_restore(&saved);
-	return result;
-}
-
-/* Kept, as it takes a transaction to look it up. */
-static const char *
-database_name(void)
-{
-	static char	name[NAMEDATALEN] = "";
-
-	if (name[0] == '\0')
-	{
-		bool		own = !IsTransactionState();
-
-		if (own)
-			StartTransactionCommand();
-		strlcpy(name, get_database_name(MyDatabaseId), sizeof(name));
-		if (own)
-			CommitTransactionCommand();
-	}
-	return name;
-}
-
 /* For who filters without SQL. Its texts are in the current memory context. */
 void
 outbox_replay_filter_of(const OutboxReplayJob *job, OutboxReplayFilter *filter)
@@ -128,39 +85,54 @@ number_at(uint64 row, int column)
 	return outbox_spi_is_null(row, column) ? 0 : DatumGetInt64(outbox_spi_value(row, column));
 }
 
-/* Reads the ranges that this database has removed after it archived them in the job's source, into the current memory context. */
-static OutboxKnownRanges
-known_ranges(const OutboxReplayJob *job)
-{
-	MemoryContext memory = CurrentMemoryContext;
-	bool		own = !IsTransactionState();
-	char		place[1024];
-	Oid			type = TEXTOID;
-	Datum		value;
-	OutboxSpan *spans;
-	int			count;
+/* The keys of outbox.id_key as manifests have them, and the names of the server's databases. */
+static const char *own_keys;
+static List *database_names;
 
-	if (strcmp(job->source, "archive") == 0)
-		value = CStringGetTextDatum(job->source_text);
-	else
+/*
+ * A restored database has no record of the files that were written after its dump, but it has all keys of their
+ * writer. So has a copy of a template, whose original is still there under its name.
+ */
+static bool
+was_ours(const ArchiveManifest *manifest)
+{
+	char		key[ARCHIVE_KEYS_SIZE];
+	int			length = 0;
+
+	for (const char *rest = manifest->id_keys; sscanf(rest, "%191s%n", key, &length) == 1; rest += length)
 	{
-		outbox_archive_http_mask(job->source_text, place, sizeof(place));
-		value = CStringGetTextDatum(place);
+		if (strstr(own_keys, key) == NULL)
+			return false;
 	}
-	if (own)
-		outbox_replay_begin();
-	outbox_spi_read("SELECT range, events, first_position, last_position, first_time, last_time FROM outbox.archives"
-					" WHERE pg_catalog.rtrim(destination, '/') = pg_catalog.rtrim($1, '/') AND state = 'd' AND removed_at IS NOT NULL"
-					" ORDER BY range",
+	return length > 0 && !list_member(database_names, makeString(pstrdup(manifest->database)));
+}
+
+/* Reads what the database knows of itself and of the ranges that it has removed. Inside SPI. */
+static void
+read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *wish)
+{
+	Oid			type = TEXTOID;
+	Datum		value = CStringGetTextDatum(destination);
+	OutboxSpan *spans;
+
+	outbox_spi_read("SELECT DISTINCT ON (range) * FROM (SELECT range, events, first_position, last_position, first_time, last_time,"
+					" (pg_catalog.rtrim(destination, '/') <> pg_catalog.rtrim($1, '/'))::int::bigint AS elsewhere"
+					" FROM outbox.archives WHERE state = 'd' AND removed_at IS NOT NULL UNION ALL"
+					" SELECT generation, events, first_position, last_position, oldest, coalesce(newest, at), 2 FROM outbox.purges) r"
+					" ORDER BY range, elsewhere",
 					1, &type, &value);
-	count = (int) SPI_processed;
-	spans = MemoryContextAlloc(memory, sizeof(OutboxSpan) * (count + 1));
-	for (int i = 0; i < count; i++)
-		spans[i] = (OutboxSpan) {number_at(i, 1), number_at(i, 2), number_at(i, 3), number_at(i, 4), unix_time(number_at(i, 5)), unix_time(number_at(i, 6))};
-	if (own)
-		outbox_replay_end();
+	spans = MemoryContextAlloc(memory, sizeof(OutboxSpan) * (SPI_processed + 1));
+	wish->known = (OutboxKnownRanges) {spans, (int) SPI_processed};
+	for (int i = 0; i < wish->known.count; i++)
+		spans[i] = (OutboxSpan) {number_at(i, 1), number_at(i, 2), number_at(i, 3), number_at(i, 4),
+								 unix_time(number_at(i, 5)), unix_time(number_at(i, 6)), number_at(i, 7) > 0};
+	outbox_spi_read("SELECT datname, ARRAY(SELECT pg_catalog.lpad(pg_catalog.to_hex(key), 11, '0') FROM outbox.id_key) FROM pg_catalog.pg_database", 0, NULL, NULL);
 	MemoryContextSwitchTo(memory);
-	return (OutboxKnownRanges) {spans, count};
+	own_keys = outbox_spi_text(0, 2);
+	database_names = NIL;
+	for (uint64 i = 0; i < SPI_processed; i++)
+		database_names = lappend(database_names, makeString(pstrdup(outbox_text_to_utf8(outbox_spi_text(i, 1)))));
+	wish->database = outbox_text_to_utf8(get_database_name(MyDatabaseId));
 }
 
 /*
@@ -170,28 +142,28 @@ known_ranges(const OutboxReplayJob *job)
 OutboxReplaySource *
 outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind)
 {
+	MemoryContext memory = CurrentMemoryContext;
+	bool		own = !IsTransactionState();
+	bool		is_files = strcmp(job->source, "archive") == 0;
 	OutboxReplayFilter *filter = palloc(sizeof(OutboxReplayFilter));
-	const char *place = keep_utf8(job->source_text);
-	OutboxKnownRanges known = known_ranges(job);
+	OutboxArchiveWish wish = {keep_utf8(job->source_text), NULL, filter, envelope, go_on, .was_ours = was_ours};
 	OutboxReplaySource *source;
+	char		url[1024];
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];
 
 	outbox_replay_filter_of(job, filter);
-	if (strcmp(job->source, "archive") == 0)
-	{
-		OutboxArchiveWish wish = {place, NULL, filter, envelope, go_on, known};
-
-		source = outbox_replay_archive_open(&wish, behind, error);
-	}
-	else
-	{
-		OutboxClickhouseWish wish = {place, keep_utf8(database_name()), filter, envelope, go_on, known};
-
-		source = outbox_replay_clickhouse_open(&wish, behind, error);
-	}
-	if (source == NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
-				 errmsg("%s", error)));
-	return source;
+	outbox_clickhouse_mask(job->source_text, url, sizeof(url));
+	if (own)
+		outbox_replay_begin();
+	read_records(is_files ? job->source_text : url, memory, &wish);
+	if (own)
+		outbox_replay_end();
+	MemoryContextSwitchTo(memory);
+	source = is_files ? outbox_replay_archive_open(&wish, behind, error) : outbox_replay_clickhouse_open(&wish, behind, error);
+	if (source != NULL)
+		return source;
+	outbox_worker_check(0);
+	ereport(ERROR,
+			(errcode(ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
+			 errmsg("%s", error)));
 }

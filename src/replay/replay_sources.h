@@ -48,11 +48,10 @@ extern OutboxReplaySource *outbox_replay_sql_open(const OutboxReplayJob *job, in
 /* replay_outside.c: sources that the database doesn't read */
 extern void outbox_replay_filter_of(const OutboxReplayJob *job, OutboxReplayFilter *filter);
 extern bool outbox_replay_is_outside(const OutboxReplayJob *job);
-extern OutboxSourceResult outbox_replay_outside_next(OutboxReplaySource *source, OutboxRow *row);
 extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind);
 
 /* replay_erased.c */
-extern void outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
+extern bool outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
 extern bool outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at);
 
 /* replay_row.c */

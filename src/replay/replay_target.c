@@ -42,7 +42,7 @@ outbox_replay_give_way(void)
 		(void) setpriority(PRIO_PROCESS, 0, nice + NICER_BY);
 }
 
-/* Another stream on our own servers needs our limits and placement, but can't have our subjects. The result may live in the buffer. */
+/* Another stream on our own servers needs our size and placement, but can't have our subjects, and must keep its messages. The result may live in the buffer. */
 static const char *
 target_config(const OutboxReplayJob *job, const OutboxRoute *route, const char *stream, OutboxBuffer *buffer)
 {
@@ -68,6 +68,7 @@ outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target,
 	outbox_replay_give_way();
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
+	config.lists_holes = true;
 	config.paused = paused;
 	config.max_in_flight = OUTBOX_PLAYER_WINDOW;
 	if (job->target_url != NULL)

@@ -32,10 +32,12 @@
 #include "storage/ipc.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
+#include "utils/guc.h"
 #include "utils/memutils.h"
 
-#include "history/archive_http.h"
 #include "history/archive_write.h"
+#include "history/clickhouse.h"
+#include "log/held.h"
 #include "log/log.h"
 #include "log/text.h"
 #include "runtime/extension.h"
@@ -119,7 +121,7 @@ is_known(const Job *job)
 	{
 		if (error.kind == ARCHIVE_MISSING)
 			return false;
-		outbox_archive_raise(NULL, &error);
+		outbox_archive_raise(&error);
 	}
 	values[0] = CStringGetTextDatum(job->manifest.file);
 	values[1] = CStringGetTextDatum(found.sha256);
@@ -172,7 +174,7 @@ forget_others(const Job *job)
 
 		if (outbox_archive_manifest_read(psprintf("%s/%s", directory, file), &found, &error) && strcmp(found.sha256, sha256) == 0 &&
 			is_own(job, &found) && !outbox_archive_remove(directory, file, &error))
-			outbox_archive_raise(NULL, &error);
+			outbox_archive_raise(&error);
 	}
 	outbox_spi_run("DELETE FROM outbox.archives WHERE range = $1 AND kind = $2 AND id <> $3 AND removed_at IS NULL", lengthof(types), types, values);
 	outbox_retire_commit();
@@ -186,12 +188,18 @@ set_time(char *text, TimestampTz time)
 	outbox_encode_time(outbox_unix_us(time), text);
 }
 
-/* All that isn't known from the writing. */
+/* All that isn't known from the writing. The caller is in a transaction. */
 static void
 fill_manifest(Job *job)
 {
 	ArchiveManifest *manifest = &job->manifest;
+	OutboxEnvelope envelope;
 
+	(void) outbox_held_load_bridge();
+	outbox_held_envelope(&envelope);
+	strlcpy(manifest->subject_template, envelope.subject_template, sizeof(manifest->subject_template));
+	strlcpy(manifest->source, envelope.source, sizeof(manifest->source));
+	strlcpy(manifest->envelope, GetConfigOption("outbox.envelope", false, false), sizeof(manifest->envelope));
 	manifest->format_version = ARCHIVE_FORMAT_VERSION;
 	strlcpy(manifest->database, job->rows.database, sizeof(manifest->database));
 	snprintf(manifest->system_identifier, sizeof(manifest->system_identifier), UINT64_FORMAT, GetSystemIdentifier());
@@ -266,12 +274,12 @@ write_rows(Job *job, ArchiveWriter *writer)
 	while (outbox_archive_rows_next(&job->rows))
 	{
 		if (!outbox_archive_write(writer, job->rows.buffer.data, job->rows.buffer.length, &error))
-			outbox_archive_raise(NULL, &error);
+			outbox_archive_raise(&error);
 		OUTBOX_TEST_POINT("archive-writing");
 		outbox_worker_check(0);
 	}
 	if (!job->rows.changed && job->rows.events > 0 && !outbox_archive_finish(writer, &job->manifest, &error))
-		outbox_archive_raise(NULL, &error);
+		outbox_archive_raise(&error);
 	return !job->rows.changed;
 }
 
@@ -282,16 +290,16 @@ publish(Job *job, ArchiveWriter *writer)
 	ArchiveError error;
 	bool		replace;
 
-	fill_manifest(job);
 	OUTBOX_TEST_POINT("archive-written");
 	outbox_retire_must_begin(job->retention);
+	fill_manifest(job);
 	name_previous(job);
 	replace = is_known(job);
 	note(job, 'w');
 	outbox_retire_commit();
 	OUTBOX_TEST_POINT("archive-noted");
 	if (!outbox_archive_publish(writer, &job->manifest, replace, &error))
-		outbox_archive_raise(NULL, &error);
+		outbox_archive_raise(&error);
 	OUTBOX_TEST_POINT("archive-named");
 	outbox_retire_must_begin(job->retention);
 	outbox_spi_run(psprintf("UPDATE outbox.archives SET state = 'd', archived_at = pg_catalog.clock_timestamp() WHERE id = %lld", (long long) job->id),
@@ -327,7 +335,7 @@ archive_to_file(Job *job)
 	registered = true;
 	writer = outbox_archive_create(job->destination, prefix, outbox_archive_compression, pg_file_create_mode, &error);
 	if (writer == NULL)
-		outbox_archive_raise(NULL, &error);
+		outbox_archive_raise(&error);
 	current_writer = writer;
 	PG_TRY();
 	{
@@ -349,17 +357,11 @@ archive_to_file(Job *job)
 static bool
 run_job(Job *job)
 {
-	bool		done = true;
+	bool		done;
 
-	if (job->was_done && (job->kind == 'f' ? is_file_there(job) : outbox_archive_table_has(&job->rows, job->archived)))
+	if (job->kind == 'f' ? job->was_done && is_file_there(job) : outbox_archive_to_table(&job->rows, job->archived, job->destination, job->was_done))
 		return true;
-	if (job->kind == 'f')
-		done = archive_to_file(job);
-	else
-	{
-		outbox_archive_to_table(&job->rows, job->archived);
-		done = !job->rows.changed;
-	}
+	done = job->kind == 'f' ? archive_to_file(job) : !job->rows.changed;
 	if (done && job->id == 0)
 	{
 		outbox_retire_must_begin(job->retention);
@@ -520,7 +522,7 @@ outbox_archive_range(const OutboxRetention *retention, int child, OutboxArchived
 		return false;
 	caller = MemoryContextSwitchTo(context);
 	initStringInfo(&trouble);
-	outbox_archive_http_mask(outbox_archive_url, url, sizeof(url));
+	outbox_clickhouse_mask(outbox_archive_url, url, sizeof(url));
 	if (outbox_archive_directory[0] != '\0')
 		done = archive_to(retention, child, archived, database, 'f', outbox_archive_directory, has_file) && done;
 	if (outbox_archive_url[0] != '\0')

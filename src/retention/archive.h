@@ -59,14 +59,14 @@ typedef struct OutboxArchiveRows
 extern bool outbox_archive_rows_next(OutboxArchiveRows *rows);
 
 /* Raises what a function in plain C has said. */
-extern OUTBOX_NORETURN void outbox_archive_raise(const char *what, const ArchiveError *error);
+extern OUTBOX_NORETURN void outbox_archive_raise(const ArchiveError *error);
 
 /* archive_table.c */
 
-/* Returns when the table of outbox.archive_url has the rows, or they have changed. Raises an error otherwise. */
-extern void outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived);
-
-/* Tells whether the table still has a range that was sent earlier. */
-extern bool outbox_archive_table_has(OutboxArchiveRows *rows, const OutboxArchived *archived);
+/*
+ * Returns when the table of outbox.archive_url has the rows, or they have changed, and raises an error otherwise.
+ * The result is true if they were sent earlier and are still there.
+ */
+extern bool outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived, const char *destination, bool was_sent);
 
 #endif /* OUTBOX_ARCHIVE_H */

@@ -30,6 +30,7 @@
 #include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/live_traffic.h"
+#include "runtime/settings.h"
 #include "runtime/worker.h"
 
 /* One of these ends a batch. */
@@ -173,14 +174,22 @@ stream_of(Batch *batch, const ArchiveEvent *event)
 }
 
 /*
- * A text that was published in another encoding than UTF-8 goes as bytes, with
- * the content type that a text has, so that a replay sends the same message.
+ * A replay must send the same message. The structured envelope converts a text to UTF-8.
+ * The others don't, so the text goes as bytes, with the content type that a text has.
  */
 static void
 keep_bytes(ArchiveEvent *event)
 {
+	const char *text;
+
 	if (event->payload_kind != PAYLOAD_TEXT || is_utf8_already(event->payload, event->payload_length))
 		return;
+	if (outbox_envelope == OUTBOX_ENVELOPE_STRUCTURED && (text = outbox_text_try_utf8(event->payload, (int) event->payload_length)) != NULL)
+	{
+		event->payload = text;
+		event->payload_length = strlen(text);
+		return;
+	}
 	event->payload_kind = PAYLOAD_BYTES;
 	if (event->content_type == NULL)
 		event->content_type = "application/json";
@@ -355,9 +364,9 @@ outbox_archive_rows_next(OutboxArchiveRows *rows)
 }
 
 void
-outbox_archive_raise(const char *what, const ArchiveError *error)
+outbox_archive_raise(const ArchiveError *error)
 {
 	ereport(ERROR,
 			(errcode(error->kind == ARCHIVE_NO_MEMORY ? ERRCODE_OUT_OF_MEMORY : ERRCODE_IO_ERROR),
-			 what == NULL ? errmsg("%s", error->text) : errmsg("%s: %s", what, error->text)));
+			 errmsg("%s", error->text)));
 }

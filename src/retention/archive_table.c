@@ -16,19 +16,18 @@
 #include "pgstat.h"
 #include "utils/memutils.h"
 
-#include "history/archive_http.h"
 #include "history/clickhouse.h"
+#include "log/log.h"
 #include "runtime/clock.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
-#include "wire/url.h"
 
 /* The keys of so many events stay below ClickHouse's default max_query_size of 256 kB. */
 #define BATCH 2000
 
-/* An INSERT stays open while its first batches are compared again, so this must take little time. */
-#define LAST_MOMENT_BATCHES 10
+/* Each INSERT makes a part in ClickHouse, so it has many batches of rows. */
+#define INSERT_BYTES (16 * 1024 * 1024)
 
 /* Another server that passed its last check before our rows arrived gets so long to end its INSERT. Then we look again. */
 #define RIVAL_US INT64_C(2000000)
@@ -36,321 +35,222 @@
 /* This is ClickHouse's ACCESS_DENIED. */
 #define DENIED "Code: 497"
 
-/* While it waits for the network, the cleaner looks so often whether it must end. */
-#define MAX_WAIT_MS 100
+/* These engines have written their rows to disk when they confirm an INSERT. */
+#define DURABLE "match(engine, '(MergeTree|^(Tiny|Stripe)?Log|^Distributed)$')"
 
-/* ----------------------------------------------------------------- requests */
-
-static void
-wait_for_network(ArchiveHttp *http)
+typedef struct Table
 {
-	pgstat_report_wait_start(PG_WAIT_EXTENSION);
-	outbox_archive_http_wait(http, MAX_WAIT_MS);
-	pgstat_report_wait_end();
-	/* This ends the process if it was told to, or if the postmaster has died. */
-	outbox_worker_pause(0, PG_WAIT_EXTENSION);
-}
-
-/* Lets the transfer go on until it wants more, or has ended. */
-static ArchiveHttpState
-go_on(ArchiveHttp *http, ArchiveError *error)
-{
-	ArchiveHttpState state;
-
-	while ((state = outbox_archive_http_step(http, error)) == ARCHIVE_HTTP_WAITS)
-		wait_for_network(http);
-	return state;
-}
-
-static ArchiveHttpState
-give(ArchiveHttp *http, const char *bytes, size_t length, ArchiveError *error)
-{
-	outbox_archive_http_give(http, bytes, length);
-	return go_on(http, error);
-}
-
-/* ClickHouse may take a closed connection for the end of the rows, but it drops the block that has a malformed one. */
-static void
-abandon(ArchiveHttp *http)
-{
-	static const char row[] = "abandoned\n";
-	ArchiveError expected;
-
-	if (give(http, row, strlen(row), &expected) == ARCHIVE_HTTP_WANTS_MORE)
-		(void) give(http, NULL, 0, &expected);
-}
-
-/* The first batch is there. */
-static bool
-send_batches(ArchiveHttp *http, OutboxArchiveRows *rows, bool (*may_end)(void *arg, ArchiveError *error), void *arg, ArchiveError *error)
-{
-	ArchiveHttpState state;
-
-	do
-	{
-		state = give(http, rows->buffer.data, rows->buffer.length, error);
-		OUTBOX_TEST_POINT("archive-sending");
-	} while (state == ARCHIVE_HTTP_WANTS_MORE && outbox_archive_rows_next(rows));
-	if (state != ARCHIVE_HTTP_WANTS_MORE)
-		return state != ARCHIVE_HTTP_FAILED;
-	if (!rows->changed && may_end(arg, error))
-		return give(http, NULL, 0, error) == ARCHIVE_HTTP_DONE;
-	abandon(http);
-	return rows->changed;
-}
-
-/*
- * Sends rows to outbox.archive_url, and returns true when the server has confirmed
- * them all or the rows have changed. If may_end refuses, the INSERT is abandoned.
- */
-static bool
-outbox_archive_send(OutboxArchiveRows *rows, bool (*may_end)(void *arg, ArchiveError *error), void *arg, ArchiveError *error)
-{
-	ArchiveHttp *http;
-	volatile bool good = false;
-
-	if (!outbox_archive_rows_next(rows))
-		return true;
-	http = outbox_archive_http_open(outbox_archive_url, rows->with_streams ? ARCHIVE_COLUMNS ", stream" : ARCHIVE_COLUMNS, error);
-	if (http == NULL)
-		return false;
-	PG_TRY();
-	{
-		good = send_batches(http, rows, may_end, arg, error);
-		if (!good && outbox_archive_http_answer(http)[0] != '\0')
-			ereport(LOG,
-					(errmsg("ClickHouse answered the INSERT of outbox with: %s", outbox_archive_http_answer(http))));
-	}
-	PG_FINALLY();
-	{
-		outbox_archive_http_close(http);
-	}
-	PG_END_TRY();
-	return good;
-}
-
-/* Runs a query there whose only value begins with ARCHIVE_ANSWER. The rest of the value is the answer. */
-static bool
-outbox_archive_ask(const char *query, char *answer, ArchiveError *error)
-{
-	ArchiveHttp *http = outbox_archive_http_open(outbox_archive_url, NULL, error);
-	volatile bool good = false;
-
-	if (http == NULL)
-		return false;
-	PG_TRY();
-	{
-		good = give(http, query, strlen(query), error) == ARCHIVE_HTTP_WANTS_MORE && give(http, NULL, 0, error) == ARCHIVE_HTTP_DONE;
-		if (good)
-			strlcpy(answer, outbox_archive_http_answer(http), ARCHIVE_ANSWER_SIZE);
-	}
-	PG_FINALLY();
-	{
-		outbox_archive_http_close(http);
-	}
-	PG_END_TRY();
-	return good;
-}
-
-/* ------------------------------------------------------------------- checks */
-
-typedef struct Check
-{
+	OutboxClickhouse server;
 	OutboxArchiveRows *rows;
 	const OutboxArchived *archived;
-	char		table[OUTBOX_TABLE_SIZE];
-	bool		may_replace;	/* the table may merge different events of one position */
+	OutboxBuffer whose; /* the condition for this database's rows */
+	OutboxBuffer insert;
+	bool may_replace; /* it may merge different events of one position */
+	int64 events; /* that the last comparison has looked for */
+	int64 stored; /* and has found */
+} Table;
 
-	/* These are the results of the last comparison. */
-	long long	events;
-	long long	stored;
-	long long	others;
-	long long	first_other;
-} Check;
-
-static void
-raise_for_url(const ArchiveError *error)
+/* Ends the process if it was told to, or if the postmaster has died. */
+static bool
+go_on(void *arg)
 {
-	char		url[1024];
-
-	outbox_archive_http_mask(outbox_archive_url, url, sizeof(url));
-	outbox_archive_raise(psprintf("could not send to \"%s\"", url), error);
+	outbox_worker_pause(0, PG_WAIT_EXTENSION);
+	return true;
 }
 
-/* An engine that is unknown here, such as Distributed or Buffer, may pass its rows on to a table that replaces them. */
-static void
-look_at_table(Check *check)
+/* The table behind a Distributed one can be judged only if this server has it too. */
+static bool
+check_engine(Table *table)
 {
-	const char *host = strstr(outbox_archive_url, "://");
-	const char *dot;
-	char	   *query;
-	char		answer[ARCHIVE_ANSWER_SIZE];
-	ArchiveError error;
+	OutboxClickhouse *server = &table->server;
+	const char *this = psprintf("database = %s AND name = '%s'", server->database, server->name);
+	const char *row = outbox_clickhouse_select(server,
+											   "any(engine) FROM system.tables WHERE NOT " DURABLE " AND (%s OR concat(database, ', ', name) IN (SELECT"
+											   " extract(replaceAll(engine_full, '\\'', ''), '^Distributed[^,]*, ([^,]*, [^,)]*)') FROM system.tables WHERE %s))",
+											   this, this);
 
-	/* The setting is a valid URL, unless a reload has just emptied it. */
-	if (host == NULL || !outbox_url_read_table(strchr(host + 3, '/'), check->table))
-		elog(ERROR, "outbox.archive_url names no table");
-	dot = strchr(check->table, '.');
-	query = psprintf("SELECT concat('" ARCHIVE_ANSWER "', toString(count())) FROM system.tables WHERE database = %s AND name = '%s'"
-					 " AND (match(engine, '^(Replicated|Shared)?MergeTree$') OR match(engine, '^(Tiny|Stripe)?Log$')"
-					 " OR engine LIKE '%%ReplacingMergeTree' AND match(sorting_key, '(^|, )event_id(,|$)')) FORMAT TabSeparated",
-					 dot == NULL ? "currentDatabase()" : psprintf("'%.*s'", (int) (dot - check->table), check->table),
-					 dot == NULL ? check->table : dot + 1);
-	if (!outbox_archive_ask(query, answer, &error))
-		raise_for_url(&error);
-	check->may_replace = answer[0] != '1';
+	if (row == NULL)
+		return false;
+	if (row[0] != '\0')
+		return outbox_clickhouse_fail(server, "the engine %s does not store rows durably. Use a table as defined in docs/archive.md", row);
+	row = outbox_clickhouse_select(server,
+								   "countIf(match(engine, '^((Replicated|Shared)?MergeTree|(Tiny|Stripe)?Log)$')"
+								   " OR engine LIKE '%%ReplacingMergeTree' AND match(sorting_key, '(^|, )event_id(,|$)')),"
+								   " countIf(match(engine, '^(Replacing)?MergeTree') AND version() > '21' AND engine_full NOT LIKE '%%fsync_after_insert%%')"
+								   " FROM system.tables WHERE %s",
+								   this);
+	if (row == NULL)
+		return false;
+	table->may_replace = row[0] != '1';
+	if (strstr(row, "\t1") != NULL)
+		ereport(WARNING,
+				(errmsg("ClickHouse table \"%s\" can lose its newest rows in a power failure", server->table),
+				 errhint("Run in ClickHouse: ALTER TABLE %s MODIFY SETTING fsync_after_insert = 1, fsync_part_directory = 1", server->table)));
+	/* The quorum "auto" is a majority of the replicas, and came with version 22.9. */
+	return outbox_clickhouse_set(server, "name = 'async_insert'", "0") &&
+		outbox_clickhouse_set(server, "name IN ('insert_distributed_sync', 'distributed_foreground_insert')", "1") &&
+		outbox_clickhouse_set(server, "name = 'insert_quorum' AND value = '0' AND version() > '23'", "auto");
 }
 
 /* A table of version 1.0.0 keeps working, but cannot record the streams. */
 static bool
-has_stream_column(const Check *check)
+check_stream_column(Table *table)
 {
-	char		query[OUTBOX_CLICKHOUSE_QUESTION_SIZE];
-	char		answer[ARCHIVE_ANSWER_SIZE];
-	ArchiveError error;
-
-	outbox_clickhouse_stream_question(check->table, ARCHIVE_ANSWER, query);
-	if (!outbox_archive_ask(query, answer, &error))
-		raise_for_url(&error);
-	if (answer[0] != '1')
+	if (!outbox_clickhouse_has_streams(&table->server, &table->rows->with_streams))
+		return false;
+	if (!table->rows->with_streams)
 		ereport(WARNING,
-				(errmsg("ClickHouse table \"%s\" does not record which stream took each event", check->table),
+				(errmsg("ClickHouse table \"%s\" does not record which stream took each event", table->server.table),
 				 errdetail("The events are archived without their streams."),
-				 errhint("Run in ClickHouse: ALTER TABLE %s ADD COLUMN stream Nullable(String)", check->table)));
-	return answer[0] == '1';
-}
-
-/* Builds the question about the next events after a position, which advances. Returns their number. */
-static int64
-next_question(const Check *check, int64 *position, StringInfo query)
-{
-	Oid			types[] = {INT8OID, INT8ARRAYOID, INT4OID};
-	Datum		values[] = {Int64GetDatum(*position), check->archived->kept, Int32GetDatum(BATCH)};
-	MemoryContext caller = CurrentMemoryContext;
-	char		database[1024];
-	int64		count;
-
-	outbox_retire_must_begin(check->rows->retention);
-	outbox_spi_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
-							" || to_char(created_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')), ',')"
-							" FROM (SELECT position, event_id, created_at FROM outbox.log_%d"
-							"  WHERE position > $1 AND position <> ALL ($2) ORDER BY position LIMIT $3) batch",
-							check->rows->child),
-				   lengthof(types), types, values);
-	count = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
-	if (count > 0)
-	{
-		*position = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
-		outbox_clickhouse_quote(database, sizeof(database), check->rows->database);
-		resetStringInfo(query);
-		appendStringInfo(query,
-						 "SELECT concat('" ARCHIVE_ANSWER "', toString(uniqExactIf(position, ours)), ' ', toString(countIf(NOT ours)), ' ',"
-						 " toString(minIf(position, NOT ours))) FROM (SELECT position, concat(toString(event_id), created_at) IN (%s) AS ours"
-						 " FROM %s WHERE position IN (%s) AND database = %s) FORMAT TabSeparated",
-						 outbox_spi_text(0, 4), check->table, outbox_spi_text(0, 3), database);
-	}
-	outbox_retire_commit();
-	MemoryContextSwitchTo(caller);
-	return count;
-}
-
-/* Compares the range with the table, for so many batches at most. Returns false if the server could not be asked. */
-static bool
-compare(Check *check, int64 max_batches, ArchiveError *error)
-{
-	StringInfoData query;
-	int64		position = PG_INT64_MIN;
-	int64		count;
-
-	initStringInfo(&query);
-	check->events = check->stored = check->others = 0;
-	while (max_batches-- > 0 && (count = next_question(check, &position, &query)) > 0)
-	{
-		char		answer[ARCHIVE_ANSWER_SIZE];
-		char	   *end;
-
-		if (!outbox_archive_ask(query.data, answer, error))
-			return false;
-		check->events += count;
-		check->stored += strtoll(answer, &end, 10);
-		check->others = strtoll(end, &end, 10);
-		check->first_other = strtoll(end, NULL, 10);
-		if (check->may_replace && check->others > 0)
-			break;
-	}
-	pfree(query.data);
+				 errhint("Run in ClickHouse: ALTER TABLE %s ADD COLUMN stream Nullable(String)", table->server.table)));
 	return true;
 }
 
-/* Returns false, with the reason, unless it is known that the range replaces no other events. */
-static bool
-is_harmless(Check *check, int64 max_batches, ArchiveError *error)
+/* Returns the question about the next events after a position, which advances; NULL if there are none. */
+static char *
+next_question(Table *table, int64 *position, int64 last)
 {
-	if (!check->may_replace)
-		return true;
-	if (!compare(check, max_batches, error))
+	Oid			types[] = {INT8OID, INT8ARRAYOID, INT8OID};
+	Datum		values[] = {Int64GetDatum(*position), table->archived->kept, Int64GetDatum(last)};
+	MemoryContext caller = CurrentMemoryContext;
+	char	   *question = NULL;
+
+	outbox_retire_must_begin(table->rows->retention);
+	outbox_spi_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
+							" || to_char(created_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')), ',')"
+							" FROM (SELECT position, event_id, created_at FROM outbox.log_%d"
+							"  WHERE position > $1 AND position <> ALL ($2) AND position <= $3 ORDER BY position LIMIT %d) batch",
+							table->rows->child, BATCH),
+				   lengthof(types), types, values);
+	if (!outbox_spi_is_null(0, 2))
 	{
-		if (strstr(error->text, DENIED) != NULL)
-			outbox_archive_complain(error, ARCHIVE_SYSTEM, 0,
-									"the table may replace events of the same position, and the user may not read it. "
-									"Grant SELECT on the table, or use a table as defined in docs/archive.md");
-		return false;
+		table->events += DatumGetInt64(outbox_spi_value(0, 1));
+		*position = DatumGetInt64(outbox_spi_value(0, 2));
+		question = psprintf("uniqExactIf(position, ours), minIf(position, NOT ours) FROM (SELECT position,"
+							" concat(toString(event_id), created_at) IN (%s) AS ours FROM %s WHERE position IN (%s) AND %s)",
+							outbox_spi_text(0, 4), table->server.table, outbox_spi_text(0, 3), table->whose.data);
+		question = MemoryContextStrdup(caller, question);
 	}
-	return check->others == 0 ||
-		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0,
-								"the table has other events of this database's name, first at position %lld, and may replace them. They come from another "
-								"server, a copy, or an earlier database of this name. Use a table of its own, or one as defined in docs/archive.md",
-								check->first_other);
+	outbox_retire_commit();
+	MemoryContextSwitchTo(caller);
+	return question;
 }
 
+/* Counts the range's events after one position and up to another. Fails if they may replace other events. */
 static bool
-may_end_insert(void *check, ArchiveError *error)
+compare(Table *table, int64 after, int64 last)
 {
-	bool		harmless = is_harmless(check, LAST_MOMENT_BATCHES, error);
+	OutboxClickhouse *server = &table->server;
+	char	   *question;
 
-	OUTBOX_TEST_POINT("archive-checked");
-	return harmless;
+	table->events = table->stored = 0;
+	while ((question = next_question(table, &after, last)) != NULL)
+	{
+		const char *row = outbox_clickhouse_select(server, "%s", question);
+		char	   *other;
+
+		pfree(question);
+		if (row == NULL && table->may_replace && strstr(server->error, DENIED) != NULL)
+			return outbox_clickhouse_fail(server, "the table may replace events of the same position, and the user may not read it. "
+												  "Grant SELECT on the table, or use a table as defined in docs/archive.md");
+		if (row == NULL)
+			return false;
+		table->stored += strtoll(row, &other, 10);
+		if (table->may_replace && strtoll(other, NULL, 10) > 0)
+			return outbox_clickhouse_fail(server,
+										  "the table has other events of this database's name, first at position %s, and may replace them. They come from another "
+										  "server, a copy, or an earlier database of this name. Use a table of its own, or one as defined in docs/archive.md",
+										  other + 1);
+	}
+	return true;
 }
 
 /* A user who may only insert has nothing but the server's answer, which must do for a table that replaces no other events. */
 static bool
-is_stored(Check *check, ArchiveError *error)
+is_stored(Table *table)
 {
-	if (!compare(check, PG_INT64_MAX, error))
-		return !check->may_replace && strstr(error->text, DENIED) != NULL;
-	if (check->may_replace && check->others > 0)
-		return outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the table has got other events at position %lld meanwhile", check->first_other);
-	return check->stored == check->events ||
-		outbox_archive_complain(error, ARCHIVE_SYSTEM, 0, "the server has confirmed the rows, but has only %lld of the %lld events",
-								check->stored, check->events);
+	if (!compare(table, 0, PG_INT64_MAX))
+		return strstr(table->server.error, DENIED) != NULL;
+	return table->stored == table->events ||
+		outbox_clickhouse_fail(&table->server, "the server has confirmed the rows, but has only %lld of the %lld events",
+							   (long long) table->stored, (long long) table->events);
+}
+
+/* Sends the next rows, unless they have changed. */
+static bool
+insert_rows(Table *table)
+{
+	OutboxClickhouse *server = &table->server;
+	OutboxArchiveRows *rows = table->rows;
+	int64		after = rows->last_position;
+	bool		good;
+
+	table->insert.length = 0;
+	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s) FORMAT TabSeparated\n", server->table, rows->with_streams ? ", stream" : ""));
+	while (table->insert.length < INSERT_BYTES && outbox_archive_rows_next(rows))
+		outbox_buffer_put(&table->insert, rows->buffer.data, rows->buffer.length);
+	if (table->insert.no_memory)
+		outbox_out_of_memory();
+	if (rows->changed || rows->last_position == after)
+		return true;
+	OUTBOX_TEST_POINT("archive-sending");
+	if (table->may_replace && !compare(table, after, rows->last_position))
+		return false;
+	OUTBOX_TEST_POINT("archive-checked");
+	good = outbox_clickhouse_post(server, table->insert.data, table->insert.length);
+	if (server->answer.length == 0 || server->answer.no_memory)
+		return good;
+	/* The answer can quote rows, so it is no part of the error, which monitors read. */
+	outbox_clickhouse_fail(server, "%s", server->answer.data);
+	ereport(LOG,
+			(errmsg("ClickHouse answered the INSERT of outbox with: %s", server->error)));
+	return outbox_clickhouse_fail(server, "the server answers with error %ld for the INSERT, whose text is in PostgreSQL's log",
+								  strncmp(server->error, "Code: ", 6) == 0 ? strtol(server->error + 6, NULL, 10) : 0);
+}
+
+static bool
+send_range(Table *table)
+{
+	OutboxArchiveRows *rows = table->rows;
+	bool		good = !rows->with_streams || check_stream_column(table);
+
+	while (good && !rows->at_end && !rows->changed)
+		good = insert_rows(table);
+	if (!good || rows->changed)
+		return good;
+	OUTBOX_TEST_POINT("archive-stored");
+	for (int64 until = outbox_clock_now() + RIVAL_US; table->may_replace && rows->events > 0 && outbox_clock_now() < until;)
+		outbox_worker_pause(100, PG_WAIT_EXTENSION);
+	return is_stored(table);
 }
 
 bool
-outbox_archive_table_has(OutboxArchiveRows *rows, const OutboxArchived *archived)
+outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived, const char *destination, bool was_sent)
 {
-	Check		check = {.rows = rows, .archived = archived};
-	ArchiveError error;
+	Table	   *table = palloc0(sizeof(Table));
+	volatile bool is_there = false;
 
-	look_at_table(&check);
-	return is_stored(&check, &error);
-}
+	table->rows = rows;
+	table->archived = archived;
+	outbox_clickhouse_put_value(&table->whose, "database = ", rows->database);
+	PG_TRY();
+	{
+		bool		good = outbox_clickhouse_open(&table->server, outbox_archive_url, go_on) && check_engine(table);
 
-void
-outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived)
-{
-	Check		check = {.rows = rows, .archived = archived};
-	ArchiveError error;
-
-	look_at_table(&check);
-	rows->with_streams = rows->with_streams && has_stream_column(&check);
-	if (!is_harmless(&check, PG_INT64_MAX, &error) || !outbox_archive_send(rows, may_end_insert, &check, &error) ||
-		(!rows->changed && !is_stored(&check, &error)))
-		raise_for_url(&error);
-	OUTBOX_TEST_POINT("archive-stored");
-	if (!check.may_replace || rows->changed || rows->events == 0)
-		return;
-	for (int64 until = outbox_clock_now() + RIVAL_US; outbox_clock_now() < until;)
-		outbox_worker_pause(100, PG_WAIT_EXTENSION);
-	if (!is_stored(&check, &error))
-		raise_for_url(&error);
+		if (table->whose.no_memory)
+			outbox_out_of_memory();
+		is_there = good && was_sent && is_stored(table);
+		if (!is_there && !(good && send_range(table)))
+			ereport(ERROR,
+					(errcode(ERRCODE_IO_ERROR),
+					 errmsg("could not send to \"%s\": %s", destination, table->server.error)));
+	}
+	PG_FINALLY();
+	{
+		outbox_clickhouse_close(&table->server);
+		free(table->whose.data);
+		free(table->insert.data);
+	}
+	PG_END_TRY();
+	return is_there;
 }

@@ -378,7 +378,7 @@ outbox_verify_read_stream(OutboxVerify *verify, VerifyStream *stream)
 	/* Messages may have come and gone during the scan. */
 	stream->held = amount_max(stream->scan.read, (OutboxAmount) {stream->scan.facts.messages, stream->scan.facts.bytes});
 	stream->read_at = outbox_unix_us(GetCurrentTimestamp());
-	stream->has_clock = outbox_replay_parse_time(stream->scan.server_time, &server_time);
+	stream->has_clock = outbox_read_time(stream->scan.server_time, &server_time, NULL);
 	stream->clock_lag = stream->scan.answered_us - server_time;
 	stream->clock_doubt = stream->scan.answered_us - stream->scan.asked_us;
 	return true;

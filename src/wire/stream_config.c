@@ -288,9 +288,9 @@ put_members_except(OutboxBuffer *out, const char *config, bool with_routes, cons
 
 /* Appends the user's members, and ends the object. */
 static void
-put_members(OutboxBuffer *out, const char *config, bool with_routes)
+put_members(OutboxBuffer *out, const char *config)
 {
-	put_members_except(out, config, with_routes, NULL);
+	put_members_except(out, config, true, NULL);
 	outbox_buffer_put(out, "}", 2);
 	if (!out->no_memory)
 		out->length--;
@@ -341,14 +341,19 @@ outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defau
 		outbox_buffer_put_text(request, "true");
 	if (defaults->abilities && put_default_key(request, config, "allow_msg_ttl"))
 		outbox_buffer_put_text(request, "true");
-	put_members(request, config, true);
+	put_members(request, config);
 }
 
 void
 outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result)
 {
+	/* Only the names count. "max_bytes" stays, because an account may require it. */
+	static const char removing[] = "{\"retention\":0,\"discard\":0,\"discard_new_per_subject\":0,\"max_age\":0,\"max_msgs\":0,"
+								   "\"max_msgs_per_subject\":0,\"subject_delete_marker_ttl\":0}";
+
 	outbox_buffer_put_text(result, "{");
-	put_members(result, config, false);
+	put_members_except(result, config, false, removing);
+	put_members(result, "{\"discard\":\"new\"}");
 }
 
 void
@@ -356,5 +361,5 @@ outbox_stream_config_for_route(const char *config, const char *own, OutboxBuffer
 {
 	outbox_buffer_put_text(result, "{");
 	put_members_except(result, config, false, own);
-	put_members(result, own, true);
+	put_members(result, own);
 }

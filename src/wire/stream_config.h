@@ -38,10 +38,10 @@ extern void outbox_stream_config_merge(const char *config, const OutboxStreamDef
 /* Lists the configuration's fields that an answer to STREAM.INFO doesn't have, as many as fit. */
 extern void outbox_stream_config_find_lacking(const char *config, const char *answer, size_t len, char *lacking, size_t size);
 
-/* Leaves out the fields that say where messages come from and go to, which no second stream can share. */
+/* For the target of a replay, which shares no subjects with the stream, and refuses messages instead of removing any. */
 extern void outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result);
 
-/* Gives a route's own fields, and those of the sibling's configuration that it doesn't set. */
+/* Gives a route's own fields, and the others of the configuration, except those that say where messages come from and go to. */
 extern void outbox_stream_config_for_route(const char *config, const char *own, OutboxBuffer *result);
 
 #endif /* OUTBOX_STREAM_CONFIG_H */

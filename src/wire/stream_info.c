@@ -18,6 +18,7 @@
 #include "wire/buffer.h"
 #include "wire/json.h"
 #include "wire/subject.h"
+#include "wire/units.h"
 
 #define MAX_DEPTH 128
 #define WORD_SIZE 32
@@ -278,41 +279,13 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	return true;
 }
 
-static int64_t
-digits(const char *text, int count)
-{
-	int64_t value = 0;
-
-	for (int i = 0; i < count; i++)
-		value = value * 10 + (text[i] - '0');
-	return value;
-}
-
 int64_t
 outbox_stream_time_ns(const char *text)
 {
-	static const char pattern[] = "dddd-dd-ddTdd:dd:dd";
-	const char *at = text;
-	int64_t fraction = 0;
-	int64_t year;
-	int64_t month;
-	int64_t days;
+	int64_t us;
+	int ns;
 
-	for (const char *wanted = pattern; *wanted != '\0'; wanted++, at++)
-	{
-		if (*wanted == 'd' ? *at < '0' || *at > '9' : *at != *wanted)
-			return 0;
-	}
-	at += *at == '.';
-	for (int i = 0; i < 9; i++)
-		fraction = fraction * 10 + (*at >= '0' && *at <= '9' ? *at++ - '0' : 0);
-	/* Years are counted from March, so that a leap day comes last. */
-	month = (digits(text + 5, 2) + 9) % 12;
-	year = digits(text, 4) - (month >= 10);
-	if (strcmp(at, "Z") != 0 || year < 1970 || year > 2250)
-		return 0;
-	days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + digits(text + 8, 2) - 719469;
-	return (((days * 24 + digits(text + 11, 2)) * 60 + digits(text + 14, 2)) * 60 + digits(text + 17, 2)) * 1000000000 + fraction;
+	return outbox_read_time(text, &us, &ns) && us >= 0 && us < INT64_MAX / 1000 ? us * 1000 + ns : 0;
 }
 
 bool

@@ -68,6 +68,9 @@ sub _write_config
   <default_profile>default</default_profile>
   <default_database>default</default_database>
   <mark_cache_size>5368709</mark_cache_size>
+  <remote_servers>
+    <here><shard><replica><host>127.0.0.1</host><port>$self->{tcp_port}</port></replica></shard></here>
+  </remote_servers>
   <timezone>UTC</timezone>
 </yandex>
 XML

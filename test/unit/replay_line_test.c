@@ -44,7 +44,7 @@ static void
 check_time(const char *text, int64_t expected)
 {
 	int64_t		time = 0;
-	bool		valid = outbox_replay_parse_time(text, &time);
+	bool		valid = outbox_read_time(text, &time, NULL);
 
 	ok(expected == INT64_MIN ? !valid : valid && time == expected, "time \"%s\"", text);
 }

@@ -22,9 +22,9 @@ test_times(void)
 	int64_t time;
 
 	for (size_t i = 0; i < sizeof(same) / sizeof(same[0]); i++)
-		ok(outbox_replay_parse_time(same[i], &time) && time == INT64_C(1798309631000000), "\"%s\" is understood", same[i]);
+		ok(outbox_read_time(same[i], &time, NULL) && time == INT64_C(1798309631000000), "\"%s\" is understood", same[i]);
 	for (size_t i = 0; i < sizeof(wrong) / sizeof(wrong[0]); i++)
-		ok(!outbox_replay_parse_time(wrong[i], &time), "\"%s\" is refused", wrong[i]);
+		ok(!outbox_read_time(wrong[i], &time, NULL), "\"%s\" is refused", wrong[i]);
 }
 
 /* NATS must get the number. If that is NULL, the value must be refused by the field's name. */

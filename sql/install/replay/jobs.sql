@@ -33,7 +33,8 @@ CREATE TABLE outbox.replay_job (
     updated_at       timestamptz,
     finished_at      timestamptz,
     has_start        boolean     NOT NULL DEFAULT false, -- from_position or from_time was given
-    ranges           bigint[]                       -- the generations that the log had when the replay was asked for
+    ranges           bigint[],                      -- the generations that the log had when the replay was asked for
+    stored           text                           -- a line for each stream: events acknowledged, first sequence, name
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 
@@ -167,9 +168,14 @@ BEGIN
         SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
                                         coalesce(j.updated_at, j.requested_at),
                                         ': ' || outbox.without_source_text(j.last_error)),
-               format(CASE j.state WHEN 'stopped' THEN 'Repair the cause, then run SELECT outbox.replay_resume(%1$L);'
-                                   ELSE 'See the server log, and check that one of max_worker_processes is free;' END
-                      || ' to abandon the replay instead, run SELECT outbox.replay_cancel(%1$L);', j.batch_id)
+               CASE WHEN j.state = 'stopped' AND j.last_error LIKE '%; start a new replay %'
+                    THEN 'Start a new replay as the error says; to abandon this one'
+                    WHEN j.state = 'stopped'
+                    THEN format('Repair the cause, then run SELECT outbox.replay_resume(%L);', j.batch_id)
+                         || ' to abandon the replay instead'
+                    ELSE 'See the server log, and check that one of max_worker_processes is free;'
+                         || ' to abandon the replay instead'
+               END || format(', run SELECT outbox.replay_cancel(%L);', j.batch_id)
         FROM outbox.replay_job j
         WHERE j.source <> 'verify' -- Its caller gets the error.
           AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));

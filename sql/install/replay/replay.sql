@@ -179,6 +179,37 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.report_removed IS 'refuses a replay of the log that starts among removed events; a dry run, and a replay without a start, are only told';
 
+CREATE FUNCTION outbox.report_unarchived(job outbox.replay_job, dry_run boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rest text;
+    remedy constant text := 'Replay the archive with a to_position before that, and the rest from the log.';
+BEGIN
+    job.source := 'log';
+    EXECUTE format('SELECT $1 || position FROM (%s ORDER BY l.position LIMIT 1) r', outbox.replay_query(job))
+    INTO rest USING 'matching events are still in the log, from position ';
+    IF rest IS NULL THEN
+        RETURN;
+    ELSIF job.to_time = 'infinity' AND job.to_position = 9223372036854775807 THEN
+        RAISE NOTICE USING MESSAGE = rest, DETAIL = 'The replay covers what the archive has.';
+    ELSIF dry_run THEN
+        RAISE WARNING USING MESSAGE = rest, DETAIL = 'The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = rest, DETAIL = 'The replay would be incomplete.', HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_unarchived IS
+'refuses a replay of an archive that ends among events of the log; a dry run, and one without an end, are only told';
+
+-- outbox.events shows JSON as jsonb, which sorts the keys of a captured row.
+CREATE VIEW outbox.sent_payloads AS
+-- With a second FROM item, nobody can write into the log through the view.
+SELECT l.position, l.payload_kind AS kind, l.payload AS bytes FROM outbox.log l, (SELECT) read_only;
+COMMENT ON VIEW outbox.sent_payloads IS 'the exact bytes of each payload, for the command outbox-replay';
+COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
+COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
+COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+
 CREATE FUNCTION outbox.replay_for(
     caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
     from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
@@ -229,6 +260,8 @@ BEGIN
         FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
         PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
     END IF;
     IF NOT has_target OR dry_run THEN
         RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
@@ -261,3 +294,5 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader',
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{subject_matches, subject_of, replay_query, replay_survey, check_replay, is_nats_url,
              is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0'), ('owner', 'ALL', 'report_unarchived', '1.3.0');

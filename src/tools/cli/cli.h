@@ -54,7 +54,7 @@ extern bool cli_parse(int argc, char **argv, CliOptions *options, int *exit_code
 /* cli_database.c: the settings of a database that matter; NULL: error says why not. */
 typedef struct CliDatabase CliDatabase;
 extern CliDatabase *cli_database_connect(const char *conninfo, char error[OUTBOX_SOURCE_TEXT_SIZE]);
-extern const char *cli_database_setting(CliDatabase *database, const char *name);
+extern const char *cli_database_value(CliDatabase *database, const char *query);
 extern OutboxReplaySource *cli_database_open(CliDatabase *database, const OutboxReplayFilter *filter, const OutboxEnvelope *envelope,
 											 int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE]);
 
@@ -64,8 +64,8 @@ extern bool cli_database_routes(CliDatabase *database, OutboxRouteList *routes, 
 /* Makes the next source that is opened count the events again, as another filter needs. NULL is allowed. */
 extern void cli_database_forget(CliDatabase *database);
 
-/* cli_guess.c: fills in the database of a ClickHouse table that has only one. Returns an exit code. */
-extern int	cli_choose_database(CliOptions *options);
+/* cli_guess.c: asks a ClickHouse table for its only database, and whether it records streams. Returns an exit code. */
+extern int	cli_ask_table(CliOptions *options);
 
 /* Lets --topic stand for event types if it matches those and no subject. */
 extern void cli_choose_topic(CliOptions *options, const OutboxEnvelope *envelope);
@@ -73,12 +73,9 @@ extern void cli_choose_topic(CliOptions *options, const OutboxEnvelope *envelope
 /* Says on stderr that no event matches, and the likely cause. */
 extern void cli_explain_nothing(const CliOptions *options, const OutboxEnvelope *envelope);
 
-/* cli_target.c: creates the connection to a stream. Returns NULL when memory runs out. */
-extern Broker *cli_target_connect(const CliOptions *options, const OutboxRunTarget *target);
-
-/* Without the routes, these two complain of a source or an event that may need them. The first one returns an exit code. */
-extern int	cli_target_check_source(CliOptions *options);
-extern bool cli_target_check_event(const CliOptions *options, const OutboxRow *row);
+/* cli_source.c: how messages are made. The options win, then the database's settings, then those of an archive file. */
+extern OutboxEnvelope cli_envelope;
+extern bool cli_make_envelope(CliOptions *options);
 
 /* cli_play.c: sends the events; returns the exit code. total: -1: not counted. */
 extern int	cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t total);

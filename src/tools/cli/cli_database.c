@@ -22,7 +22,7 @@
 struct CliDatabase
 {
 	PGconn	   *connection;
-	char		setting[1024];
+	bool		has_payloads;	/* the role may read outbox.sent_payloads */
 	PGresult   *blocks;			/* counted once, so that a source that is opened again is held against the same numbers */
 	PGresult   *routes;			/* holds the texts of the routes */
 };
@@ -77,20 +77,13 @@ cli_database_connect(const char *conninfo, char error[OUTBOX_SOURCE_TEXT_SIZE])
 	return database;
 }
 
-/* Valid until the next call; NULL: there is none. */
+/* Returns the first value of a query, which stays for the life of the process; NULL if it fails or has no row. */
 const char *
-cli_database_setting(CliDatabase *database, const char *name)
+cli_database_value(CliDatabase *database, const char *query)
 {
-	const char *query = "SELECT CASE $1 WHEN 'database' THEN current_database()::text"
-						" WHEN 'extension' THEN (SELECT extversion FROM pg_extension WHERE extname = 'outbox') ELSE current_setting($1, true) END";
-	PGresult *result = strcmp(name, "source") == 0 ? PQexec(database->connection, "SELECT outbox.event_source()") :
-													 PQexecParams(database->connection, query, 1, NULL, &name, NULL, NULL, 0);
-	bool		found = PQresultStatus(result) == PGRES_TUPLES_OK && !PQgetisnull(result, 0, 0) && PQgetvalue(result, 0, 0)[0] != '\0';
+	const PGresult *result = PQexec(database->connection, query);
 
-	if (found)
-		snprintf(database->setting, sizeof(database->setting), "%s", PQgetvalue(result, 0, 0));
-	PQclear(result);
-	return found ? database->setting : NULL;
+	return PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : NULL;
 }
 
 void
@@ -150,31 +143,34 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 /* -------------------------------------------------------------------- events */
 
 #define MICROSECONDS(column) "(extract(epoch FROM " column ") * 1000000)::bigint"
+#define TIMES MICROSECONDS("occurred_at") ", " MICROSECONDS("created_at")
 
 #define FROM_TIME "(to_timestamp($3::bigint / 1000000) + ($3::bigint % 1000000) * interval '1 microsecond')"
 #define TO_TIME "(to_timestamp($4::bigint / 1000000) + ($4::bigint % 1000000) * interval '1 microsecond')"
 
 /* The parameters are those of run_filtered(). */
-#define WANTED_EVENTS \
-	" FROM outbox.events WHERE position >= $1::bigint AND position <= $2::bigint AND publish_state = 'published'" \
+#define WANTED \
+	" WHERE position >= $1::bigint AND position <= $2::bigint AND publish_state = 'published'" \
 	" AND last_error IS DISTINCT FROM 'erased'" \
 	" AND created_at >= " FROM_TIME " AND created_at <= " TO_TIME \
 	" AND ($5::text IS NULL OR event_type = $5) AND ($6::text IS NULL OR aggregate_type = $6) AND ($7::text IS NULL OR aggregate_id = $7)"
 
-/* Columns as read_row() takes them. A text is wanted byte for byte, so not in the client's encoding. */
-static const char read_query[] =
-	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject,"
-	" CASE WHEN payload IS NOT NULL THEN 'j' WHEN payload_text IS NOT NULL THEN 't' ELSE 'x' END,"
-	" coalesce(convert_to(payload::text, 'UTF8'), convert_to(payload_text, getdatabaseencoding()), payload_bytes),"
-	" headers::text, " MICROSECONDS("occurred_at") ", " MICROSECONDS("created_at") ", content_type, dataschema, aggregate_version" WANTED_EVENTS " ORDER BY position";
+/* Columns as read_row() takes them. $8 says that a text is wanted in UTF-8, as the structured envelope has it. */
+#define READ_QUERY(kind, bytes, join) \
+	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, " kind ", coalesce(" \
+	"convert_to(payload_text, CASE WHEN $8 THEN 'UTF8' ELSE getdatabaseencoding() END), " bytes "), headers::text, " TIMES \
+	", content_type, dataschema, aggregate_version FROM outbox.events" join WANTED " ORDER BY position"
 
-static const char blocks_query[] = "SELECT min(position), max(position), count(*)" WANTED_EVENTS " GROUP BY position / " BLOCK_TEXT " ORDER BY 1";
+static const char exact_query[] =
+	READ_QUERY("kind", "bytes", " JOIN (SELECT * FROM outbox.sent_payloads WHERE position BETWEEN $1 AND $2) p USING (position)");
+
+/* This is for an earlier release, and for a role that may read only outbox.events. */
+static const char jsonb_query[] = READ_QUERY("CASE WHEN payload IS NOT NULL THEN 'j' WHEN payload_text IS NOT NULL THEN 't' ELSE 'x' END",
+											 "convert_to(payload::text, 'UTF8'), payload_bytes", "");
+
+static const char blocks_query[] = "SELECT min(position), max(position), count(*) FROM outbox.events" WANTED " GROUP BY position / " BLOCK_TEXT " ORDER BY 1";
 
 static const char removed_query[] = "SELECT outbox.removed_between($1, $2, " FROM_TIME ", " TO_TIME ")";
-
-static const char may_ask_query[] =
-	"SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace"
-	" WHERE n.nspname = 'outbox' AND p.proname = 'removed_between' AND has_function_privilege(p.oid, 'EXECUTE')";
 
 /* PostgreSQL's own limits are inside these. */
 static int64_t
@@ -192,7 +188,7 @@ run_filtered(DatabaseSource *source, const char *query, int parameters, int64_t 
 {
 	char		numbers[4][24];
 	const char *values[] = {numbers[0], numbers[1], numbers[2], numbers[3], source->filter->event_type,
-							source->filter->aggregate_type, source->filter->aggregate_id};
+							source->filter->aggregate_type, source->filter->aggregate_id, source->envelope->mode == OUTBOX_ENVELOPE_STRUCTURED ? "t" : "f"};
 	PGresult   *result;
 
 	snprintf(numbers[0], sizeof(numbers[0]), "%lld", (long long) first);
@@ -220,7 +216,7 @@ read_batch(DatabaseSource *source)
 	if (last <= source->behind)
 		return true;
 	PQclear(source->batch);
-	source->batch = run_filtered(source, read_query, 7, first, last);
+	source->batch = run_filtered(source, source->database->has_payloads ? exact_query : jsonb_query, 8, first, last);
 	source->at = 0;
 	source->count = PQntuples(source->batch);
 	if (source->batch == NULL)
@@ -237,15 +233,14 @@ read_batch(DatabaseSource *source)
 static bool
 check_start(DatabaseSource *source, int64_t first)
 {
-	PGresult   *result = run_filtered(source, may_ask_query, 0, 0, 0);
-	bool		good = result != NULL;
-	bool		may_ask = PQntuples(result) > 0;
+	PGresult   *result;
+	bool		good;
 
-	PQclear(result);
-	if (good && !may_ask)
+	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege(to_regproc('outbox.removed_between'), 'EXECUTE')") == NULL)
+	{
 		fprintf(stderr, "outbox-replay: warning: without outbox.removed_between() it is unknown whether retention has removed wanted events\n");
-	if (!may_ask)
-		return good;
+		return true;
+	}
 	result = run_filtered(source, removed_query, 4, first, source->filter->to_position);
 	good = result != NULL && PQgetisnull(result, 0, 0);
 	if (result != NULL && !good)
@@ -262,6 +257,9 @@ count_blocks(DatabaseSource *source)
 	int64_t		first = source->behind < filter->from_position ? filter->from_position : source->behind + (source->behind < INT64_MAX);
 
 	source->database->blocks = run_filtered(source, blocks_query, 7, first, filter->to_position);
+	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege(to_regclass('outbox.sent_payloads'), 'SELECT')") != NULL;
+	if (PQntuples(source->database->blocks) > 0 && !source->database->has_payloads)
+		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Update the extension, and use a role with outbox.grant_reader()\n");
 	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first));
 }
 

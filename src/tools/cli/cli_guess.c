@@ -6,13 +6,15 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "history/replay_clickhouse.h"
+#include "history/clickhouse.h"
 #include "tools/cli/cli.h"
 #include "wire/filter_advice.h"
 #include "wire/subject.h"
 
 #define DAY_US INT64_C(86400000000)
 #define WARNING "outbox-replay: warning: no event matches"
+
+static OutboxClickhouse table; /* of --from-clickhouse */
 
 /* What the first events of a filter show. */
 typedef struct Sample
@@ -87,40 +89,42 @@ take_sample(const CliOptions *options, const OutboxEnvelope *envelope, const Out
 	return got != OUTBOX_SOURCE_FAILED;
 }
 
-/* Returns the number of databases in the table, or -1. The text is their names, with commas between them, or the error. */
+/* Returns 0, 1, 2 for more databases in the table, or -1. The text is their names, with commas between them. */
 static int
-list_databases(const CliOptions *options, char text[OUTBOX_SOURCE_TEXT_SIZE])
+list_databases(OutboxClickhouse *server, char text[OUTBOX_SOURCE_TEXT_SIZE])
 {
-	OutboxClickhouseWish wish = {.url = options->from_clickhouse, .filter = &options->filter, .go_on = cli_go_on};
-	int			count = 0;
+	const char *row = outbox_clickhouse_select(server, "least(uniqExact(database), 2), arrayStringConcat(arraySort(groupUniqArray(database)), ',') FROM %s", server->table);
 
-	if (!outbox_replay_clickhouse_databases(&wish, text))
+	if (row == NULL || strlen(row) < 2)
 		return -1;
-	for (char *end = text; (end = strchr(end, '\n')) != NULL; count++)
-		*end = end[1] == '\0' ? '\0' : ',';
-	return count;
+	snprintf(text, OUTBOX_SOURCE_TEXT_SIZE, "%s", row + 2);
+	return row[0] - '0';
 }
 
 int
-cli_choose_database(CliOptions *options)
+cli_ask_table(CliOptions *options)
 {
-	static char	text[OUTBOX_SOURCE_TEXT_SIZE];
-	int			count;
+	static char	names[OUTBOX_SOURCE_TEXT_SIZE];
+	bool		needs_streams = options->routes_from == NULL && !options->dry_run;
+	int			count = 0;
 
-	if (options->from_clickhouse == NULL || options->database != NULL)
-		return CLI_DONE;
-	count = list_databases(options, text);
-	if (count < 0)
+	if (!outbox_clickhouse_open(&table, options->from_clickhouse, cli_go_on) ||
+		(options->database == NULL && (count = list_databases(&table, names)) < 0) ||
+		(needs_streams && !outbox_clickhouse_has_streams(&table, &options->table_has_streams)))
 	{
-		fprintf(stderr, "outbox-replay: %s\n", text);
+		fprintf(stderr, "outbox-replay: could not read from ClickHouse: %s\n", table.error);
 		return cli_interrupted ? CLI_INTERRUPTED : CLI_SOURCE;
 	}
 	if (count > 1)
 	{
-		(void) cli_complain("--from-clickhouse needs --database, since the table has events of several: %s", text);
+		(void) cli_complain("--from-clickhouse needs --database, since the table has events of several: %s", names);
 		return CLI_USAGE;
 	}
-	options->database = text;
+	if (options->database == NULL)
+		options->database = names;
+	if (needs_streams && !options->table_has_streams)
+		fprintf(stderr, "outbox-replay: warning: the table does not record streams, so all events go to \"%s\". If the database has routes, give --routes-from\n",
+				options->broker.stream);
 	return CLI_DONE;
 }
 
@@ -212,7 +216,7 @@ cli_explain_nothing(const CliOptions *options, const OutboxEnvelope *envelope)
 				(long long) sample.position);
 	else if (blame_times(options, envelope) || blame_topic(options, envelope) || blame_filters(options, envelope))
 		return;
-	else if (options->from_clickhouse != NULL && list_databases(options, databases) > 0)
+	else if (options->from_clickhouse != NULL && list_databases(&table, databases) > 0)
 		fprintf(stderr, WARNING ": the table has no published events of database \"%s\". Its databases are: %s\n", options->database, databases);
 	else
 		fprintf(stderr, WARNING ": the source has no published events\n");

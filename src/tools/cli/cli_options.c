@@ -61,7 +61,7 @@ static const char help[] =
 	"  --help, --version\n"
 	"\n"
 	"Exit codes: 0 success, 1 wrong arguments, 2 the events can't be read, 3 NATS can't be reached,\n"
-	"4 an event was refused, 130 interrupted.\n";
+	"4 an event was refused or removed, 130 interrupted.\n";
 
 typedef enum OptionKind
 {
@@ -155,7 +155,7 @@ take_option(const Option *option, const char *text, CliOptions *options, int *ex
 			*(bool *) member = true;
 			return true;
 		case OPTION_TIME:
-			return outbox_replay_parse_time(text, member) ||
+			return outbox_read_time(text, member, NULL) ||
 				cli_complain("--%s must be a time such as 2024-10-27T08:30:00+02:00 or \"2024-10-27 06:30 UTC\", not \"%s\"", option->name, text);
 		case OPTION_NUMBER:
 			return cli_read_number(option->name, text, option->min, option->max, member);

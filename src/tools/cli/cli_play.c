@@ -4,6 +4,7 @@
  */
 #include <poll.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "tools/cli/cli.h"
 
@@ -19,14 +20,8 @@ open_source(OutboxRun *run, int64_t after)
 	OutboxReplaySource *source = cli_open(play_options, run->envelope, after, error);
 
 	if (source == NULL)
-		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, error);
+		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "%s", error);
 	return source;
-}
-
-static OutboxSourceResult
-next_row(OutboxReplaySource *source, OutboxRow *row)
-{
-	return cli_interrupted ? OUTBOX_SOURCE_LATER : source->next(source, row);
 }
 
 /* Sleeps until a connection has news, also one that the player doesn't have yet. */
@@ -44,33 +39,45 @@ wait_for_brokers(const OutboxRun *run, const Broker *new_broker, int64_t wait_us
 	(void) poll(waits, (nfds_t) count, (int) ((wait_us + 999) / 1000));
 }
 
-/* The first connection must come about in time; a later one is waited for. */
+/* Returns whether a stream's connection is up. One that has been down for two timeouts ends the run. */
+static bool
+check_connection(OutboxRun *run, Broker *const *broker, BrokerStatus *status)
+{
+	static int64_t down_since_us[1 + OUTBOX_MAX_ROUTED_STREAMS];
+	int64_t    *since_us = &down_since_us[broker - run->player.brokers];
+
+	broker_get_status(*broker, status);
+	if (status->state == BROKER_ONLINE)
+		*since_us = 0;
+	else if (*since_us == 0)
+		*since_us = cli_now_us();
+	else if (cli_now_us() - *since_us > (int64_t) play_options->broker.connect_timeout_ms * 2000)
+		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "not connected: %s", status->text[0] == '\0' ? "the connection attempt timed out" : status->text);
+	return status->state == BROKER_ONLINE;
+}
+
 static void
 connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 {
-	int64_t		until_us = cli_now_us() + (int64_t) play_options->broker.connect_timeout_ms * 2000;
+	BrokerConfig config = play_options->broker;
 	BrokerOutcome none;
-	BrokerStatus status;
+	BrokerStatus status = {0};
 
-	*broker = cli_target_connect(play_options, target);
-	if (*broker == NULL)
+	if (play_options->subject_prefix == NULL && target->route != NULL && config.stream_config == NULL)
+		config.stream_config = target->route->stream_config;
+	config.stream = target->stream;
+	config.stream_subjects = target->subjects;
+	*broker = broker_create();
+	if (*broker == NULL || !broker_configure(*broker, &config))
 		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "out of memory");
-	while (run->state == OUTBOX_RUN_RUNNING)
+	while (run->state == OUTBOX_RUN_RUNNING && !cli_interrupted && !check_connection(run, broker, &status))
 	{
+		wait_for_brokers(run, *broker, -1);
 		outbox_player_poll(&run->player, cli_now_us(), OUTBOX_LIVE_ACTIVE);
 		(void) broker_poll(*broker, &none, 1);
-		broker_get_status(*broker, &status);
-		if (status.state == BROKER_ONLINE && status.facts.lacking[0] != '\0')
-			fprintf(stderr, "outbox-replay: warning: stream \"%s\" lacks these configured fields: %s\n", target->stream, status.facts.lacking);
-		if (status.state == BROKER_ONLINE)
-			return;
-		if (cli_interrupted)
-			outbox_run_end(run, OUTBOX_RUN_CANCELLED, "interrupted");
-		else if (cli_now_us() > until_us)
-			outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, status.text[0] == '\0' ? "the connection attempt timed out" : status.text);
-		else
-			wait_for_brokers(run, *broker, -1);
 	}
+	if (status.facts.lacking[0] != '\0')
+		fprintf(stderr, "outbox-replay: warning: stream \"%s\" lacks these configured fields: %s\n", target->stream, status.facts.lacking);
 }
 
 static void
@@ -92,7 +99,7 @@ report(const OutboxRun *run, int64_t since_us)
 	if (player->trouble != OUTBOX_PLAYER_FINE)
 		fprintf(stderr, "position %lld: ", (long long) player->trouble_position);
 	fprintf(stderr, "%s\n", run->text);
-	if (player->tail > 0 || options->behind > 0)
+	if ((player->tail > 0 || options->behind > 0) && strstr(run->text, OUTBOX_START_ANEW) == NULL)
 		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld; up to %d events are then sent again with the same Nats-Msg-Id\n",
 				options->batch_id, (long long) player->reached, outbox_player_ahead(player) + outbox_player_in_flight(player));
 }
@@ -100,7 +107,7 @@ report(const OutboxRun *run, int64_t since_us)
 int
 cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t total)
 {
-	static const OutboxRunOwner owner = {.now = cli_now_us, .open = open_source, .next = next_row, .connect = connect_to};
+	static const OutboxRunOwner owner = {.now = cli_now_us, .open = open_source, .connect = connect_to};
 	static const int exit_codes[] = {
 		[OUTBOX_RUN_DONE] = CLI_DONE,
 		[OUTBOX_RUN_CANCELLED] = CLI_INTERRUPTED,
@@ -117,9 +124,12 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 	while (run.state == OUTBOX_RUN_RUNNING)
 	{
 		int64_t		wait_us;
+		BrokerStatus status;
 
 		run.cancelled = cli_interrupted;
 		wait_us = outbox_run_step(&run, OUTBOX_LIVE_ACTIVE);
+		for (int i = 0; i < run.player.broker_count; i++)
+			(void) check_connection(&run, &run.player.brokers[i], &status);
 		if (!options->quiet)
 			cli_show_progress("replayed", run.player.done, total, since_us, run.state != OUTBOX_RUN_RUNNING);
 		if (run.state == OUTBOX_RUN_RUNNING)
@@ -131,5 +141,5 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 		(void) broker_destroy(run.player.brokers[i], EXIT_GRACE_MS / run.player.broker_count);
 	if (run.state == OUTBOX_RUN_DONE && run.player.done == 0)
 		cli_explain_nothing(options, envelope);
-	return exit_codes[run.state];
+	return cli_interrupted && run.state == OUTBOX_RUN_BAD_SOURCE ? CLI_INTERRUPTED : exit_codes[run.state];
 }

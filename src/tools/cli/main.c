@@ -17,21 +17,11 @@
 #include "tools/cli/cli.h"
 #include "wire/encode.h"
 
-#define DEFAULT_TEMPLATE "outbox.{aggregate_type}.{aggregate_id}.{event_type}"
-#define DEFAULT_STREAM "OUTBOX"
-
 static void
 interrupt(int signal_number)
 {
 	(void) signal_number;
 	cli_interrupted = 1;
-}
-
-/* Columns of a time for people. */
-static void
-format_time(int64_t unix_us, char *text)
-{
-	outbox_encode_time(unix_us, text);
 }
 
 static void
@@ -42,11 +32,24 @@ print_count(const char *name, const OutboxReplayCount *count)
 
 	if (count->events > 0)
 	{
-		format_time(count->first_time, first);
-		format_time(count->last_time, last);
+		outbox_encode_time(count->first_time, first);
+		outbox_encode_time(count->last_time, last);
 	}
 	printf("%-40s %12lld %14lld %19lld %19lld  %-27s  %s\n", name, (long long) count->events, (long long) count->bytes,
 		   (long long) count->first_position, (long long) count->last_position, first, last);
+}
+
+/* A user who gives the template knows the route. The event may then go back to its own stream, or into a copy with a prefix. */
+static bool
+check_route(const CliOptions *options, const OutboxRow *row)
+{
+	if (row->stream == NULL || options->routes_from != NULL || options->dry_run)
+		return true;
+	if (options->subject_template != NULL && (options->subject_prefix != NULL || strcmp(row->stream, options->broker.stream) == 0))
+		return true;
+	return cli_complain("position %lld comes from a database with routes, and went to stream \"%s\". "
+						"Give --routes-from, or replay one stream's events with its --stream and --subject-template",
+						(long long) row->position, row->stream[0] != '\0' ? row->stream : "(unknown)");
 }
 
 /* Counts what would be sent. */
@@ -67,7 +70,7 @@ survey(const CliOptions *options, const OutboxEnvelope *envelope, OutboxReplaySu
 	}
 	while (!cli_interrupted && (got = source->next(source, &row)) == OUTBOX_SOURCE_ROW)
 	{
-		misdirected = !cli_target_check_event(options, &row);
+		misdirected = !check_route(options, &row);
 		if (misdirected)
 			break;
 		if (!outbox_replay_survey_add(result, &row))
@@ -82,6 +85,10 @@ survey(const CliOptions *options, const OutboxEnvelope *envelope, OutboxReplaySu
 		cli_show_progress("counted", result->all.events, -1, since_us, true);
 	if (got == OUTBOX_SOURCE_FAILED)
 		fprintf(stderr, "outbox-replay: %s\n", source->error);
+	else if (outbox_replay_has_end(&options->filter) && source->last_position > 0 &&
+			 options->filter.to_position > source->last_position && options->filter.to_time > source->last_time)
+		fprintf(stderr, "outbox-replay: warning: the archive ends at position %lld, before the requested end. Replay any later events with --from-database\n",
+				(long long) source->last_position);
 	source->close(source);
 	if (misdirected)
 		return CLI_USAGE;
@@ -106,77 +113,6 @@ dry_run(const CliOptions *options, const OutboxEnvelope *envelope)
 	}
 	outbox_replay_survey_free(&counts);
 	return exit_code;
-}
-
-/* Connects to the database, and reads where its events go. Returns false if that fails. */
-static bool
-read_routes(const CliOptions *options, OutboxRouteList *routes, char stream[BROKER_TEXT_SIZE])
-{
-	char		error[OUTBOX_SOURCE_TEXT_SIZE];
-	const char *setting;
-
-	cli_database = cli_database_connect(options->routes_from, error);
-	if (cli_database == NULL || !cli_database_routes(cli_database, routes, error))
-	{
-		fprintf(stderr, "outbox-replay: %s\n", error);
-		return false;
-	}
-	/* A database without the extension has no routes, which says nothing about the archive's events. */
-	if (options->from_database == NULL && cli_database_setting(cli_database, "extension") == NULL)
-	{
-		fprintf(stderr, "outbox-replay: the database of --routes-from does not have the extension\n");
-		return false;
-	}
-	setting = cli_database_setting(cli_database, "outbox.stream");
-	snprintf(stream, BROKER_TEXT_SIZE, "%s", setting != NULL ? setting : DEFAULT_STREAM);
-	return true;
-}
-
-/* Settings that were given win, then those of the database. False: it can't be asked. */
-static bool
-make_envelope(CliOptions *options, OutboxEnvelope *envelope)
-{
-	static char subject_template[OUTBOX_MAX_TEMPLATE + 1] = DEFAULT_TEMPLATE;
-	static char	source[3100];
-	static char	stream[BROKER_TEXT_SIZE] = DEFAULT_STREAM;
-	OutboxEnvelopeMode mode = OUTBOX_ENVELOPE_BINARY;
-	OutboxRouteList routes = {0};
-	char		source_database[1000] = "";
-	const char *setting;
-
-	if (options->routes_from != NULL)
-	{
-		if (!read_routes(options, &routes, stream))
-			return false;
-		if ((setting = cli_database_setting(cli_database, "outbox.subject_template")) != NULL && strlen(setting) <= OUTBOX_MAX_TEMPLATE)
-			strcpy(subject_template, setting);
-		/* A sidecar may have it from its source. Earlier versions cannot tell that. */
-		if ((setting = cli_database_setting(cli_database, "outbox.cloudevents_source")) != NULL ||
-			(setting = cli_database_setting(cli_database, "source")) != NULL)
-			snprintf(source, sizeof(source), "%s", setting);
-		if ((setting = cli_database_setting(cli_database, "outbox.envelope")) != NULL)
-			(void) outbox_envelope_mode(setting, &mode);
-	}
-	if (options->from_database != NULL && (setting = cli_database_setting(cli_database, "database")) != NULL)
-		snprintf(source_database, sizeof(source_database), "%s", setting);
-	else if (options->database != NULL)
-		snprintf(source_database, sizeof(source_database), "%s", options->database);
-	else if (options->from_archive != NULL)
-		(void) outbox_replay_archive_database(options->from_archive, source_database, sizeof(source_database));
-	if (source[0] == '\0')
-		outbox_envelope_source(source_database, source, sizeof(source));
-	if (options->envelope != NULL)
-		(void) outbox_envelope_mode(options->envelope, &mode);
-	*envelope = (OutboxEnvelope) {
-		.mode = mode,
-		.stream = stream,
-		.routes = routes,
-		.source = options->source != NULL ? options->source : source,
-		.subject_template = options->subject_template != NULL ? options->subject_template : subject_template,
-		.subject_prefix = options->subject_prefix,
-		.replay_id = options->batch_id,
-	};
-	return true;
 }
 
 static int
@@ -209,7 +145,6 @@ int
 main(int argc, char **argv)
 {
 	struct sigaction action = {.sa_handler = interrupt};
-	OutboxEnvelope envelope;
 	int			exit_code;
 	CliOptions	options = {
 		.filter = {.from_time = INT64_MIN, .to_time = INT64_MAX, .from_position = 0, .to_position = INT64_MAX},
@@ -220,6 +155,7 @@ main(int argc, char **argv)
 			.connect_timeout_ms = 5000,
 			.reconnect_base_ms = 100,
 			.reconnect_max_ms = 5000,
+			.lists_holes = true,
 			.max_in_flight = 1024,
 		},
 	};
@@ -230,12 +166,12 @@ main(int argc, char **argv)
 	sigaction(SIGINT, &action, NULL);
 	sigaction(SIGTERM, &action, NULL);
 	signal(SIGPIPE, SIG_IGN);
-	if ((exit_code = cli_choose_database(&options)) != CLI_DONE || (exit_code = cli_target_check_source(&options)) != CLI_DONE)
+	if (options.from_clickhouse != NULL && (exit_code = cli_ask_table(&options)) != CLI_DONE)
 		return exit_code;
-	if (!make_envelope(&options, &envelope))
+	if (!cli_make_envelope(&options))
 		return CLI_SOURCE;
-	cli_choose_topic(&options, &envelope);
-	exit_code = options.dry_run ? dry_run(&options, &envelope) : replay(&options, &envelope);
+	cli_choose_topic(&options, &cli_envelope);
+	exit_code = options.dry_run ? dry_run(&options, &cli_envelope) : replay(&options, &cli_envelope);
 	/* Threads of the NATS client may be about to end, and must not see OpenSSL's exit handlers run. */
 	(void) fflush(NULL);
 	_exit(exit_code);

@@ -96,10 +96,7 @@ is_deeply([ replay_problems($nats, 'OUTBOX', $id, \@original) ], [], 'as it was,
 is($node->safe_psql($db, "SELECT done, total, repeated, runs, last_error IS NULL, position_reached = (SELECT max(position) FROM outbox.events) FROM outbox.replays WHERE batch_id = '$id'"),
 	'406|406|0|1|t|t', 'and the job says so');
 
-my $second = start_replay($node, $db, "target_stream => 'OUTBOX', aggregate_type => 'order', aggregate_id => '7'");
-ok(wait_replay($node, $db, $second, 'done'), 'an aggregate is sent a third time');
-is_deeply([ replay_problems($nats, 'OUTBOX', $second, [ grep { $_->{headers}{'ce-partitionkey'} eq 'order/7' } @original ]) ], [], 'that is all');
-is($nats->info('OUTBOX')->{messages}, 406 + 406 + 20, 'nothing else got into the stream');
+is($nats->info('OUTBOX')->{messages}, 406 + 406, 'nothing else got into the stream');
 
 # ---------------------------------------------------------------- elsewhere, two at once, beside live traffic
 

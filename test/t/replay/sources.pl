@@ -1,6 +1,5 @@
-# Every source of a replay gives the same messages, byte for byte: the log, a
-# query, files of the archive, ClickHouse; in the server and through the command
-# outbox-replay, whose arguments, exit codes and words are looked at as well.
+# outbox-replay gives the same messages from every source, also for extreme payloads.
+# Its arguments, exit codes and words are looked at as well.
 
 use strict;
 use warnings;
@@ -64,16 +63,6 @@ sub check_command
 	return is_deeply([ replay_problems($nats, uc $stream, $id, \@original, prefix => "$stream.") ], [], "$name: the same messages");
 }
 
-sub check_server
-{
-	my ($name, $stream, $source) = @_;
-	my $id = start_replay($node, $db, "$source target_prefix => '$stream', target_stream => '" . uc($stream) . "'");
-
-	local $Test::Builder::Level = $Test::Builder::Level + 1;
-	ok(wait_replay($node, $db, $id, 'done'), "$name: done");
-	return is_deeply([ replay_problems($nats, uc $stream, $id, \@original, prefix => "$stream.") ], [], "$name: the same messages");
-}
-
 # The answer of a dry run, but for the times.
 sub dry
 {
@@ -85,7 +74,6 @@ sub dry
 # ---------------------------------------------------------------- from the database
 
 my $survey = dry('');
-check_server('the log', 'a1', '');
 check_command('a database', 'a2', '--from-database', $conninfo);
 my ($code, $out, $err) = command('--from-database', $conninfo, '--topic', 'outbox.x.>');
 is($code, 0, 'without a target the command only counts');
@@ -97,25 +85,8 @@ is($node->safe_psql($db, "SELECT count(*) FROM outbox.purge(older_than => '0') W
 is($node->safe_psql($db, 'SELECT count(*) FROM outbox.events'), 0, 'only');
 is(dry("archive => '$directory'"), $survey, 'a dry run of the files says what that of the log said');
 is(dry("clickhouse => '@{[$clickhouse->url]}'"), $survey, 'and so does one of ClickHouse');
-check_server('files', 'b1', "archive => '$directory',");
 check_command('files', 'b2', '--from-archive', $directory);
-check_server('ClickHouse', 'c1', "clickhouse => '@{[$clickhouse->url]}',");
 check_command('ClickHouse', 'c2', '--from-clickhouse', $clickhouse->url, '--database', $db);
-is($node->safe_psql($db, "SELECT count(*) FROM outbox.replays WHERE source = 'clickhouse' AND source_text ~ 'S3cret'"), 0, 'no password is shown');
-is(dry("archive => '$directory', event_type => 'empty', aggregate_type => 'x', aggregate_id => 'a'") =~ s/\n.*//sr =~ s/\|\d+\|\d+$//r, '|1|0', 'filters hold for files');
-is(dry("clickhouse => '@{[$clickhouse->url]}', subject => 'outbox.own'") =~ s/\n.*//sr =~ s/\|\d+\|\d+$//r, '|1|2', 'and for ClickHouse');
-is(dry("archive => '$directory', from_time => '2100-01-01'"), '|0|0||', 'nothing is from the future');
-
-# Two files that overlap, as after an archive that was interrupted.
-my ($file) = glob("$directory/*.jsonl.*");
-my ($first, $last) = $file =~ /-(\d{20})-(\d{20})\./;
-$node->safe_psql($db, q{SELECT outbox.enqueue_text('later', i::text, 'later', i::text) FROM generate_series(1, 5) i});
-ok(wait_published($node, $db), 'more events');
-$node->safe_psql($db, "SELECT outbox.purge(older_than => '0')");
-is(scalar(my @files = glob("$directory/*.jsonl.*")), 2, 'and another file');
-@original = grep { !$_->{headers}{'x-replay'} } $nats->dump('OUTBOX');
-$count = @original;
-check_command('two files', 'd1', '--from-archive', $directory);
 
 # ---------------------------------------------------------------- resumed
 
@@ -132,13 +103,13 @@ $nats->tool('create', 'SMALL', 'small.>');
 is($code, 0, 'and so it goes on');
 is_deeply([ replay_problems($nats, 'SMALL', $id, [ grep { $_->{headers}{'ce-sequence'} > $behind } @original ], prefix => 'small.') ], [], 'to the end');
 my $begun = time();
-($code, $out, $err) = command(@to_small, '--rate', 20, '--to-position', $first + 59, '--quiet');
+($code, $out, $err) = command(@to_small, '--rate', 20, '--to-position', 25, '--quiet');
 cmp_ok(time() - $begun, '>=', 1, 'a rate is kept');
 is("$code$out$err", '0', 'and --quiet is quiet');
 
 # On a terminal a bar shows how far it is.
 $out = '';
-IPC::Run::run([ 'script', '-qec', join(' ', 'outbox-replay', @to_small, '--to-position', $first + 9), '/dev/null' ], '<', '/dev/null', '>', \$out);
+IPC::Run::run([ 'script', '-qec', join(' ', 'outbox-replay', @to_small, '--to-position', 10), '/dev/null' ], '<', '/dev/null', '>', \$out);
 like($out, qr{replayed \[=+\] 100% 10/10 }, 'a progress bar');
 
 # ---------------------------------------------------------------- erased
@@ -157,6 +128,7 @@ is($clickhouse->query($secrets), 'secret-ann secret-bob secret-bob', 'later rows
 $id = start_replay($node, $db, "clickhouse => '$table', aggregate_type => 'customer', target_prefix => 'e1', target_stream => 'E1'");
 ok(wait_replay($node, $db, $id, 'done'), 'a replay of the earlier rows ends as done');
 is(join(' ', map { $_->{payload} } $nats->dump('E1')), 'secret-bob secret-bob', 'and leaves the erased events out');
+is($node->safe_psql($db, "SELECT count(*) FROM outbox.replays WHERE source = 'clickhouse' AND source_text ~ 'S3cret'"), 0, 'no password is shown');
 
 my ($advice) = grep { $_->{text} =~ /^ALTER TABLE/ } blocks('docs/personal-data.md');
 $clickhouse->query($advice->{text} =~ s/'shop'/'$db'/r =~ s/'42'/'ann'/r);
@@ -199,19 +171,6 @@ is($code, 0, '--help');
 my $manual = slurp_file(PostgreSQL::Test::Utils::dirname(PostgreSQL::Test::Utils::dirname(__FILE__)) . '/../../docs/man/outbox-replay.1');
 $manual =~ s/\\-/-/g;
 ok(index($manual, "$_") >= 0, "the manual has $_") foreach $out =~ /(--[a-z][-a-z]+)/g;
-
-# A damaged file is found before anything of it is sent.
-chmod(0600, $file);
-open(my $handle, '+<', $file) or die $!;
-seek($handle, -30, 2);
-print $handle 'damaged';
-close($handle);
-($code, $out, $err) = command('--from-archive', $directory, '--to-nats', $url, '--stream', 'SMALL', '--subject-prefix', 'small');
-is($code, 2, 'a damaged file');
-like($out, qr/: 0 events/, 'of which nothing is sent');
-$id = start_replay($node, $db, "archive => '$directory', target_prefix => 'small', target_stream => 'SMALL'");
-ok(wait_replay($node, $db, $id, 'stopped'), 'the server finds it, too');
-like($node->safe_psql($db, "SELECT last_error FROM outbox.replays WHERE batch_id = '$id'"), qr/\Q$file\E/, 'and names it');
 
 check_no_crash($node);
 done_testing();

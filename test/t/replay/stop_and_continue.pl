@@ -42,11 +42,11 @@ my ($code, $out, $err) = $node->psql($db, "SELECT outbox.replay_resume('$id')");
 like($err, qr/continues after position 1499.*\n.*$ahead later events are already stored, and are sent again/, 'a resume says what it repeats');
 ok(wait_until(60, sub { field($id, 'runs || state') eq '2stopped' }), 'and meets the same refusal');
 is(field($id, 'repeated'), $ahead, 'what was repeated is counted');
-$nats->tool('delete', 'SMALL');
-$nats->tool('create', 'SMALL', 'small.>');
+$nats->tool('update', 'SMALL', '--max-msg-size', 9000);
 $node->safe_psql($db, "SELECT outbox.replay_resume('$id')");
 ok(wait_replay($node, $db, $id, 'done'), 'once the stream takes it, it goes on to the end');
-is_deeply([ replay_problems($nats, 'SMALL', $id, [ @original[1499 .. 2999] ], prefix => 'small.') ], [], 'from there on, in order');
+is($nats->info('SMALL')->{messages}, 3000, 'with each event once');
+is_deeply([ check_order($nats, 'SMALL') ], [], 'and in order');
 is($node->safe_psql($db, "SELECT outbox.replay_resume('$id')"), 'f', 'what is done can\'t be resumed');
 is($node->safe_psql($db, "SELECT outbox.replay_cancel('$id')"), 'f', 'or cancelled');
 

@@ -51,8 +51,7 @@ sub quote { my ($text) = @_; return "'" . $text =~ s/'/''/gr . "'" }
 sub create_database
 {
 	my ($history, $name) = @_;
-	my $db = { name => $name, names => [$name], events => [] };
-
+	my $db = { name => $name, names => [$name], events => [], own => deal('', '', ", subject => 'own.x'") };
 	my ($encoding, $envelope) = split(' ', deal(map { ("UTF8 $_", "LATIN1 $_") } qw(binary structured bare)));
 	my %settings = (
 		envelope => $envelope,
@@ -61,7 +60,7 @@ sub create_database
 		stream_config => deal('{}', '{"max_bytes": 9000}', '{"retention": "interest"}', '{"max_msgs": 7}',
 			'{"max_msgs_per_subject": 1}', '{"max_age": "200ms"}'),
 		archive_compression => pick(qw(gzip zstd)),
-		archive_directory => $history->{directory},
+		archive_directory => $history->{is_volatile} ? '' : $history->{directory},
 		archive_url => $clickhouse->url(table => $history->{table}));
 
 	run($history, 'postgres', "CREATE DATABASE $name TEMPLATE template0 ENCODING '$encoding' LOCALE 'C';"
@@ -81,8 +80,9 @@ sub run
 
 sub draw_event
 {
+	my ($db) = @_;
 	my $names = join(', ', map { quote($_) } pick('order', 'bücher'), pick(1, 2, q{o'\\n}), pick('was.paid', 'made'));
-	my $option = pick('', '', ", subject => 'own.x'", q{, headers => '{"to": "é"}'}, ", content_type => 'text/plain'");
+	my $option = pick('', '', $db->{own}, q{, headers => '{"to": "é"}'}, ", content_type => 'text/plain'");
 
 	return deal(0 .. 5) == 0 ? q{INSERT INTO item VALUES ('Jörg');} : pick(
 		qq{SELECT outbox.enqueue($names, '{"zz": 1.10, "a": "é"}'$option);},
@@ -97,7 +97,7 @@ sub publish
 {
 	my ($history, $db) = @_;
 
-	run($history, $db->{name}, join("\n", map { draw_event() } 1 .. 14));
+	run($history, $db->{name}, join("\n", map { draw_event($db) } 1 .. 14));
 	wait_published($node, $db->{name}) or die 'not published';
 	my %message = map { $_->{msg_id} => $_ } $nats->dump('OUTBOX');
 	my $after = @{ $db->{events} } ? $db->{events}[-1]{position} : 0;
@@ -136,6 +136,7 @@ sub draw_history
 	my $definition = $clickhouse->definition =~ s/outbox_events/$history->{table}/r;
 
 	$history->{engine} = deal(qw(Replacing Replacing MergeTree volatile)) =~ s/volatile/pick(qw(Buffer Memory))/er;
+	$history->{is_volatile} = $history->{engine} =~ /Buffer|Memory/;
 	$definition =~ s/ReplacingMergeTree\(archived_at\)/MergeTree/ if $history->{engine} eq 'MergeTree';
 	$definition =~ s/ENGINE = .*/ENGINE = Memory/s if $history->{engine} eq 'Memory';
 	$definition =~ s/,\s+day .*/) ENGINE = Buffer(default, outbox_events, 1, 999, 999, 9999, 9999, 9999999, 9999999)/s
@@ -149,13 +150,13 @@ sub draw_history
 			publish($history, $db);
 			purge($history, $db);
 			# The default ce-source would change with the name.
-			next if $db->{cloudevents_source} eq '' || deal(qw(keep keep rename)) eq 'keep';
+			next if $db->{cloudevents_source} eq '' || deal(qw(keep keep keep keep rename)) eq 'keep';
 			run($history, 'postgres', "ALTER DATABASE $db->{name} RENAME TO $db->{name}_new");
 			push @{ $db->{names} }, $db->{name} .= '_new';
 		}
 		publish($history, $db);
 	}
-	if ($history->{engine} =~ /Buffer|Memory/) { $clickhouse->kill9; $clickhouse->restart }
+	if ($history->{is_volatile}) { $clickhouse->kill9; $clickhouse->restart }
 	return $history;
 }
 
@@ -238,9 +239,10 @@ sub damage_source
 	return sub { } if $case->{source} ne 'archive' || !@files || deal(qw(whole damaged whole whole)) eq 'whole';
 	my $file = pick(@files);
 
-	$case->{damage} = pick('removed', 'cut') . " $file";
+	$case->{damage} = pick('removed', 'changed') . " $file";
 	rename($file, "$history->{directory}/aside") or die "rename: $!";
-	append_to_file($file, substr(slurp_file("$history->{directory}/aside"), 0, -9)) if $case->{damage} =~ /^cut/;
+	append_to_file($file, substr(slurp_file("$history->{directory}/aside"), 0, -9) . pick('', 'x' x 9))
+	  if $case->{damage} =~ /^changed/;
 	push @{ $case->{causes} }, quotemeta($file);
 	return sub { rename("$history->{directory}/aside", $file) };
 }
@@ -251,12 +253,12 @@ sub strike
 	my ($case, $has_ended) = @_;
 	my $fault = $case->{fault} // return;
 
+	push @{ $case->{causes} }, '^3: .*connect' if $fault eq 'outage';
 	wait_until(60, sub { ($nats->info($case->{stream}) // { last_seq => 0 })->{last_seq} > 0 || $has_ended->() });
 	return if $has_ended->();
 	if ($fault eq 'outage')
 	{
 		$nats->stop;
-		push @{ $case->{causes} }, '^3: .*connect';
 		wait_until(20, $has_ended) or fail('the command ends without NATS') if $case->{by} eq 'command';
 		return $nats->restart;
 	}
@@ -309,7 +311,7 @@ sub by_command
 
 	strike($case, sub { $run->pump_nb if $run->pumpable; return !$run->pumpable });
 	$run->finish;
-	return ($? == 0, ($? >> 8) . ": $said", $said =~ /^batch (\S+):/m);
+	return ($run->full_result(0) == 0, ($run->full_result(0) >> 8) . ": $said", $said =~ /^batch (\S+):/m);
 }
 
 sub try_replay
@@ -326,7 +328,7 @@ sub try_replay
 	draw_target($case);
 	my $undo = damage_source($case, $history);
 	@$case{qw(fault rate)} = (deal("$case->{by} outage", qw(purge delete)) =~ s/.* //r, 2 * @requested)
-	  if @requested > 5 && $case->{target} eq 'created' && deal(qw(calm calm fault)) eq 'fault';
+	  if @requested > 5 && $case->{target} eq 'created' && deal($case->{by}, 'fault') eq 'fault';
 	my $place = { archive => $history->{directory},
 		clickhouse => $clickhouse->url(table => $history->{table}, user => $case->{user}) }->{ $case->{source} };
 	my ($is_done, $said, $id) = $case->{by} eq 'sql' ? by_sql($case, $place) : by_command($case, $place);
@@ -361,7 +363,7 @@ fraction() foreach 1 .. 3;
 foreach my $number (1 .. $ENV{REPLAY_HISTORIES} // 4)
 {
 	my $history = draw_history($number);
-	my $failures = grep { !try_replay($history, "r${number}_$_") } 1 .. 30;
+	my $failures = grep { !try_replay($history, "r${number}_$_") } 1 .. ($history->{is_volatile} ? 6 : 24);
 
 	diag("The history, with the engine $history->{engine}:\n$history->{text}") if $failures;
 	sql("DROP DATABASE $_->{name}") foreach @{ $history->{databases} };

@@ -125,9 +125,9 @@ alter_system($node, "outbox.archive_url = 'http://archive\@127.0.0.1:1/outbox_ev
 is_kept('nobody listens', qr/.*onnect/);
 alter_system($node, "outbox.archive_url = 'http://nowhere.invalid/outbox_events'");
 like(purge_all($node, $db), qr/could not send to "http:\/\/nowhere\.invalid\/outbox_events": .*resolve/, 'no such host');
-$clickhouse->query('CREATE TABLE other (position Int64) ENGINE = Memory');
+$clickhouse->query('CREATE TABLE other (position Int64) ENGINE = Log');
 alter_system($node, "outbox.archive_url = '@{[$clickhouse->url(table => 'default/other')]}'");
-like(purge_all($node, $db), qr/the server answers with status \d+: .*/, 'another table');
+like(purge_all($node, $db), qr/the server answers with error \d+ for the INSERT/, 'another table');
 is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events}), 3000, 'the range stays');
 like($node->safe_psql($db, q{SELECT kept_because FROM outbox.ranges() WHERE closed_at IS NOT NULL}), qr/retention is off|could not be archived/, 'outbox.ranges() says so');
 is($clickhouse->query('SELECT count() FROM outbox_events FINAL'), 7, 'nothing has got there');

@@ -73,8 +73,11 @@ like(command('--database', 'other'), qr/^2: .*no archive files of database "othe
 
 # Manifests as 1.0.0 wrote them don't name the previous range.
 my $old = archive_directory();
-append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "previous_\w+": .*\n//mgr) foreach glob("$directory/*");
+append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "(?:previous_\w+|subject_template|envelope|cloudevents_source)": .*\n//mgr)
+  foreach glob("$directory/*");
 like(replay_command('--from-archive', $old), qr/^0: .*^all +30 /ms, 'files of 1.0.0 replay');
+like(replay_command('--from-archive', $old, @target), qr/^0: .*warning: .*does not record the settings.*: 30 events/s,
+	'with a warning about their subjects');
 unlink(glob("$old/*0011-*"));
 like(replay_command('--from-archive', $old), qr/^2: .*range 2.*positions 11 to 20/, 'and a gap between them is found');
 

@@ -95,9 +95,14 @@ is($clickhouse->query(q{SELECT count() FROM race WHERE event_type = 'two'}), 0, 
 
 # ---------------------------------------------- an answer of 200 is no evidence
 
-create_table('void', 'Null');
+# Padded times no longer match those that were sent.
+$clickhouse->query($clickhouse->definition =~ s/outbox_events/void/r =~ s/(created_at +)String/$1FixedString(40)/r);
 archive_into('void', $two);
 like(purge_all($two, $db), qr/^kept\|10\|.*has only 0 of the 10 events/, 'rows that were confirmed and not stored stay');
+create_table('memory', 'Memory');
+create_table('spread', 'Distributed(here, default, memory)');
+archive_into('spread', $two);
+like(purge_all($two, $db), qr/^kept\|10\|.*engine Memory/, 'and so do those that would end in memory');
 
 # ---------------------------------------------------- a user who may only insert
 
@@ -105,11 +110,14 @@ like(purge_all($two, $db), qr/^kept\|10\|.*has only 0 of the 10 events/, 'rows t
 sub answer_insert_only
 {
 	my ($client) = @_;
-	my $request = do { local $/ = "\r\n0\r\n\r\n"; <$client> } // '';
+	my $head = do { local $/ = "\r\n\r\n"; <$client> };
+	read($client, my $request, ($head =~ /^Content-Length: (\d+)/m)[0]);
 	my ($status, $body) = (500, 'Code: 497. DB::Exception: Not enough privileges.');
 
-	($status, $body) = (200, '') if $request =~ /^POST \S*INSERT/;
-	($status, $body) = (200, 'answer: ' . ($request =~ /name = 'old'/ ? 0 : 1)) if $request =~ /system\.tables/;
+	($status, $body) = (200, '') if $request =~ /^INSERT/;
+	($status, $body) = (200, "answer\t1\t\n") if $request =~ /system\.settings/;
+	($status, $body) = (200, "answer\t\n") if $request =~ /any\(engine\)/;
+	($status, $body) = (200, "answer\t" . ($request =~ /name = 'old'/ ? 0 : 1) . "\t0\n") if $request =~ /sorting_key/;
 	print {$client} "HTTP/1.1 $status Status\r\nConnection: close\r\nContent-Length: " . length($body) . "\r\n\r\n$body";
 	return close($client);
 }
@@ -152,6 +160,19 @@ publish_events($one, $db, 'many', 5500);
 is(purge_all($one, $db), 'removed|5500|0|', 'a range of several batches is compared');
 $clickhouse->query('INSERT INTO lossy SELECT * FROM lossy WHERE position % 3 = 0');
 is(dry_run($one, $db, "clickhouse => '$url'"), 5500, 'and replayed in several pages, each event once');
+
+# Only a row that is transferred can fail a replay.
+$clickhouse->query(q{INSERT INTO lossy (database, position, state, aggregate_type, created_at)
+	VALUES ('postgres', 9999, 'published', 'order', '2026-01-01')});
+like(dry_run($one, $db, "clickhouse => '$url'"), qr/ERROR: .*a row can't be used/, 'a malformed row fails a replay');
+is(dry_run($one, $db, "clickhouse => '$url', aggregate_type => 'order', aggregate_id => '1'"), 550,
+	'but not that of another aggregate');
+
+$clickhouse->query(
+	$clickhouse->definition =~ s/outbox_events/over/r =~ s/,\s+day .*/) ENGINE = Distributed(here, default, plain)/sr);
+archive_into('over', $one);
+publish_events($one, $db, 'distributed', 10);
+is(purge_all($one, $db), 'removed|10|0|', 'a Distributed table over a durable one takes a range');
 
 check_no_crash($_) foreach @nodes;
 done_testing();

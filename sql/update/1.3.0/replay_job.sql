@@ -1,0 +1,1 @@
+ALTER TABLE outbox.replay_job ADD COLUMN stored text;
