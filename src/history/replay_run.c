@@ -275,12 +275,13 @@ static bool
 has_removed(const OutboxRun *run, const OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
 {
 	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0;
+	bool is_erased = run->has_erased && !facts->interest_retention && facts->max_per_subject == 0;
 	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
 		(facts->max_bytes > 0 && facts->messages > 0 && facts->max_bytes - facts->bytes < facts->bytes / facts->messages * 2);
 
 	if (extent->last_sequence - stored->first_sequence < stored->events - 1)
 		return true;
-	if ((is_consumed || run->has_erased) && (!is_full || facts->discards_new))
+	if ((is_consumed || is_erased) && (!is_full || facts->discards_new))
 		return false;
 	return facts->messages < stored->events || extent->first_sequence > stored->first_sequence || extent->last_hole >= stored->first_sequence;
 }

@@ -12,6 +12,7 @@
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "storage/pmsignal.h"
+#include "storage/procsignal.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
@@ -33,6 +34,9 @@ outbox_replay_is_outside(const OutboxReplayJob *job)
 static bool
 go_on(void *arg)
 {
+	/* DROP DATABASE waits for each process to do this. */
+	if (ProcSignalBarrierPending)
+		ProcessProcSignalBarrier();
 	return PostmasterIsAlive() && !ProcDiePending && !QueryCancelPending;
 }
 

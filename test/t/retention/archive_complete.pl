@@ -136,5 +136,17 @@ is(dry_run($copy, $db, "$archive, event_type => 'copy'"), 9, 'or the other');
 unlink(glob("$directory/*0063-*0071.*"));
 like(dry_run($copy, $db, $archive), qr/ERROR: .*positions 63 to 71/, 'the other side does not stand in for a missing file');
 
+# ------------------------------------------------------ a copy under another name
+
+$copy->safe_psql('template1', 'CREATE DATABASE shop');
+$copy->safe_psql('shop', 'CREATE EXTENSION outbox');
+$copy->safe_psql('template1', 'CREATE DATABASE restored TEMPLATE shop');
+publish_events($copy, 'shop', 'later', 5);
+purge_all($copy, 'shop');
+like(dry_run($copy, 'restored', $archive), qr/no archive files of database "restored"/,
+	'later files of the original are not those of its copy');
+$copy->safe_psql('template1', 'DROP DATABASE shop');
+is(dry_run($copy, 'restored', $archive), 5, 'unless the copy has replaced it');
+
 check_no_crash($copy);
 done_testing();
