@@ -90,29 +90,6 @@ broker_watch_note(Broker *broker, const BrokerAttempt *attempt)
 	return answered && attempt->errand.glance && was_seen && (attempt->sight == BROKER_SIGHT_ABSENT || attempt->sight == BROKER_SIGHT_NO_API);
 }
 
-BrokerLook
-broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent)
-{
-	if (broker->stream.hidden)
-		return BROKER_LOOK_HIDDEN;
-	if (broker->link == NULL || broker->attempt != NULL)
-		return BROKER_LOOK_PENDING;
-	if (*ticket == 0)
-	{
-		*ticket = broker->looks + 1;
-		broker->recheck.next_at_us = 0;
-		broker_life_start(broker, false);
-		return BROKER_LOOK_PENDING;
-	}
-	if (broker->looks < *ticket || (broker->sight == BROKER_SIGHT_NONE && broker->stream.facts.seen))
-	{
-		*ticket = 0;
-		return BROKER_LOOK_FAILED;
-	}
-	*extent = broker->sight == BROKER_SIGHT_SEEN ? broker->stream.extent : (OutboxStreamExtent) {0};
-	return broker->sight == BROKER_SIGHT_SEEN || broker->sight == BROKER_SIGHT_ABSENT ? BROKER_LOOK_DONE : BROKER_LOOK_HIDDEN;
-}
-
 /* An acknowledgement proves that a stream which the API doesn't show is there after all. */
 void
 broker_watch_acked(Broker *broker, int64_t size)
