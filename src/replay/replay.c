@@ -354,7 +354,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		tell(run);
 	}
 	outbox_run_begin(run, job->rate, job->reached);
-	recall_stored(run, job->stored);
+	if (job->reached > 0)
+		recall_stored(run, job->stored);
 	if (!run_to_end(replay.worker, run))
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)
