@@ -25,10 +25,11 @@ sub as_role { my ($role, $query) = @_; return $node->safe_psql($db, $query, extr
 sub refuse_inserts
 {
 	my ($client) = @_;
-	my $request = do { local $/ = "\r\n0\r\n\r\n"; <$client> } // '';
-	my ($status, $body) = (200, 'answer: ' . ($request =~ /system\./ ? 1 : '0 0 0'));
+	my $head = do { local $/ = "\r\n\r\n"; <$client> };
+	read($client, my $request, ($head =~ /^Content-Length: (\d+)/m)[0]);
+	my ($status, $body) = (200, $request =~ /any\(engine\)/ ? "answer\t\n" : "answer\t1\t\n");
 
-	($status, $body) = (500, "Code: 469. DB::Exception: Constraint is violated. Column values: payload = '$marker'") if $request =~ /^POST \S*INSERT/;
+	($status, $body) = (500, "Code: 469. DB::Exception: Constraint is violated. Column values: payload = '$marker'") if $request =~ /^INSERT/;
 	print {$client} "HTTP/1.1 $status Status\r\nConnection: close\r\nContent-Length: " . length($body) . "\r\n\r\n$body";
 	return close($client);
 }
