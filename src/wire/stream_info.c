@@ -127,7 +127,7 @@ count_replicas(OutboxJson answer)
 {
 	OutboxJson cluster = member(answer, "cluster");
 
-	return is_object(cluster) && !is_cluster(cluster) && member(cluster, "replicas").failed ? 1 : number(member(answer, "config"), "num_replicas");
+	return !is_cluster(cluster) && member(cluster, "replicas").failed ? 1 : number(member(answer, "config"), "num_replicas");
 }
 
 /* False if the text is not one well-formed value. */
