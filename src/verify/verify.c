@@ -13,7 +13,6 @@
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
 #include "storage/ipc.h"
-#include "storage/lock.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
@@ -21,22 +20,9 @@
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
 
-/* In pg_locks: locktype advisory, objsubid 107. */
-#define LOCK_CLASS_REPAIR 107
-
 PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
 
 static OutboxVerify *current;
-
-/* InvalidOid stands for the whole server. The lock goes with the process. */
-bool
-outbox_verify_lock_repairs(Oid database)
-{
-	LOCKTAG tag;
-
-	SET_LOCKTAG_ADVISORY(tag, database, 0, 0, LOCK_CLASS_REPAIR);
-	return LockAcquire(&tag, ExclusiveLock, true, true) != LOCKACQUIRE_NOT_AVAIL;
-}
 
 /* Inside SPI. Returns whether the job covers a loss. */
 static bool

@@ -56,8 +56,8 @@ add_candidate(StringInfo json, const OutboxSighting *seen, int64 flags)
 }
 
 /* Takes the next sightings of the scan. Call this outside a transaction. */
-void
-outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count)
+static void
+take_sightings(OutboxVerify *verify, const OutboxSighting *sightings, size_t count)
 {
 	StringInfoData json;
 
@@ -96,6 +96,7 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	strlcpy(stream.name, verify->order->stream, sizeof(stream.name));
 	verify->streams = &stream;
 	verify->erasure = &erasure;
+	verify->take = take_sightings;
 	outbox_verify_identity_begin(verify);
 	MemoryContextSwitchTo(TopMemoryContext);
 	initStringInfo(&sequences);

@@ -13,6 +13,7 @@
 #include "pgstat.h"
 #include "storage/ipc.h"
 #include "storage/latch.h"
+#include "storage/lock.h"
 #include "utils/memutils.h"
 
 #include "broker/signals.h"
@@ -31,6 +32,9 @@
 
 /* A scan's thread gets this time to end, and to delete its consumer. */
 #define SCAN_GRACE_MS 500
+
+/* In pg_locks: locktype advisory, objsubid 107. */
+#define LOCK_CLASS_REPAIR 107
 
 static BrokerScan *scan = NULL;
 
@@ -278,7 +282,7 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 	}
 	count = (arrivals->bytes + got) / sizeof(OutboxSighting);
 	if (verify->erasure != NULL)
-		outbox_verify_erase_take(verify, arrivals->sightings, count);
+		verify->take(verify, arrivals->sightings, count);
 	for (size_t i = 0; i < count && verify->erasure == NULL; i++)
 	{
 		const OutboxSighting *seen = &arrivals->sightings[i];
@@ -357,6 +361,16 @@ outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char 
 	} while (take_messages(verify, (int) (stream - verify->streams), &arrivals));
 	finish_scan(verify, stream->name, result);
 	return true;
+}
+
+/* InvalidOid stands for the whole server. The lock goes with the process. */
+bool
+outbox_verify_lock_repairs(Oid database)
+{
+	LOCKTAG tag;
+
+	SET_LOCKTAG_ADVISORY(tag, database, 0, 0, LOCK_CLASS_REPAIR);
+	return LockAcquire(&tag, ExclusiveLock, true, true) != LOCKACQUIRE_NOT_AVAIL;
 }
 
 bool

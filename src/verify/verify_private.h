@@ -208,6 +208,7 @@ struct OutboxVerify
 {
 	VerifyOrder *order;
 	BrokerErasure *erasure; /* NULL: this is a verify */
+	void (*take)(OutboxVerify *verify, const OutboxSighting *sightings, size_t count); /* gets an erasure's messages */
 	OutboxDatabase *database;
 	const OutboxReplayJob *job;
 	const OutboxEnvelope *envelope;
@@ -241,9 +242,6 @@ struct OutboxVerify
 	uint32 replay_calls;
 };
 
-/* verify.c */
-extern bool outbox_verify_lock_repairs(Oid database);
-
 /* verify_sort.c */
 typedef struct VerifySort VerifySort;
 
@@ -256,14 +254,16 @@ extern void outbox_verify_sort_end(VerifySort *sort);
 extern void outbox_verify_file_rewind(BufFile *file);
 extern bool outbox_verify_file_read(BufFile *file, void *record, size_t size);
 
-/* verify_gather.c: these return false if the job was cancelled. */
+/* verify_gather.c */
+extern bool outbox_verify_lock_repairs(Oid database);
+
+/* These return false if the job was cancelled. */
 extern bool outbox_verify_read_log(OutboxVerify *verify);
 extern bool outbox_verify_read_stream(OutboxVerify *verify, VerifyStream *stream);
 extern bool outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char *name, BrokerScanResult *result);
 
 /* verify_erase.c */
 extern void outbox_verify_erase(OutboxVerify *verify);
-extern void outbox_verify_erase_take(OutboxVerify *verify, const OutboxSighting *sightings, size_t count);
 
 /* verify_identity.c */
 typedef enum VerifyLikeness
