@@ -24,7 +24,7 @@ check_valid(const char *config)
 	OutboxBuffer sibling = {0};
 
 	outbox_stream_config_merge(config, &defaults, &request);
-	outbox_buffer_put_text(&answer, "{\"config\":");
+	outbox_buffer_put_text(&answer, "{\"cluster\":{\"name\":\"c\"},\"config\":");
 	outbox_buffer_put(&answer, request.data, request.length);
 	outbox_buffer_put_text(&answer, "}");
 	property(outbox_stream_info_read(answer.data, answer.length, &facts, &subjects));
