@@ -292,6 +292,7 @@ run_unacked(natsConnection *connection, jsCtx *js)
 		check(natsConnection_PublishMsg(connection, messages[number]), "publish");
 	}
 	check(js_PublishMsg(&ack, js, messages[options.count - 1], NULL, NULL), "publish");
+	free(messages);
 	if (ack->Sequence != (uint64_t) options.count)
 		fail("store all messages", "the stream has another number of them");
 	progress.acked = options.count;

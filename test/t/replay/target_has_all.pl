@@ -215,7 +215,9 @@ sub draw_target
 
 	$case->{prefix} = $name if $kind ne 'unprefixed';
 	push @{ $case->{causes} }, 'belong to stream "OUTBOX".*prefix' if $kind eq 'unprefixed';
-	push @{ $case->{causes} }, 'maximum bytes' if $kind eq 'created' && $case->{db}{stream_config} =~ /max_bytes/;
+	# nats-server 2.9 takes a message that nearly fits, and then removes the oldest, in spite of "discard": "new".
+	push @{ $case->{causes} }, 'maximum bytes', $nats->minor_version < 10 ? 'no longer has' : ()
+	  if $kind eq 'created' && $case->{db}{stream_config} =~ /max_bytes/;
 	return if $kind !~ /limited|used/;
 	$case->{limit} = deal('"max_msgs": 9', '"max_bytes": 5000', '"max_msgs_per_subject": 1', '"retention": "interest"',
 		'"max_msgs": 9, "discard": "new"');
@@ -284,6 +286,8 @@ sub by_sql
 
 	strike($case, $has_ended);
 	wait_until(60, $has_ended) or die "$case->{call} does not end";
+	$nats->tool('update', $case->{stream}, '--max-bytes', 999999)
+	  if replay_field($node, $name, $id, 'last_error') =~ /maximum bytes/ && !$case->{fault};
 	# A resume must not turn a failure into done.
 	sql_in($name, "SELECT outbox.replay_resume('$id')");
 	wait_until(60, $has_ended) or die "$case->{call} does not end after a resume";
@@ -353,6 +357,7 @@ sub try_replay
 	}
 	my $name = "seed $seed, $stream: $case->{by} from $case->{source} is " . ($is_done ? 'done' : 'not done');
 	my $good = ok(!@problems, $name) || diag(join("\n", $case->{call}, $said, splice(@problems, 0, 3),
+		encode_json($info // {}),
 		encode_json({ %$case{qw(target limit damage fault)}, %{ $case->{db} }{qw(name envelope stream_config)} })));
 	$undo->();
 	$nats->api("STREAM.DELETE.$stream", '') if $info;
