@@ -66,7 +66,6 @@ typedef struct BrokerConfig
 	const char *schedule_subjects;	/* what BrokerMessage.schedule_subject is like, "outbox.schedules.*"; NULL or "": none */
 	const char *stream_config;	/* of a created stream, valid by stream_config.h; NULL or "": the defaults */
 	bool		stream_watch;	/* keep the facts of stream and account fresh, also while all is well */
-	bool		lists_holes;	/* a look finds the last hole that a limit for each subject has left */
 	bool		stream_create;	/* create the stream if it is missing, one that takes batches if
 								 * the server knows them */
 	int			duplicate_window_ms;	/* of a created stream */

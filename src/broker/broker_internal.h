@@ -127,6 +127,7 @@ typedef struct BrokerStream
 	bool		message_denied;
 	bool		takes_schedules;
 	OutboxSubjectList subjects; /* that no other stream takes */
+	const OutboxSequences *own; /* of broker_look(); NULL before that */
 } BrokerStream;
 
 /* What the API has said of a stream. */

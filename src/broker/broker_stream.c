@@ -40,6 +40,7 @@ read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *str
 		return "its leader does not answer";
 	if (!is_info || !outbox_stream_info_read(json, len, &stream->facts, &stream->subjects))
 		return "the answer is not from JetStream";
+	extent.lacks_own = stream->own != NULL && outbox_stream_has_deleted(json, len, stream->own);
 	stream->extent = extent;
 	outbox_stream_config_find_lacking(config->stream_config, json, len, stream->facts.lacking, sizeof(stream->facts.lacking));
 	return NULL;
@@ -82,7 +83,7 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 	const OutboxStreamFacts *facts = &stream->facts;
 	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
-	if (sight == BROKER_SIGHT_SEEN && config->lists_holes && facts->max_per_subject > 0 &&
+	if (sight == BROKER_SIGHT_SEEN && stream->own != NULL &&
 		stream->extent.last_sequence - stream->extent.first_sequence < facts->messages + MAX_LISTED_HOLES)
 		sight = broker_stream_ask(side, "{\"deleted_details\":true}", stream, text);
 	if (sight != BROKER_SIGHT_SEEN)

@@ -286,7 +286,7 @@ span_of(const ArchiveManifest *manifest)
 {
 	return (OutboxFileSpan) {
 		.own = {manifest->range, manifest->events, manifest->first_position, manifest->last_position,
-				time_or(manifest->first_time, INT64_MIN + 1), time_or(manifest->last_time, INT64_MAX - 1)},
+				time_or(manifest->first_time, INT64_MIN + 1), time_or(manifest->last_time, INT64_MAX - 1), false},
 		.has_previous = manifest->has_previous,
 		.previous = {.range = manifest->previous_range,
 					 .last_position = manifest->previous_last_position,
@@ -335,7 +335,7 @@ had_other_name(const ArchiveSource *source, const ArchiveManifest *manifest)
 		if (known->range == span.range && known->last_position == span.last_position && known->first_time == span.first_time)
 			return true;
 	}
-	return source->wish.was_ours != NULL && source->wish.was_ours(manifest);
+	return false;
 }
 
 /* One of the names in the directory. prefix: of the database's files; while it is "" it becomes that of the first one. */

@@ -19,7 +19,6 @@ typedef struct OutboxArchiveWish
 	const OutboxEnvelope *envelope;
 	bool (*go_on)(void *arg);	/* called now and then during long work, which its false ends */
 	OutboxKnownRanges known;
-	bool (*was_ours)(const ArchiveManifest *manifest); /* optional: whether a file with another name is of this database */
 	void (*use_settings)(const ArchiveManifest *manifest); /* optional: may change the envelope before a file's events are read */
 	bool		with_streams;	/* reads the column "stream", which the table must have */
 } OutboxArchiveWish;

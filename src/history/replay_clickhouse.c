@@ -66,28 +66,36 @@ fetch_number(ClickhouseSource *source, const char *aggregate, long long first, l
 	return true;
 }
 
-/* Finds the ranges from before the database was renamed or restored, by the time of their oldest event. *oldest: the first position. */
+/* Adds the name that the database had when it archived a range, from a position on. The time of the range's oldest event finds it. */
 static bool
-find_earlier_names(ClickhouseSource *source, int64_t *oldest)
+add_name(ClickhouseSource *source, const OutboxSpan *span, long long from)
+{
+	const char *name;
+	char		text[120];
+
+	outbox_encode_time(span->first_time, text);
+	name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
+									source->server.table, (long long) span->first_position, (long long) span->last_position, text);
+	snprintf(text, sizeof(text), " OR position >= %lld AND position <= %lld AND database = ", from, (long long) span->last_position);
+	outbox_clickhouse_put_value(&source->whose, text, name);
+	return name != NULL || complain(source);
+}
+
+/* Finds the database's first position, also from before it was renamed or restored. */
+static bool
+find_oldest(ClickhouseSource *source, int64_t *oldest)
 {
 	bool		good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
+	int64_t		before = -1;
 
-	for (int i = source->wish.known.count - 1; good && i >= 0; i--)
+	for (int i = source->wish.known.count - 1; good && i >= 0 && *oldest != before; i--)
 	{
 		const OutboxSpan *span = &source->wish.known.spans[i];
-		const char *name;
-		char		text[80];
 
 		if (span->events == 0 || (*oldest > 0 && span->first_position >= *oldest))
 			continue;
-		outbox_encode_time(span->first_time, text);
-		name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
-										source->server.table, (long long) span->first_position, (long long) span->last_position, text);
-		if (name == NULL || name[0] == '\0')
-			return name != NULL || complain(source);
-		snprintf(text, sizeof(text), " OR position <= %lld AND database = ", (long long) span->last_position);
-		outbox_clickhouse_put_value(&source->whose, text, name);
-		good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
+		before = *oldest;
+		good = add_name(source, span, 0) && fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
 	}
 	return good;
 }
@@ -100,7 +108,7 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 	OutboxReplaySource *base = &source->base;
 	int64_t		oldest = 0;
 
-	if (!find_earlier_names(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) ||
+	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) ||
 		!fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time))
 		return false;
 	for (int i = 0; i < source->wish.known.count; i++)
@@ -113,6 +121,10 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 			(span->elsewhere && span->last_position > base->last_position && !outbox_replay_has_end(filter)))
 			continue;
 		if (!fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found))
+			return false;
+		/* The database may have had another name in between. */
+		if (found < span->events &&
+			!(add_name(source, span, span->first_position) && fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found)))
 			return false;
 		if (found < span->events)
 			return outbox_source_fail(base, "ClickHouse has only %lld of the %lld events of range %lld, at positions %lld to %lld", (long long) found,

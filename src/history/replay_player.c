@@ -161,7 +161,7 @@ note_trouble(OutboxPlayer *player, OutboxPlayerTrouble trouble, int64_t position
 	player->trouble = trouble;
 	player->trouble_position = position;
 	if (code == STREAM_DOES_NOT_MATCH)
-		snprintf(player->text, sizeof(player->text), "JetStream error %d: %s; " OUTBOX_START_ANEW " with a prefix", code, text);
+		snprintf(player->text, sizeof(player->text), "JetStream error %d: %s; " OUTBOX_START_ANEW " with a prefix that no other stream has", code, text);
 	else if (code != 0)
 		snprintf(player->text, sizeof(player->text), "JetStream error %d: %s", code, text);
 	else
@@ -267,6 +267,8 @@ take(OutboxPlayer *player, OutboxStored *stored, const BrokerOutcome *outcome, i
 		played->acked = true;
 		played->stored = stored;
 		played->sequence = (int64_t) outcome->sequence;
+		if (stored->sequences != NULL)
+			outbox_sequences_add(stored->sequences, played->sequence);
 		player->duplicates += outcome->duplicate;
 		adjust_window(player, outcome->round_trip_us, now_us, live);
 	}

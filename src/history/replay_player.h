@@ -31,6 +31,8 @@ typedef struct OutboxStored
 {
 	int64_t		events;
 	int64_t		first_sequence;
+	int64_t		created_ns;		/* of the stream; 0: unknown, -1: it is known to have deleted one of them */
+	OutboxSequences *sequences; /* of this run; may be NULL */
 } OutboxStored;
 
 /* One message in flight. */

@@ -21,6 +21,9 @@
 #define RETRY_BASE_US INT64_C(200000)
 #define MAX_TRIES 10
 
+/* The replicas of a stream may differ a little about when it was created. */
+#define SAME_STREAM_NS 100000000
+
 /* Room for a prefix and a template's subjects. */
 #define SUBJECTS_SIZE (2 * OUTBOX_MAX_SUBJECT + OUTBOX_MAX_TEMPLATE)
 
@@ -89,6 +92,7 @@ broker_of(OutboxRun *run, const char *stream)
 	else
 	{
 		run->streams[at] = stream;
+		player->stored[at].sequences = &run->sequences[at];
 		run->owner->connect(run, &target, &player->brokers[at]);
 		player->broker_count += player->brokers[at] != NULL;
 	}
@@ -272,32 +276,40 @@ retry(OutboxRun *run, int64_t now_us)
 
 /* Whether a stream has removed messages that it had acknowledged, other than for its consumers or for an erasure. */
 static bool
-has_removed(const OutboxRun *run, const OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
+has_removed(const OutboxRun *run, OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
 {
 	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0;
 	bool is_erased = run->has_erased && !facts->interest_retention && facts->max_per_subject == 0;
 	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
 		(facts->max_bytes > 0 && facts->messages > 0 && facts->max_bytes - facts->bytes < facts->bytes / facts->messages * 2);
+	int64_t created_ns = outbox_stream_time_ns(extent->created);
 
-	if (extent->last_sequence - stored->first_sequence < stored->events - 1)
+	/* A restart can change the time of creation too, but the stream's first message is then older. */
+	if (stored->created_ns > 0 && created_ns - stored->created_ns > SAME_STREAM_NS && outbox_stream_time_ns(extent->first_time) > created_ns)
+		return true;
+	if (stored->created_ns < 0 || extent->last_sequence - stored->first_sequence < stored->events - 1)
 		return true;
 	if ((is_consumed || is_erased) && (!is_full || facts->discards_new))
 		return false;
-	return facts->messages < stored->events || extent->first_sequence > stored->first_sequence || extent->last_hole >= stored->first_sequence;
+	if (extent->lacks_own)
+		stored->created_ns = -1;
+	/* The sequences of earlier runs are unknown, so a hole that a limit has left may be one of theirs. */
+	return extent->lacks_own || facts->messages < stored->events || extent->first_sequence > stored->first_sequence ||
+		(run->done_before > 0 && facts->max_per_subject > 0 && extent->last_hole >= stored->first_sequence);
 }
 
 /* Returns true when a new look has shown that a stream still has its events, or that only its acknowledgements can be had. */
 static bool
 confirm_target(OutboxRun *run, int at, int64_t now_us)
 {
-	const OutboxStored *stored = &run->player.stored[at];
+	OutboxStored *stored = &run->player.stored[at];
 	OutboxStreamExtent extent;
 	BrokerStatus status;
 	BrokerLook look;
 	sigset_t saved;
 
 	outbox_signals_block(&saved);
-	look = broker_look(run->player.brokers[at], &run->looks[at], &extent);
+	look = broker_look(run->player.brokers[at], stored->sequences, &run->looks[at], &extent);
 	broker_get_status(run->player.brokers[at], &status);
 	outbox_signals_restore(&saved);
 	if (look == BROKER_LOOK_FAILED && ++run->tries > MAX_TRIES)
@@ -354,6 +366,7 @@ outbox_run_recall(OutboxRun *run, const char *stream, OutboxStored stored)
 
 	for (int i = 0; i < run->player.broker_count; i++)
 	{
+		stored.sequences = &run->sequences[i];
 		if (run->player.brokers[i] == broker)
 			run->player.stored[i] = stored;
 	}
@@ -378,6 +391,11 @@ outbox_run_step(OutboxRun *run, OutboxLiveTraffic live)
 
 	outbox_signals_block(&saved);
 	outbox_player_poll(&run->player, now_us, live);
+	for (int i = 0; i < run->player.broker_count; i++)
+	{
+		if (run->player.stored[i].events > 0 && run->player.stored[i].created_ns == 0)
+			run->player.stored[i].created_ns = broker_stream_created_ns(run->player.brokers[i]);
+	}
 	outbox_signals_restore(&saved);
 	if (now_us >= run->retry_at)
 		wait_us = send_batch(run);

@@ -78,6 +78,7 @@ struct OutboxRun
 
 	/* The rest is private. */
 	uint64_t looks[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* their tickets of broker_look() */
+	OutboxSequences sequences[1 + OUTBOX_MAX_ROUTED_STREAMS];
 	OutboxReplaySource *source;
 	bool source_ended;
 	OutboxRunMessage batch[OUTBOX_RUN_BATCH];

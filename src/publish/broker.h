@@ -127,8 +127,14 @@ typedef enum BrokerLook
 	BROKER_LOOK_DONE			/* the facts of the status are new. They and the extent are zeros if there is no such stream */
 } BrokerLook;
 
-/* Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending. */
-extern BrokerLook broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent);
+/*
+ * Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending.
+ * A thread reads the sequences, so they must stay as they are until the process ends.
+ */
+extern BrokerLook broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent);
+
+/* When the stream that was last seen was created; 0: unknown. */
+extern int64_t broker_stream_created_ns(const Broker *broker);
 
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 

@@ -115,8 +115,14 @@ broker_life_start(Broker *broker, bool connect)
 		set_state(broker, BROKER_CONNECTING);
 }
 
+int64_t
+broker_stream_created_ns(const Broker *broker)
+{
+	return outbox_stream_time_ns(broker->stream.extent.created);
+}
+
 BrokerLook
-broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent)
+broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent)
 {
 	if (broker->stream.hidden)
 		return BROKER_LOOK_HIDDEN;
@@ -124,6 +130,7 @@ broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent)
 		return BROKER_LOOK_PENDING;
 	if (*ticket == 0)
 	{
+		broker->stream.own = own;
 		*ticket = broker->looks + 1;
 		broker->recheck.next_at_us = 0;
 		broker_life_start(broker, false);

@@ -66,12 +66,12 @@ static Replay replay;
 static const char *
 write_stored(const OutboxRun *run)
 {
-	static char text[lengthof(run->streams) * (BROKER_TEXT_SIZE + 48)];
+	static char text[lengthof(run->streams) * (BROKER_TEXT_SIZE + 72)];
 	int			length = 0;
 
 	for (int i = 0; i < run->player.broker_count; i++)
-		length += sprintf(text + length, "%lld %lld %.255s\n", (long long) run->player.stored[i].events,
-						  (long long) run->player.stored[i].first_sequence, run->streams[i]);
+		length += sprintf(text + length, "%lld %lld %lld %.255s\n", (long long) run->player.stored[i].events,
+						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].created_ns, run->streams[i]);
 	return run->player.done > 0 ? text : NULL;
 }
 
@@ -83,6 +83,7 @@ recall_stored(OutboxRun *run, char *text)
 		OutboxStored stored = {.events = strtoll(line, &line, 10)};
 
 		stored.first_sequence = strtoll(line, &line, 10);
+		stored.created_ns = strtoll(line, &line, 10);
 		if (stored.events > 0 && stored.first_sequence > 0 && line[0] == ' ')
 			outbox_run_recall(run, line + 1, stored);
 	}

@@ -89,28 +89,6 @@ number_at(uint64 row, int column)
 	return outbox_spi_is_null(row, column) ? 0 : DatumGetInt64(outbox_spi_value(row, column));
 }
 
-/* The keys of outbox.id_key as manifests have them, and the names of the server's databases. */
-static const char *own_keys;
-static List *database_names;
-
-/*
- * A restored database has no record of the files that were written after its dump, but it has all keys of their
- * writer. So has a copy of a template, whose original is still there under its name.
- */
-static bool
-was_ours(const ArchiveManifest *manifest)
-{
-	char		key[ARCHIVE_KEYS_SIZE];
-	int			length = 0;
-
-	for (const char *rest = manifest->id_keys; sscanf(rest, "%191s%n", key, &length) == 1; rest += length)
-	{
-		if (strstr(own_keys, key) == NULL)
-			return false;
-	}
-	return length > 0 && !list_member(database_names, makeString(pstrdup(manifest->database)));
-}
-
 /* Reads what the database knows of itself and of the ranges that it has removed. Inside SPI. */
 static void
 read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *wish)
@@ -130,12 +108,7 @@ read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *w
 	for (int i = 0; i < wish->known.count; i++)
 		spans[i] = (OutboxSpan) {number_at(i, 1), number_at(i, 2), number_at(i, 3), number_at(i, 4),
 								 unix_time(number_at(i, 5)), unix_time(number_at(i, 6)), number_at(i, 7) > 0};
-	outbox_spi_read("SELECT datname, ARRAY(SELECT pg_catalog.lpad(pg_catalog.to_hex(key), 11, '0') FROM outbox.id_key) FROM pg_catalog.pg_database", 0, NULL, NULL);
 	MemoryContextSwitchTo(memory);
-	own_keys = outbox_spi_text(0, 2);
-	database_names = NIL;
-	for (uint64 i = 0; i < SPI_processed; i++)
-		database_names = lappend(database_names, makeString(pstrdup(outbox_text_to_utf8(outbox_spi_text(i, 1)))));
 	wish->database = outbox_text_to_utf8(get_database_name(MyDatabaseId));
 }
 
@@ -150,7 +123,7 @@ outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *env
 	bool		own = !IsTransactionState();
 	bool		is_files = strcmp(job->source, "archive") == 0;
 	OutboxReplayFilter *filter = palloc(sizeof(OutboxReplayFilter));
-	OutboxArchiveWish wish = {keep_utf8(job->source_text), NULL, filter, envelope, go_on, .was_ours = was_ours};
+	OutboxArchiveWish wish = {keep_utf8(job->source_text), NULL, filter, envelope, go_on};
 	OutboxReplaySource *source;
 	char		url[1024];
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];

@@ -68,7 +68,6 @@ outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target,
 	outbox_replay_give_way();
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
-	config.lists_holes = true;
 	config.paused = paused;
 	config.max_in_flight = OUTBOX_PLAYER_WINDOW;
 	if (job->target_url != NULL)

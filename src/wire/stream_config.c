@@ -347,9 +347,9 @@ outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defau
 void
 outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result)
 {
-	/* Only the names count. "max_bytes" stays, because an account may require it. */
+	/* Only the names count. "max_bytes" stays, because an account may require it. NATS refuses schedules with "discard": "new". */
 	static const char removing[] = "{\"retention\":0,\"discard\":0,\"discard_new_per_subject\":0,\"max_age\":0,\"max_msgs\":0,"
-								   "\"max_msgs_per_subject\":0,\"subject_delete_marker_ttl\":0}";
+								   "\"max_msgs_per_subject\":0,\"subject_delete_marker_ttl\":0,\"allow_msg_schedules\":0}";
 
 	outbox_buffer_put_text(result, "{");
 	put_members_except(result, config, false, removing);

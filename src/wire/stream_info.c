@@ -279,6 +279,40 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	return true;
 }
 
+/* The set stays below 128 MB, and leaves out what lies beyond that. */
+void
+outbox_sequences_add(OutboxSequences *set, int64_t sequence)
+{
+	uint64_t bit;
+
+	if (set->bits.length == 0)
+		set->first = sequence;
+	bit = (uint64_t) sequence - (uint64_t) set->first;
+	while (bit < 1 << 30 && bit / 8 >= set->bits.length && !set->bits.no_memory)
+		outbox_buffer_put(&set->bits, "", 1);
+	if (bit / 8 < set->bits.length)
+		set->bits.data[bit / 8] |= (char) (1 << bit % 8);
+}
+
+bool
+outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set)
+{
+	OutboxJson json;
+	int64_t sequence;
+
+	outbox_json_begin(&json, text, len);
+	json = member(member(json, "state"), "deleted");
+	(void) outbox_json_enter_array(&json);
+	while (outbox_json_element(&json) && outbox_json_signed(&json, &sequence))
+	{
+		uint64_t bit = (uint64_t) sequence - (uint64_t) set->first;
+
+		if (bit / 8 < set->bits.length && (set->bits.data[bit / 8] & 1 << bit % 8) != 0)
+			return true;
+	}
+	return false;
+}
+
 int64_t
 outbox_stream_time_ns(const char *text)
 {

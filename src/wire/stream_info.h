@@ -9,6 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "wire/buffer.h"
+
 /* All zero means that nothing is known. A limit of 0 is no limit. */
 typedef struct OutboxStreamFacts
 {
@@ -56,7 +58,20 @@ typedef struct OutboxStreamExtent
 	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
 	bool unsafe_to_overwrite; /* overwriting a deleted message may destroy others */
 	bool leaderless; /* another replica than the leader has answered, however far behind it is */
+	bool lacks_own; /* it has deleted one of the sequences that broker_look() was given */
 } OutboxStreamExtent;
+
+/* A set of sequences: a bit for each one from the first that was added. It begins as zeros. */
+typedef struct OutboxSequences
+{
+	int64_t first;
+	OutboxBuffer bits;
+} OutboxSequences;
+
+extern void outbox_sequences_add(OutboxSequences *set, int64_t sequence);
+
+/* Whether an answer to STREAM.INFO lists one of them as deleted. */
+extern bool outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set);
 
 /* The answer to CONSUMER.CREATE. A limit of 0 is no limit. */
 typedef struct OutboxConsumerFacts

@@ -183,7 +183,7 @@ CREATE FUNCTION outbox.report_unarchived(job outbox.replay_job, dry_run boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rest text;
-    remedy constant text := 'Replay the archive with a to_position before that, and the rest from the log.';
+    remedy constant text := 'Replay the archive without to_time and to_position, and the rest from the log.';
 BEGIN
     job.source := 'log';
     EXECUTE format('SELECT $1 || position FROM (%s ORDER BY l.position LIMIT 1) r', outbox.replay_query(job))

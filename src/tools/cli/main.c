@@ -155,7 +155,6 @@ main(int argc, char **argv)
 			.connect_timeout_ms = 5000,
 			.reconnect_base_ms = 100,
 			.reconnect_max_ms = 5000,
-			.lists_holes = true,
 			.max_in_flight = 1024,
 		},
 	};

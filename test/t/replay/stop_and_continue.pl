@@ -97,6 +97,30 @@ is(field($id, 'done'), 0, 'a replay waits');
 $node->safe_psql($db, 'SELECT outbox.resume()');
 ok(wait_replay($node, $db, $id, 'done'), 'and goes on afterwards');
 
+# ---------------------------------------------------------------- others use the target
+
+sub outcome
+{
+	my ($job) = @_;
+
+	$node->safe_psql($db, "SELECT outbox.replay_resume('$job')");
+	wait_until(60, sub { field($job, 'state') =~ /done|stopped/ }) or die 'the replay does not end';
+	return field($job, 'state, last_error');
+}
+
+$nats->tool('create', 'LAST', 'last.>', '--max-msgs-per-subject', 1);
+$id = start_replay($node, $db, "target_prefix => 'last', target_stream => 'LAST', to_position => 10, rate => 20");
+wait_until(60, sub { $nats->tool('publish', 'last.other', 'x') foreach 1, 2; field($id, 'state') =~ /done|stopped/ });
+is(field($id, 'state'), 'done', 'messages of others that a limit removes stop no replay');
+
+my $shared = "target_prefix => 'shared', target_stream => 'SHARED'";
+$nats->tool('create', 'SHARED', 'shared.>', '--max-msg-size', 2000);
+$id = start_replay($node, $db, "$shared, from_position => 1496, to_position => 1500, rate => 20");
+wait_replay($node, $db, $id, 'stopped') or die 'not stopped';
+$nats->tool('delete', 'SHARED');
+is(outcome(start_replay($node, $db, "$shared, to_position => 20")), 'done|', 'another job fills a deleted target');
+like(outcome($id), qr/^stopped\|.*no longer has/, 'which does not make the first one done');
+
 # ---------------------------------------------------------------- copies, and the end of databases
 
 $node->safe_psql($db, q{CREATE DATABASE other});

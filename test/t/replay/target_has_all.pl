@@ -20,7 +20,7 @@ use Test::More;
 plan skip_all => 'no clickhouse-server' unless defined OutboxClickhouse::find();
 
 my $seed = $ENV{REPLAY_SEED} // 1;
-my $nats = OutboxNats->start(program => $ENV{REPLAY_NATS});
+my $nats = OutboxNats->start(program => $ENV{REPLAY_NATS}, monitor => 1);
 my $clickhouse = OutboxClickhouse->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>,own.>');
 my $node = new_cluster('main', nats => $nats, create_extension => 0,
@@ -58,7 +58,7 @@ sub create_database
 		subject_template => 'outbox.{aggregate_type}.' . deal('{aggregate_id}.{event_type}', '{event_path}'),
 		cloudevents_source => deal('', "urn:$name"),
 		stream_config => deal('{}', '{"max_bytes": 9000}', '{"retention": "interest"}', '{"max_msgs": 7}',
-			'{"max_msgs_per_subject": 1}', '{"max_age": "200ms"}'),
+			'{"max_msgs_per_subject": 1}', '{"max_age": "200ms"}', '{"allow_msg_schedules": true}'),
 		archive_compression => pick(qw(gzip zstd)),
 		archive_directory => $history->{is_volatile} ? '' : $history->{directory},
 		archive_url => $clickhouse->url(table => $history->{table}));
@@ -150,9 +150,11 @@ sub draw_history
 			publish($history, $db);
 			purge($history, $db);
 			# The default ce-source would change with the name.
-			next if $db->{cloudevents_source} eq '' || deal(qw(keep keep keep keep rename)) eq 'keep';
-			run($history, 'postgres', "ALTER DATABASE $db->{name} RENAME TO $db->{name}_new");
-			push @{ $db->{names} }, $db->{name} .= '_new';
+			next if $db->{cloudevents_source} eq '' || deal(qw(keep keep rename)) eq 'keep';
+			my $name = $db->{name} =~ /(.*)_new/ ? $1 : "$db->{name}_new";
+
+			run($history, 'postgres', "ALTER DATABASE $db->{name} RENAME TO $name");
+			push @{ $db->{names} }, $db->{name} = $name;
 		}
 		publish($history, $db);
 	}
@@ -199,7 +201,9 @@ sub find_requested
 
 	push @{ $case->{causes} }, 'no archive files' unless any { $_->{place} eq 'archive' } @{ $db->{events} };
 	return @here unless any { /^${bound}_/ } keys %$filter;
-	push @{ $case->{causes} }, 'retention has removed' if $bound eq 'from';
+	push @{ $case->{causes} }, 'retention has removed'
+	  if $bound eq 'from'
+	  && any { $_->{place} ne 'log' && matches({ %$filter{qw(from_time from_position)} }, $_) } @{ $db->{events} };
 	push @{ $case->{causes} }, 'still in the log' if $bound eq 'to' && @here < @matching;
 	return @matching if $bound eq 'from' || $case->{by} eq 'sql';
 	# The command reads an archive without its database, and can only say where the archive ends.
@@ -286,7 +290,8 @@ sub by_sql
 
 	strike($case, $has_ended);
 	wait_until(60, $has_ended) or die "$case->{call} does not end";
-	$nats->tool('update', $case->{stream}, '--max-bytes', 999999)
+	$nats->api("STREAM.UPDATE.$case->{stream}",
+		encode_json({ %{ $nats->stream_config($case->{stream}) }, max_bytes => 999_999 }))
 	  if replay_field($node, $name, $id, 'last_error') =~ /maximum bytes/ && !$case->{fault};
 	# A resume must not turn a failure into done.
 	sql_in($name, "SELECT outbox.replay_resume('$id')");

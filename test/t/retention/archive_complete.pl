@@ -140,13 +140,13 @@ like(dry_run($copy, $db, $archive), qr/ERROR: .*positions 63 to 71/, 'the other 
 
 $copy->safe_psql('template1', 'CREATE DATABASE shop');
 $copy->safe_psql('shop', 'CREATE EXTENSION outbox');
+publish_events($copy, 'shop', 'earlier', 2);
+purge_all($copy, 'shop');
 $copy->safe_psql('template1', 'CREATE DATABASE restored TEMPLATE shop');
 publish_events($copy, 'shop', 'later', 5);
 purge_all($copy, 'shop');
-like(dry_run($copy, 'restored', $archive), qr/no archive files of database "restored"/,
-	'later files of the original are not those of its copy');
 $copy->safe_psql('template1', 'DROP DATABASE shop');
-is(dry_run($copy, 'restored', $archive), 5, 'unless the copy has replaced it');
+is(dry_run($copy, 'restored', $archive), 2, 'a copy reads only the files from before it was made');
 
 check_no_crash($copy);
 done_testing();
