@@ -118,18 +118,6 @@ outbox_verify_record_batch(OutboxVerify *verify, int64 reached)
 		outbox_replay_end();
 }
 
-/* A lost stream may have held the only copy of other streams' events. A run that leaves one of them missing does not count for its loss. */
-static void
-keep_alarm(OutboxVerify *verify, const VerifyStream *stream)
-{
-	Oid types[] = {UUIDOID, TEXTOID};
-	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), CStringGetTextDatum(stream->name)};
-
-	if (stream->missing_of_others > 0)
-		outbox_spi_run("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
-					   lengthof(types), types, values);
-}
-
 /* Records the repair. Unless it is done, only the events up to the position reached were answered. */
 void
 outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
@@ -150,8 +138,14 @@ outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 	if (done)
 	{
 		outbox_spi_run("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		/* A lost stream may have held the only copy of other streams' events. A run that leaves one of them missing does not count for its loss. */
 		for (int i = 0; i < verify->stream_count; i++)
-			keep_alarm(verify, &verify->streams[i]);
+		{
+			values[2] = CStringGetTextDatum(verify->streams[i].name);
+			if (verify->streams[i].missing_of_others > 0)
+				outbox_spi_run("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $3 AND $1 = ANY (runs)",
+							   3, types, values);
+		}
 		outbox_spi_run("SELECT WHERE outbox.close_losses($1)", 1, types, values);
 		if (SPI_processed > 0)
 			outbox_wish(OUTBOX_WISH_RELAYS);

@@ -1,5 +1,6 @@
 # After a restart, nats-server 2.9 takes back the sequences of the last messages that
 # no consumer of an interest stream wanted. That is no loss, but a new stream still is.
+# Events then wait for its first consumer.
 
 use strict;
 use warnings;
@@ -14,7 +15,8 @@ my $nats = OutboxNats->start;
 plan skip_all => 'it needs nats-server 2.9' if $nats->minor_version != 9;
 
 make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
-my $node = new_cluster('main', nats => $nats, extra => $QUICK_RETRIES);
+my $node = new_cluster('main', nats => $nats,
+	extra => $QUICK_RETRIES . q{outbox.stream_config = '{"retention": "interest"}'});
 
 watch_database($node, 'postgres');
 create_roles();
@@ -32,6 +34,25 @@ $nats->tool('delete', 'OUTBOX');
 make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
 $node->start;
 alarmed('OUTBOX', 'ended at sequence 0', 'a stream that is created again raises it');
+
+# A second database has published nothing yet, so it has lost nothing.
+sql('CREATE DATABASE idle');
+$node->safe_psql('idle', 'CREATE EXTENSION outbox');
+wait_relay($node, 'idle') or die 'the second database has no relay';
+$nats->tool('delete', 'OUTBOX');
+$node->reload;
+foreach my $db (qw(postgres idle))
+{
+	ok(wait_for_query($node, $db, q{SELECT count(*) > 0 FROM outbox.health() WHERE detail ~ 'lost its consumers'},
+		timeout => 15), "$db: the relay waits for a consumer");
+	$node->safe_psql($db, q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
+}
+sql(q{SELECT outbox.forget_loss('OUTBOX')});
+ok(wait_published($node, 'postgres'), 'an operator can do without one');
+$nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.c',
+	'{"stream_name": "OUTBOX", "config": {"durable_name": "c", "ack_policy": "explicit"}}');
+ok(wait_published($node, 'idle'), 'a consumer ends the wait');
+is(stored($nats, 'OUTBOX'), 1, 'and has the event that waited');
 
 check_no_crash($node);
 done_testing();
