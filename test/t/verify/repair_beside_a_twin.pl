@@ -95,8 +95,7 @@ sub draw_readers
 	$case->{lags} = draw($case, 2);
 	$case->{pending} = one_of($case, 0, 20, 20);
 	$case->{replicas} = $nats->minor_version < 11 && draw($case, 2);
-	return if $round->{archived};
-	$case->{from_now} = draw($case, 2);
+	$case->{from_now} = !$round->{archived} && draw($case, 2);
 	if ($case->{loss} =~ /deleted|continued/ && draw($case, 3) == 0)
 	{
 		$case->{limits}{retention} = 'interest';
@@ -104,7 +103,7 @@ sub draw_readers
 		$case->{readers}{outside} = 1;
 	}
 	# The inbox does not know a bare event that NATS has scheduled by its id.
-	elsif ($is_newer && $round->{envelope} ne 'bare' && draw($case, 3))
+	elsif ($is_newer && !$round->{archived} && $round->{envelope} ne 'bare' && draw($case, 3))
 	{
 		$case->{limits}{allow_msg_schedules} = \1;
 	}
@@ -257,8 +256,15 @@ sub lose
 	return;
 }
 
-# The events so far become older than the streams' max_age, and than the inbox's retention.
-sub let_forty_days_pass
+sub purge_log
+{
+	my $kept = q{SELECT count(*) FROM outbox.purge(older_than => '0') WHERE action = 'kept'};
+
+	return wait_for_query($node, 'postgres', $kept, expected => 0) || die 'the log keeps its events';
+}
+
+# Streams and inboxes forget the events so far. Those become forty days old, or leave the log before it has an archive.
+sub begin_archive
 {
 	my @cases = @_;
 
@@ -267,6 +273,8 @@ sub let_forty_days_pass
 		check_reader($case, 'subscription');
 		ask($_, "STREAM.PURGE.$case->{stream}") foreach $nats, $twins;
 	}
+	purge_log() if $round->{late_archive};
+	sql("ALTER SYSTEM SET outbox.archive_directory = '$round->{archived}'; SELECT pg_reload_conf()");
 	return sql(q{UPDATE outbox.log SET created_at = created_at - interval '40 days';
 		DELETE FROM outbox.inbox; DELETE FROM effects});
 }
@@ -291,12 +299,11 @@ sub live_until_the_loss
 	add_consumer($_) foreach grep { $_->{readers}{outside} } @cases;
 	start_subscriptions(grep { !$_->{from_now} } @subscribed);
 	play(0, @cases);
-	let_forty_days_pass(@cases) if $round->{archived};
+	begin_archive(@cases) if $round->{archived};
 	start_subscriptions(grep { $_->{from_now} } @subscribed);
 	while_stopped(sub { system_or_bail('cp', '-a', @_) }, @cases);
 	play(1, @cases);
-	wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM outbox.purge(older_than => '0') WHERE action = 'kept'})
-	  or die 'the events were not archived' if $round->{archived};
+	purge_log() if $round->{archived};
 	while_stopped(sub { remove_tree($_[0]); rename($_[1], $_[0]) or die "could not restore $_[0]: $!" }, @cases);
 	add_copies($_) foreach @cases;
 	sql("SELECT outbox.pause_subscription('$_->{stream}', 'audit')") foreach grep { $_->{lags} } @subscribed;
@@ -556,12 +563,12 @@ sub start_servers
 
 	$round = { seed => "round $number", draws => 0, archived => $number % 7 == 2 ? archive_directory() : '' };
 	$round->{envelope} = (qw(bare binary structured binary structured))[ $number % 5 ];
+	$round->{late_archive} = $number % 2;
 	$round->{database_down} = draw($round, 2);
 	($nats, $twins) = map { OutboxNats->start(program => $programs[ $number % @programs ]) } 1, 2;
 	note('nats-server 2.', $nats->minor_version, ', ', JSON::PP->new->canonical->encode($round));
 	$node = new_cluster("round$number", nats => $nats, extra => $QUICK_RETRIES . <<"CONF");
 outbox.envelope = $round->{envelope}
-outbox.archive_directory = '$round->{archived}'
 outbox.connect_timeout = 20s
 outbox.ack_timeout = 60s
 max_worker_processes = 48
@@ -570,6 +577,7 @@ CONF
 	use_node($node);
 	sql(q{CREATE DATABASE other; CREATE ROLE ops; SELECT outbox.grant_operator('ops')});
 	sql_in('other', q{CREATE EXTENSION outbox; SELECT outbox.grant_operator('ops')});
+	sql(q{SET client_min_messages = error; SELECT outbox.inbox_configure('of another stream', '1 s')});
 	return prepare_readers($nats);
 }
 
