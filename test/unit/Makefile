@@ -24,6 +24,7 @@ tracker_ldflags = $(wrap_malloc),--wrap=free
 archive_file_ldflags = -lcrypto -lz -lzstd
 archive_line_ldflags = -lcrypto
 replay_line_ldflags = -lcrypto
+replay_player_ldflags = -lcrypto
 stream_info_ldflags = -lcrypto
 spelling_ldflags = -lcrypto
 consumer_queue_sources = consume/consumer_queue.c
