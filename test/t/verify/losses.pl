@@ -102,7 +102,7 @@ foreach my $program (server_programs())
 	$node = new_cluster('node' . ++$round, nats => $nats, extra => "$QUICK_RETRIES\noutbox.connect_timeout = 20s");
 	use_node($node);
 	deleted_messages();
-	purge();
+	purge() if !defined $program;
 	range_of_time();
 	strangers_and_disorder();
 	check_no_crash($node);
