@@ -120,13 +120,12 @@ broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text)
 		.subjects = config->stream_subjects,
 		.replicas = REPLICAS,
 		.duplicate_window_ms = config->duplicate_window_ms,
+		/* Mirrors and sources of a lost stream take only sequences above those that they have. */
+		.first_sequence = stream->reached > 0 && stream->facts.api_level >= FIRST_SEQ_API_LEVEL ? (int64_t) stream->reached + BROKER_SEQUENCE_GAP : 0,
 		.abilities = true,
 	};
 	AckReply refusal;
 
-	/* Mirrors and sources of a lost stream take only sequences above those that they have. */
-	if (stream->reached > 0 && stream->facts.api_level >= FIRST_SEQ_API_LEVEL)
-		defaults.first_sequence = (int64_t) (stream->reached + BROKER_SEQUENCE_GAP);
 	do
 	{
 		if (request_stream(side, &defaults, &refusal) || refusal.error_code == ERR_NAME_IN_USE)

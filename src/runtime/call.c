@@ -40,16 +40,21 @@ outbox_call_start(BackgroundWorker *worker)
 	return handle;
 }
 
+static OutboxWorkerKind awaited_kind;
+
+/* A cleaner outlives the session that has asked for it. */
 static void
 end_worker(int code, Datum handle)
 {
-	TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
+	if (!proc_exit_inprogress || awaited_kind != OUTBOX_WORKER_CLEANER)
+		TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
 }
 
-/* Waits for the worker's end, and ends it if the call is cancelled or its session ends. */
+/* Waits for the worker's end, and ends it if the call is cancelled. */
 void
 outbox_call_wait(const char *function, BackgroundWorkerHandle *handle, OutboxWorkerKind kind, const OutboxAnswer *answer)
 {
+	awaited_kind = kind;
 	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	{
 		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
