@@ -27,6 +27,9 @@
 
 #define REPLICAS 3
 
+/* That of nats-server 2.12. Some older ones, such as 2.10.27 and 2.11.0, empty a stream with "first_seq" at each restart. */
+#define FIRST_SEQ_API_LEVEL 2
+
 /* A cluster that has just started needs a moment before it can place a stream on all of its servers. */
 #define CLUSTER_PATIENCE_US (30 * INT64_C(1000000))
 
@@ -117,6 +120,8 @@ broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text)
 		.subjects = config->stream_subjects,
 		.replicas = REPLICAS,
 		.duplicate_window_ms = config->duplicate_window_ms,
+		/* Mirrors and sources of a lost stream take only sequences above those that they have. */
+		.first_sequence = stream->reached > 0 && stream->facts.api_level >= FIRST_SEQ_API_LEVEL ? (int64_t) stream->reached + BROKER_SEQUENCE_GAP : 0,
 		.abilities = true,
 	};
 	AckReply refusal;

@@ -23,6 +23,9 @@
 /* A cluster without a leader doesn't answer for the account, and publishing must not wait long for that. */
 #define ACCOUNT_TIMEOUT_MS 500
 
+/* The list of so many deleted sequences has about 10 MB. */
+#define MAX_LISTED_HOLES 1000000
+
 /* Returns why the answer can't be used, or NULL after reading it into the stream. */
 static const char *
 read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *stream)
@@ -37,6 +40,7 @@ read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *str
 		return "its leader does not answer";
 	if (!is_info || !outbox_stream_info_read(json, len, &stream->facts, &stream->subjects))
 		return "the answer is not from JetStream";
+	extent.lacks_own = stream->own != NULL && outbox_stream_has_deleted(json, len, stream->own);
 	stream->extent = extent;
 	outbox_stream_config_find_lacking(config->stream_config, json, len, stream->facts.lacking, sizeof(stream->facts.lacking));
 	return NULL;
@@ -79,6 +83,9 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 	const OutboxStreamFacts *facts = &stream->facts;
 	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
+	if (sight == BROKER_SIGHT_SEEN && stream->own != NULL &&
+		stream->extent.last_sequence - stream->extent.first_sequence < facts->messages + MAX_LISTED_HOLES)
+		sight = broker_stream_ask(side, "{\"deleted_details\":true}", stream, text);
 	if (sight != BROKER_SIGHT_SEEN)
 		return sight;
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
@@ -123,6 +130,18 @@ forget(BrokerStream *stream)
 	stream->hidden = stream->takes_schedules = false;
 }
 
+/* A user who may not ask is not made to ask again: the server logs each denial. */
+static void
+look_at_account(BrokerSide *side, BrokerStream *stream, int timeout_ms)
+{
+	natsMsg *answer;
+
+	stream->account_denied = broker_side_ask(side, "INFO", "", "", timeout_ms, &answer) == NATS_NOT_PERMITTED;
+	if (answer != NULL)
+		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
+	natsMsg_Destroy(answer);
+}
+
 /* The API has not shown the stream. Returns what is to be seen after the probe, and perhaps a creation. */
 static BrokerSight
 search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *stream, char *text)
@@ -148,6 +167,8 @@ search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *strea
 		broker_text(text, "stream \"%s\" is in another domain or account, and does not answer now", config->stream);
 		return sight;
 	}
+	if (creates && stream->reached > 0 && !stream->account_denied)
+		look_at_account(side, stream, config->connect_timeout_ms);
 	if (taker[0] == '\0')
 		return creates && broker_create_stream(side, stream, text) ? look_up(side, stream, text) : sight;
 
@@ -163,18 +184,6 @@ search(BrokerSide *side, BrokerSight sight, bool may_create, BrokerStream *strea
 		text[0] = '\0';
 	}
 	return sight;
-}
-
-/* A user who may not ask is not made to ask again: the server logs each denial. */
-static void
-look_at_account(BrokerSide *side, BrokerStream *stream)
-{
-	natsMsg *answer;
-
-	stream->account_denied = broker_side_ask(side, "INFO", "", "", ACCOUNT_TIMEOUT_MS, &answer) == NATS_NOT_PERMITTED;
-	if (answer != NULL)
-		(void) outbox_account_info_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->facts);
-	natsMsg_Destroy(answer);
 }
 
 /*
@@ -195,7 +204,7 @@ broker_stream_look(BrokerSide *side, bool glance, bool may_create, BrokerStream 
 			sight = search(side, sight, may_create, stream, text);
 	}
 	if (sight == BROKER_SIGHT_SEEN && side->settings->config.stream_watch && !stream->account_denied)
-		look_at_account(side, stream);
+		look_at_account(side, stream, ACCOUNT_TIMEOUT_MS);
 	return sight;
 }
 

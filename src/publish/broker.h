@@ -40,7 +40,7 @@ typedef struct BrokerStatus
 	bool		takes_schedules;	/* ONLINE: the stream keeps messages until their time */
 	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
 	uint64_t	looks;			/* changes whenever hidden or facts may have changed */
-	OutboxStreamFacts facts;	/* ONLINE. With no_ack, no message is taken */
+	OutboxStreamFacts facts;	/* ONLINE. With no_ack or awaits_consumer, no message is taken */
 	char		server[BROKER_TEXT_SIZE];	/* URL connected to, without credentials */
 	char		text[BROKER_TEXT_SIZE]; /* OFFLINE: last error. ONLINE: trouble with the
 										 * stream (missing, not creatable), or "" */
@@ -118,6 +118,23 @@ extern void broker_mark_raise(Broker *broker, uint64_t sequence);
 
 /* Whether the subject is not among the stream's. While those are unknown, stream_subjects stands for them. */
 extern bool broker_is_stray(const Broker *broker, const char *subject);
+
+typedef enum BrokerLook
+{
+	BROKER_LOOK_PENDING,
+	BROKER_LOOK_FAILED,			/* the next call tries again */
+	BROKER_LOOK_HIDDEN,			/* the API does not show the stream to this user */
+	BROKER_LOOK_DONE			/* the facts of the status are new. They and the extent are zeros if there is no such stream */
+} BrokerLook;
+
+/*
+ * Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending.
+ * A thread reads the sequences, so they must stay as they are until the process ends.
+ */
+extern BrokerLook broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent);
+
+/* When the stream that was last seen was created; 0: unknown. */
+extern int64_t broker_stream_created_ns(const Broker *broker);
 
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 

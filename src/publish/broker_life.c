@@ -17,7 +17,7 @@
 /* Attempts that hang in a place without a bound are given up, but not without end. */
 #define MAX_HUNG_ATTEMPTS 4
 
-/* The back-off for a missing stream stops here during a pause, so that the stream is created soon after the pause ends. */
+/* The back-off stops here while the stream waits for the end of a pause or for a consumer, so that publishing soon follows. */
 #define PAUSED_RECHECK_US INT64_C(1000000)
 
 static void
@@ -81,6 +81,7 @@ void
 broker_life_start(Broker *broker, bool connect)
 {
 	const BrokerConfig *config = &broker->settings->config;
+	const BrokerMark *mark = broker->mark;
 	BrokerBackOff *schedule = connect ? &broker->reconnect : &broker->recheck;
 	BrokerErrand errand = {
 		.glance = !connect && broker_now_us() < broker->recheck.next_at_us,
@@ -90,7 +91,9 @@ broker_life_start(Broker *broker, bool connect)
 		.known = broker->stream,
 	};
 
-	if (errand.paused)
+	if (mark != NULL)
+		errand.known.reached = mark->sequence > mark->witness.sequence ? mark->sequence : mark->witness.sequence;
+	if (errand.paused || broker->stream.facts.awaits_consumer)
 		broker->recheck.pause_us = earlier(broker->recheck.pause_us, PAUSED_RECHECK_US / 2);
 	if (!errand.glance)
 		schedule->next_at_us = BROKER_NEVER;
@@ -110,6 +113,36 @@ broker_life_start(Broker *broker, bool connect)
 	}
 	if (connect && broker->link == NULL)
 		set_state(broker, BROKER_CONNECTING);
+}
+
+int64_t
+broker_stream_created_ns(const Broker *broker)
+{
+	return outbox_stream_time_ns(broker->stream.extent.created);
+}
+
+BrokerLook
+broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent)
+{
+	if (broker->stream.hidden)
+		return BROKER_LOOK_HIDDEN;
+	if (broker->link == NULL || broker->attempt != NULL)
+		return BROKER_LOOK_PENDING;
+	if (*ticket == 0)
+	{
+		broker->stream.own = own;
+		*ticket = broker->looks + 1;
+		broker->recheck.next_at_us = 0;
+		broker_life_start(broker, false);
+		return BROKER_LOOK_PENDING;
+	}
+	if (broker->looks < *ticket || (broker->sight == BROKER_SIGHT_NONE && broker->stream.facts.seen))
+	{
+		*ticket = 0;
+		return BROKER_LOOK_FAILED;
+	}
+	*extent = broker->sight == BROKER_SIGHT_SEEN ? broker->stream.extent : (OutboxStreamExtent) {0};
+	return broker->sight == BROKER_SIGHT_SEEN || broker->sight == BROKER_SIGHT_ABSENT ? BROKER_LOOK_DONE : BROKER_LOOK_HIDDEN;
 }
 
 /* Forgets the attempt under way and the connection that was to follow. */
@@ -184,8 +217,17 @@ static void
 note_stream(Broker *broker, const BrokerAttempt *attempt)
 {
 	bool		seems_gone = broker_watch_note(broker, attempt);
+	OutboxStreamFacts *facts = &broker->stream.facts;
+	int64_t		created_ns = outbox_stream_time_ns(broker->stream.extent.created);
 
 	broker_mark_look(broker, attempt != NULL && attempt->error[0] == '\0' ? attempt : NULL);
+	/* A database that has published nothing gets no alarm, and knows a new stream only by its time of creation. */
+	if (broker->stream.accepted_ns == 0 || broker->stream.extent.consumers > 0 || broker->mark == NULL || broker->mark->alarmed || broker->mark->sequence > 0)
+		broker->stream.accepted_ns = created_ns;
+	facts->awaits_consumer = facts->interest_retention && broker->stream.extent.consumers == 0 && broker->mark != NULL &&
+		(broker->mark->alarmed || broker->mark->in_doubt || created_ns != broker->stream.accepted_ns);
+	if (facts->awaits_consumer)
+		broker_text(broker->stream_text, "stream \"%s\" has lost its consumers and would drop events, so they wait", broker->settings->config.stream);
 	if (broker->stream_text[0] == '\0' && seems_gone)
 		broker_life_suspect_stream(broker);
 	else if (broker->stream_text[0] != '\0' && broker->recheck.next_at_us == BROKER_NEVER)

@@ -40,21 +40,27 @@ outbox_call_start(BackgroundWorker *worker)
 	return handle;
 }
 
+static OutboxWorkerKind awaited_kind;
+
+/* A cleaner outlives the session that has asked for it. */
+static void
+end_worker(int code, Datum handle)
+{
+	if (!proc_exit_inprogress || awaited_kind != OUTBOX_WORKER_CLEANER)
+		TerminateBackgroundWorker((BackgroundWorkerHandle *) DatumGetPointer(handle));
+}
+
 /* Waits for the worker's end, and ends it if the call is cancelled. */
 void
 outbox_call_wait(const char *function, BackgroundWorkerHandle *handle, OutboxWorkerKind kind, const OutboxAnswer *answer)
 {
-	PG_TRY();
+	awaited_kind = kind;
+	PG_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	{
 		if (WaitForBackgroundWorkerShutdown(handle) == BGWH_POSTMASTER_DIED)
 			proc_exit(1);
 	}
-	PG_CATCH();
-	{
-		TerminateBackgroundWorker(handle);
-		PG_RE_THROW();
-	}
-	PG_END_TRY();
+	PG_END_ENSURE_ERROR_CLEANUP(end_worker, PointerGetDatum(handle));
 	if (!answer->done && (answer->sqlstate == 0 || answer->sqlstate == ERRCODE_LOCK_NOT_AVAILABLE) && outbox_lock_waits_for_me(kind))
 		ereport(ERROR,
 				(errcode(ERRCODE_LOCK_NOT_AVAILABLE),

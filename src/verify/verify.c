@@ -12,8 +12,6 @@
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "postmaster/bgworker.h"
-#include "storage/ipc.h"
-#include "storage/lock.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
@@ -21,39 +19,9 @@
 #include "verify/verify_private.h"
 #include "runtime/test_points.h"
 
-/* In pg_locks: locktype advisory, objsubid 107. */
-#define LOCK_CLASS_REPAIR 107
-
 PGDLLEXPORT void OutboxVerifyMain(Datum main_arg);
 
 static OutboxVerify *current;
-
-static OutboxVerify *
-attach(void)
-{
-	OutboxVerify *verify;
-	dsm_handle handle;
-
-	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
-	verify = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
-	verify->order = outbox_call_attach(handle);
-	return verify;
-}
-
-/* Two repairs at once would both send what is missing. The lock goes with the process. */
-static void
-lock_repairs(void)
-{
-	LOCKTAG tag;
-
-	SET_LOCKTAG_ADVISORY(tag, MyDatabaseId, 0, 0, LOCK_CLASS_REPAIR);
-	if (LockAcquire(&tag, ExclusiveLock, true, true) == LOCKACQUIRE_NOT_AVAIL)
-		ereport(ERROR,
-				(errcode(ERRCODE_OBJECT_IN_USE),
-				 errmsg("another repair is running in this database"),
-				 errdetail("Both would send the same events."),
-				 errhint("Wait for it to end. See outbox.replay_progress.")));
-}
 
 /* Inside SPI. Returns whether the job covers a loss. */
 static bool
@@ -70,10 +38,8 @@ create_job(VerifyOrder *order)
 	}
 	values[6] = CStringGetTextDatum(order->stream);
 	values[7] = BoolGetDatum(order->repair);
-	if (SPI_execute_with_args("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)",
-							  lengthof(types), types, values, nulls, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not create the job of a verify");
-	(void) SPI_execute_with_args("SELECT FROM outbox.stream_loss WHERE $1 = ANY (runs)", 1, types, values, NULL, false, 1);
+	outbox_spi_execute("SELECT outbox.verify_begin($1, $2, $3, $4, $5, $6, nullif($7, ''), $8)", lengthof(types), types, values, nulls, false, 0);
+	outbox_spi_run("SELECT FROM outbox.stream_loss WHERE $1 = ANY (runs)", 1, types, values);
 	return SPI_processed > 0;
 }
 
@@ -88,8 +54,12 @@ begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
 	verify->job = job;
 	outbox_replay_give_way();
 	outbox_replay_begin();
-	if (order->repair)
-		lock_repairs();
+	if (order->repair && !outbox_verify_lock_repairs(MyDatabaseId))
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_IN_USE),
+				 errmsg("another repair is running in this database"),
+				 errdetail("Both would send the same events."),
+				 errhint("Wait for it to end. See outbox.replay_progress.")));
 	outbox_replay_lock(&order->batch_id);
 	verify->covers_loss = create_job(order);
 	if (!outbox_replay_begin_run(&order->batch_id, job))
@@ -112,7 +82,7 @@ compare(OutboxVerify *verify, const OutboxEnvelope *envelope)
 	outbox_verify_identity_begin(verify);
 	for (int i = 0; i < verify->stream_count; i++)
 	{
-		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, i))
+		if (verify->streams[i].needed && !outbox_verify_read_stream(verify, &verify->streams[i]))
 			return false;
 	}
 	/* An erasure is on record before it deletes a message. */
@@ -192,8 +162,11 @@ OutboxVerifyMain(Datum main_arg)
 {
 	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
 	static const OutboxJobKind erasing = {.waits_for_place = true, .work = erase, .stop = stop};
+	dsm_handle handle;
 
 	outbox_job_worker_connect(DatumGetObjectId(main_arg));
-	current = attach();
+	memcpy(&handle, MyBgworkerEntry->bgw_extra, sizeof(handle));
+	current = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxVerify));
+	current->order = outbox_call_attach(handle);
 	outbox_job_worker_run(current->order->step[0] == '\0' ? &kind : &erasing);
 }

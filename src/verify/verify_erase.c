@@ -31,8 +31,7 @@ run(const OutboxVerify *verify, const char *query, const char *argument)
 	Oid types[] = {TEXTOID, TEXTOID, TEXTOID};
 	Datum values[] = {CStringGetTextDatum(verify->order->step), CStringGetTextDatum(verify->order->stream), CStringGetTextDatum(argument)};
 
-	if (SPI_execute_with_args(query, lengthof(types), types, values, NULL, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not run \"%s\"", query);
+	outbox_spi_run(query, lengthof(types), types, values);
 }
 
 static const char *
@@ -101,14 +100,14 @@ erase_stream(OutboxVerify *verify, bool dry_run)
 	outbox_verify_identity_begin(verify);
 	MemoryContextSwitchTo(TopMemoryContext);
 	initStringInfo(&sequences);
-	(void) outbox_verify_read_stream(verify, 0);
+	(void) outbox_verify_read_stream(verify, &stream);
 	OUTBOX_TEST_POINT("erase-read-stream");
 	CHECK_FOR_INTERRUPTS();
 	erasure.sequences = (int64_t *) sequences.data;
 	erasure.count = sequences.len / (int) sizeof(int64);
 	erasure.created = stream.scan.extent.created;
 	if (!dry_run && erasure.count > 0 && stream.scan.end == BROKER_SCAN_READ)
-		outbox_verify_look(verify, &stream, &deletion);
+		(void) outbox_verify_scan(verify, &stream, "", &deletion);
 	/* outbox.erase_stream() reads this. */
 	snprintf(verify->order->erasure, sizeof(verify->order->erasure), "%lld %lld %lld %lld %d %d %d %d\n%s", (long long) erasure.count,
 			 (long long) deletion.deleted, (long long) unproven, (long long) unnamed, stream.scan.end == BROKER_SCAN_READ,

@@ -254,10 +254,13 @@ extern void outbox_verify_sort_end(VerifySort *sort);
 extern void outbox_verify_file_rewind(BufFile *file);
 extern bool outbox_verify_file_read(BufFile *file, void *record, size_t size);
 
-/* verify_gather.c: these return false if the job was cancelled. */
+/* verify_gather.c */
+extern bool outbox_verify_lock_repairs(Oid database);
+
+/* These return false if the job was cancelled. */
 extern bool outbox_verify_read_log(OutboxVerify *verify);
-extern bool outbox_verify_read_stream(OutboxVerify *verify, int index);
-extern void outbox_verify_look(OutboxVerify *verify, const VerifyStream *stream, BrokerScanResult *result);
+extern bool outbox_verify_read_stream(OutboxVerify *verify, VerifyStream *stream);
+extern bool outbox_verify_scan(OutboxVerify *verify, const VerifyStream *stream, const char *name, BrokerScanResult *result);
 
 /* verify_erase.c */
 extern void outbox_verify_erase(OutboxVerify *verify);
@@ -271,7 +274,6 @@ typedef enum VerifyLikeness
 	VERIFY_COPY
 } VerifyLikeness;
 
-extern int outbox_verify_compare_uuids(const void *a, const void *b);
 extern void outbox_verify_identity_begin(OutboxVerify *verify);
 extern int64 outbox_verify_identity_flags(const OutboxVerify *verify, const OutboxSighting *seen);
 extern VerifyLikeness outbox_verify_likeness(const VerifyStream *stream, const VerifyMessage *message, const VerifyEvent *event);

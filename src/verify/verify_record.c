@@ -19,15 +19,7 @@ static const char *const kind_names[VERIFY_COUNTS] = {
 	[VERIFY_OUT_OF_ORDER] = "out_of_order",
 };
 
-/* These functions run inside SPI. */
-static void
-execute(const char *statement, int count, Oid *types, Datum *values)
-{
-	if (SPI_execute_with_args(statement, count, types, values, NULL, false, 0) < 0)
-		elog(ERROR, "could not record the results of a verify");
-}
-
-/* A stream that is no longer in use has no row yet. */
+/* Inside SPI. A stream that is no longer in use has no row yet. */
 static void
 record_stream(OutboxVerify *verify, const VerifyStream *stream)
 {
@@ -40,13 +32,13 @@ record_stream(OutboxVerify *verify, const VerifyStream *stream)
 		types[4 + i] = INT8OID;
 		values[4 + i] = Int64GetDatum(stream->counts[i]);
 	}
-	execute("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
-			" FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
-			2, types, values);
-	execute("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
-			" (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
-			" WHERE batch_id = $1 AND stream = $2",
-			lengthof(types), types, values);
+	outbox_spi_run("INSERT INTO outbox.verify_runs SELECT batch_id, $2, started_at, NULL, from_time, to_time, from_position, to_position, repair, last_position"
+				   " FROM outbox.verify_runs WHERE batch_id = $1 LIMIT 1 ON CONFLICT DO NOTHING",
+				   2, types, values);
+	outbox_spi_run("UPDATE outbox.verify_runs SET stream_created = nullif($3, ''), last_sequence = CASE WHEN $3 <> '' THEN $4 END,"
+				   " (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished) = ($5, $6, $7, $8, $9, $10, $11, $12, $13)"
+				   " WHERE batch_id = $1 AND stream = $2",
+				   lengthof(types), types, values);
 }
 
 static void
@@ -63,7 +55,6 @@ record_streams(OutboxVerify *verify)
 static void
 record_finding(OutboxVerify *verify, const VerifyFinding *finding, const char *addition)
 {
-	static SPIPlanPtr plan = NULL;
 	const VerifyMeaning *meaning = &outbox_verify_reasons[finding->reason];
 	int64 event_id[2] = {finding->id.halves[1], finding->id.halves[0]};
 	Oid types[] = {UUIDOID, INT8OID, TEXTOID, TEXTOID, UUIDOID, INT8OID, TEXTOID};
@@ -71,12 +62,9 @@ record_finding(OutboxVerify *verify, const VerifyFinding *finding, const char *a
 					  CStringGetTextDatum(verify->streams[finding->stream].name), PointerGetDatum(event_id), Int64GetDatum(finding->sequence),
 					  CStringGetTextDatum(psprintf("%s%s", meaning->detail, addition))};
 
-	if (plan == NULL)
-		plan = SPI_saveplan(SPI_prepare("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)"
-										" ON CONFLICT (batch_id, position, finding) DO UPDATE SET detail = $7",
-										lengthof(types), types));
-	if (SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_INSERT)
-		elog(ERROR, "could not record the findings of a verify");
+	outbox_spi_run("INSERT INTO outbox.verify_finding VALUES ($1, $2, $3, $4, $5, nullif($6, 0), $7)"
+				   " ON CONFLICT (batch_id, position, finding) DO UPDATE SET detail = $7",
+				   lengthof(types), types, values);
 }
 
 /* Records the comparison. A stream without events has only zeros. */
@@ -88,13 +76,13 @@ outbox_verify_record(OutboxVerify *verify)
 
 	outbox_replay_begin();
 	/* Without the lock, the findings of two runs that end together would both stay. */
-	execute("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
-	execute("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
+	outbox_spi_run("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
+	outbox_spi_run("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
 	for (int i = 0; i < verify->finding_count; i++)
 		record_finding(verify, &verify->findings[i], "");
-	execute("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
-			" = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
-			lengthof(types), types, values);
+	outbox_spi_run("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"
+				   " = (0, 0, 0, 0, 0, 0, 0, 0, 0) WHERE batch_id = $1",
+				   lengthof(types), types, values);
 	record_streams(verify);
 	outbox_replay_end();
 	verify->recorded = true;
@@ -130,18 +118,6 @@ outbox_verify_record_batch(OutboxVerify *verify, int64 reached)
 		outbox_replay_end();
 }
 
-/* A lost stream may have held the only copy of other streams' events. A run that leaves one of them missing does not count for its loss. */
-static void
-keep_alarm(OutboxVerify *verify, const VerifyStream *stream)
-{
-	Oid types[] = {UUIDOID, TEXTOID};
-	Datum values[] = {UUIDPGetDatum(&verify->job->batch_id), CStringGetTextDatum(stream->name)};
-
-	if (stream->missing_of_others > 0)
-		execute("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $2 AND $1 = ANY (runs)",
-				lengthof(types), types, values);
-}
-
 /* Records the repair. Unless it is done, only the events up to the position reached were answered. */
 void
 outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
@@ -156,15 +132,21 @@ outbox_verify_record_end(OutboxVerify *verify, int64 reached, bool done)
 	values[1] = Int64GetDatum(verify->attempted);
 	values[2] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NO_STREAM].detail);
 	values[3] = CStringGetTextDatum(outbox_verify_reasons[VERIFY_NOT_THERE].detail);
-	execute("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
-			lengthof(types), types, values);
+	outbox_spi_run("UPDATE outbox.verify_finding SET repaired = true WHERE batch_id = $1 AND position <= $2 AND detail IN ($3, $4)",
+				   lengthof(types), types, values);
 	record_streams(verify);
 	if (done)
 	{
-		execute("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		outbox_spi_run("UPDATE outbox.verify_runs SET finished_at = pg_catalog.now() WHERE batch_id = $1", 1, types, values);
+		/* A lost stream may have held the only copy of other streams' events. A run that leaves one of them missing does not count for its loss. */
 		for (int i = 0; i < verify->stream_count; i++)
-			keep_alarm(verify, &verify->streams[i]);
-		execute("SELECT WHERE outbox.close_losses($1)", 1, types, values);
+		{
+			values[2] = CStringGetTextDatum(verify->streams[i].name);
+			if (verify->streams[i].missing_of_others > 0)
+				outbox_spi_run("UPDATE outbox.stream_loss SET runs = pg_catalog.array_remove(runs, $1), unverifiable = NULL WHERE stream = $3 AND $1 = ANY (runs)",
+							   3, types, values);
+		}
+		outbox_spi_run("SELECT WHERE outbox.close_losses($1)", 1, types, values);
 		if (SPI_processed > 0)
 			outbox_wish(OUTBOX_WISH_RELAYS);
 	}

@@ -18,6 +18,7 @@
 #include "wire/buffer.h"
 #include "wire/json.h"
 #include "wire/subject.h"
+#include "wire/units.h"
 
 #define MAX_DEPTH 128
 #define WORD_SIZE 32
@@ -151,6 +152,15 @@ is_cluster(OutboxJson cluster)
 	return outbox_json_copy_string(&name, text, sizeof(text)) && text[0] != '\0' && !is_word(cluster, "leader", text);
 }
 
+/* A single server before 2.11 lets an edit ask for replicas, and stays the only one. */
+static int64_t
+count_replicas(OutboxJson answer)
+{
+	OutboxJson cluster = member(answer, "cluster");
+
+	return !is_cluster(cluster) && member(cluster, "replicas").failed ? 1 : number(member(answer, "config"), "num_replicas");
+}
+
 /* False if the text is not one well-formed value. */
 static bool
 begin(OutboxJson *answer, const char *text, size_t len)
@@ -189,7 +199,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->allows_atomic = is_true(config, "allow_atomic");
 	facts->allows_ttl = is_true(config, "allow_msg_ttl");
 	facts->allows_schedules = is_true(config, "allow_msg_schedules");
-	facts->replicas = number(config, "num_replicas");
+	facts->replicas = count_replicas(answer);
 	facts->duplicate_window_ns = number(config, "duplicate_window");
 	facts->max_age_ns = number(config, "max_age");
 	facts->max_bytes = number(config, "max_bytes");
@@ -276,12 +286,16 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	OutboxJson answer;
 	OutboxJson config;
 	OutboxJson state;
+	int64_t origin;
 
 	if (!begin(&answer, text, len) || !is_object(member(answer, "state")))
 		return false;
 	config = member(answer, "config");
 	state = member(answer, "state");
 	extent->first_sequence = number(state, "first_seq");
+	/* An edit can name a "first_seq" that the stream has not begun with. */
+	origin = number(config, "first_seq");
+	extent->base_sequence = origin > 0 && origin <= extent->first_sequence ? origin - 1 : 0;
 	extent->last_sequence = number(state, "last_seq");
 	extent->last_hole = highest(member(state, "deleted"));
 	extent->consumers = number(state, "consumer_count");
@@ -292,47 +306,53 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	extent->takes_any_subject = extent->is_mirror || !member(config, "sources").failed || is_object(member(config, "subject_transform"));
 	extent->has_matches = is_object(member(state, "subjects"));
 	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
-	extent->forgets_unwanted = is_word(config, "retention", "interest") && number(config, "num_replicas") <= 1 && member(answer, "ts").failed;
+	extent->forgets_unwanted = is_word(config, "retention", "interest") && count_replicas(answer) <= 1 && member(answer, "ts").failed;
 	extent->unsafe_to_overwrite = is_unsafe_to_overwrite(config);
-	extent->leaderless = !is_from_leader(member(answer, "cluster"), number(config, "num_replicas"));
+	extent->leaderless = !is_from_leader(member(answer, "cluster"), count_replicas(answer));
 	return true;
 }
 
-static int64_t
-digits(const char *text, int count)
+/* The set stays below 128 MB, and leaves out what lies beyond that. */
+void
+outbox_sequences_add(OutboxSequences *set, int64_t sequence)
 {
-	int64_t value = 0;
+	uint64_t bit;
 
-	for (int i = 0; i < count; i++)
-		value = value * 10 + (text[i] - '0');
-	return value;
+	if (set->bits.length == 0)
+		set->first = sequence;
+	bit = (uint64_t) sequence - (uint64_t) set->first;
+	while (bit < 1 << 30 && bit / 8 >= set->bits.length && !set->bits.no_memory)
+		outbox_buffer_put(&set->bits, "", 1);
+	if (bit / 8 < set->bits.length)
+		set->bits.data[bit / 8] |= (char) (1 << bit % 8);
+}
+
+bool
+outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set)
+{
+	OutboxJson json;
+	int64_t sequence;
+
+	outbox_json_begin(&json, text, len);
+	json = member(member(json, "state"), "deleted");
+	(void) outbox_json_enter_array(&json);
+	while (outbox_json_element(&json) && outbox_json_signed(&json, &sequence))
+	{
+		uint64_t bit = (uint64_t) sequence - (uint64_t) set->first;
+
+		if (bit / 8 < set->bits.length && (set->bits.data[bit / 8] & 1 << bit % 8) != 0)
+			return true;
+	}
+	return false;
 }
 
 int64_t
 outbox_stream_time_ns(const char *text)
 {
-	static const char pattern[] = "dddd-dd-ddTdd:dd:dd";
-	const char *at = text;
-	int64_t fraction = 0;
-	int64_t year;
-	int64_t month;
-	int64_t days;
+	int64_t us;
+	int ns;
 
-	for (const char *wanted = pattern; *wanted != '\0'; wanted++, at++)
-	{
-		if (*wanted == 'd' ? *at < '0' || *at > '9' : *at != *wanted)
-			return 0;
-	}
-	at += *at == '.';
-	for (int i = 0; i < 9; i++)
-		fraction = fraction * 10 + (*at >= '0' && *at <= '9' ? *at++ - '0' : 0);
-	/* Years are counted from March, so that a leap day comes last. */
-	month = (digits(text + 5, 2) + 9) % 12;
-	year = digits(text, 4) - (month >= 10);
-	if (strcmp(at, "Z") != 0 || year < 1970 || year > 2250)
-		return 0;
-	days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + digits(text + 8, 2) - 719469;
-	return (((days * 24 + digits(text + 11, 2)) * 60 + digits(text + 14, 2)) * 60 + digits(text + 17, 2)) * 1000000000 + fraction;
+	return outbox_read_time(text, &us, &ns) && us >= 0 && us < INT64_MAX / 1000 ? us * 1000 + ns : 0;
 }
 
 bool
@@ -384,6 +404,7 @@ outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts)
 
 	if (!begin(&account, text, len) || is_object(member(account, "error")) || !is_object(member(account, "limits")))
 		return false;
+	facts->api_level = number(member(account, "api"), "level");
 	snprintf(tier_name, sizeof(tier_name), "R%lld", (long long) facts->replicas);
 	tier = member(member(account, "tiers"), tier_name);
 	if (is_object(tier))

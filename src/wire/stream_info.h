@@ -9,6 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "wire/buffer.h"
+
 /* All zero means that nothing is known. A limit of 0 is no limit. */
 typedef struct OutboxStreamFacts
 {
@@ -20,6 +22,7 @@ typedef struct OutboxStreamFacts
 	bool workqueue_retention;
 	bool discards_new;
 	bool no_ack;
+	bool awaits_consumer; /* the publisher sets it: the stream would drop what its lost consumers want */
 	bool republishes;
 	bool allows_atomic;
 	bool allows_ttl;
@@ -36,12 +39,14 @@ typedef struct OutboxStreamFacts
 	int64_t subjects;
 	int64_t account_bytes; /* in the stream's kind of storage, all replicas counted */
 	int64_t account_max_bytes;
+	int64_t api_level; /* of the server that answers for the account */
 	char lacking[96]; /* fields of our configuration that the stream doesn't have, with commas between them */
 } OutboxStreamFacts;
 
 /* What a reader of the stream needs beside the facts. Times are RFC 3339 texts, or empty. */
 typedef struct OutboxStreamExtent
 {
+	int64_t base_sequence; /* it was created to begin after this one, by "first_seq" */
 	int64_t first_sequence;
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
@@ -55,7 +60,20 @@ typedef struct OutboxStreamExtent
 	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
 	bool unsafe_to_overwrite; /* overwriting a deleted message may destroy others */
 	bool leaderless; /* another replica than the leader has answered, however far behind it is */
+	bool lacks_own; /* it has deleted one of the sequences that broker_look() was given */
 } OutboxStreamExtent;
+
+/* A set of sequences: a bit for each one from the first that was added. It begins as zeros. */
+typedef struct OutboxSequences
+{
+	int64_t first;
+	OutboxBuffer bits;
+} OutboxSequences;
+
+extern void outbox_sequences_add(OutboxSequences *set, int64_t sequence);
+
+/* Whether an answer to STREAM.INFO lists one of them as deleted. */
+extern bool outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set);
 
 /* The answer to CONSUMER.CREATE. A limit of 0 is no limit. */
 typedef struct OutboxConsumerFacts

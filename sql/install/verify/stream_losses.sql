@@ -272,26 +272,14 @@ END $$;
 COMMENT ON FUNCTION outbox.removed_events(bigint) IS
 'says which events up to a position retention has removed, and which archive has them; null if it has removed none';
 
--- Call this before the run, which may end the loss.
-CREATE FUNCTION outbox.removed_before_loss(stream text) RETURNS text
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-BEGIN
-    RETURN (SELECT outbox.removed_events(max(l.to_position))
-            FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
-                  UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
-            WHERE l.stream = coalesce(stream, l.stream));
-END $$;
-COMMENT ON FUNCTION outbox.removed_before_loss(text) IS
-'part of outbox.verify(): the events that a lost or absent stream may have had, and that the log no longer has';
-
 CREATE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
         SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
                                             '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
-                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these'),
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
                -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
                CASE WHEN l.unverifiable > 0 AND EXISTS (
                         SELECT FROM outbox.stream_loss s
@@ -324,5 +312,4 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor'
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events,
-                                removed_before_loss}'::name[]), '1.2.0';
+SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';

@@ -73,8 +73,11 @@ like(command('--database', 'other'), qr/^2: .*no archive files of database "othe
 
 # Manifests as 1.0.0 wrote them don't name the previous range.
 my $old = archive_directory();
-append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "previous_\w+": .*\n//mgr) foreach glob("$directory/*");
+append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "(?:previous_\w+|subject_template|envelope|cloudevents_source)": .*\n//mgr)
+  foreach glob("$directory/*");
 like(replay_command('--from-archive', $old), qr/^0: .*^all +30 /ms, 'files of 1.0.0 replay');
+like(replay_command('--from-archive', $old, @target), qr/^0: .*warning: .*does not record the settings.*: 30 events/s,
+	'with a warning about their subjects');
 unlink(glob("$old/*0011-*"));
 like(replay_command('--from-archive', $old), qr/^2: .*range 2.*positions 11 to 20/, 'and a gap between them is found');
 
@@ -132,6 +135,18 @@ is(dry_run($copy, $db, "$archive, event_type => 'original'"), 10, 'a filter gets
 is(dry_run($copy, $db, "$archive, event_type => 'copy'"), 9, 'or the other');
 unlink(glob("$directory/*0063-*0071.*"));
 like(dry_run($copy, $db, $archive), qr/ERROR: .*positions 63 to 71/, 'the other side does not stand in for a missing file');
+
+# ------------------------------------------------------ a copy under another name
+
+$copy->safe_psql('template1', 'CREATE DATABASE shop');
+$copy->safe_psql('shop', 'CREATE EXTENSION outbox');
+publish_events($copy, 'shop', 'earlier', 2);
+purge_all($copy, 'shop');
+$copy->safe_psql('template1', 'CREATE DATABASE restored TEMPLATE shop');
+publish_events($copy, 'shop', 'later', 5);
+purge_all($copy, 'shop');
+$copy->safe_psql('template1', 'DROP DATABASE shop');
+is(dry_run($copy, 'restored', $archive), 2, 'a copy reads only the files from before it was made');
 
 check_no_crash($copy);
 done_testing();
