@@ -173,7 +173,7 @@ $terminal->type('end');
 $terminal->type('up');
 $terminal->type('enter');
 screen_is(qr/^SUBJECT.*^outbox\.big\.\*\.too%2Ebig +40 .*^type big/ms, 'subjects of a type');
-is(scalar(grep { /^outbox\./ } $terminal->lines), 2, 'and of no other');
+screen_is(qr/^SUBJECT.*\n(?:outbox\.big\..*\n){2} *\n/m, 'and of no other');
 $terminal->type('enter');
 screen_is(qr/^ *AGO.*too\.big.*type big  row 1 of 40/ms, 'its dead letters');
 $terminal->type('end');
