@@ -4,6 +4,7 @@
  */
 #include "pg.h"
 
+#include "common/controldata_utils.h"
 #include "storage/shmem.h"
 
 #include "runtime/feed_private.h"
@@ -15,6 +16,16 @@ shmem_startup_hook_type shmem_startup_hook;
 
 static LWLockPadded main_locks[100];
 LWLockPadded *MainLWLockArray = main_locks;
+
+char	   *DataDir;
+
+/* Only consumers ask how the server has stopped, and none is simulated. */
+ControlFileData *
+get_controlfile(const char *folder, bool *is_intact)
+{
+	*is_intact = true;
+	return palloc0(sizeof(ControlFileData));
+}
 
 static char *shared_outbox;
 static char *shared_locks;
