@@ -80,6 +80,8 @@ wait_beside() {
 end_child() {
 	local i
 	[ -n "$1" ] || return 0
+	# The number of a child that ended long ago may be another program's now.
+	[ ! -e "/proc/$1" ] || grep -qsx "PPid:.$$" "/proc/$1/status" || return 0
 	kill -TERM -- "-$1" 2>/dev/null || return 0
 	for ((i = 0; i < 300; i++)); do
 		kill -0 -- "-$1" 2>/dev/null || return 0
