@@ -4,8 +4,8 @@
  *
  * A try is one transaction: a batch of new messages, or a single message from memory
  * or from outbox.parked_message. Any error, also one at the commit, undoes all of it.
- * A failed batch only tells which messages to try alone. If a message fails alone,
- * fail() asks consumer_verdict() what follows, and records that in another transaction.
+ * consumer_verdict() tells what follows. A failed batch only has messages tried alone.
+ * If a message fails alone, fail() records the verdict in another transaction.
  * Acknowledgements follow the commit.
  */
 #include "consume/consumer_store.h"
@@ -189,6 +189,22 @@ record_verdict(Consumer *consumer, ConsumerTry *try)
 		outbox_consumer_record_position(consumer);
 }
 
+static ConsumerHistory
+history_of(const QueuedMessage *queued)
+{
+	return (ConsumerHistory) {PLACE_MEMORY, queued->attempts, queued->delay, 0, queued->key == CONSUMER_QUEUE_ANY_AGGREGATE};
+}
+
+static void
+keep_in_memory(QueuedMessage *queued, ConsumerVerdict verdict)
+{
+	queued->attempts = verdict.attempts;
+	queued->delay = verdict.delay;
+	queued->not_before = verdict.delay == 0 ? 0 : outbox_clock_now() + verdict.delay;
+	queued->may_move = verdict.may_move;
+	queued->alone = true;
+}
+
 /* Every message that has failed alone comes here. All earlier messages of its aggregate are done. */
 static void
 fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
@@ -204,13 +220,7 @@ fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
 	record(consumer, try, record_verdict);
 	pg_atomic_fetch_add_u64(&consumer->self->failures, Max(try->verdict.attempts - try->history.attempts, 1));
 	if (try->first != NULL && try->verdict.place == PLACE_MEMORY)
-	{
-		try->first->attempts = try->verdict.attempts;
-		try->first->delay = try->verdict.delay;
-		try->first->not_before = outbox_clock_now() + try->verdict.delay;
-		try->first->may_move = try->verdict.may_move;
-		try->first->alone = true;
-	}
+		keep_in_memory(try->first, try->verdict);
 }
 
 /* ------------------------------------------------------- messages in memory */
@@ -286,14 +296,18 @@ outbox_consumer_apply(Consumer *consumer, QueuedMessage *first)
 	if (error == NULL)
 		return;
 	try.first = try.count > 0 ? try.items[0].message : first;
-	try.history = (ConsumerHistory) {PLACE_MEMORY, try.first->attempts, try.first->delay, 0, try.first->key == CONSUMER_QUEUE_ANY_AGGREGATE};
+	try.history = history_of(try.first);
 	if (try.checked || try.count == 0 || (try.in_handler && try.done == 0))
 		fail(consumer, &try, error);
 	else
 	{
-		/* The failure of a batch counts against nobody. Outside the handler, any message may be the cause. */
+		/* Outside the handler, any message may be the cause. */
 		for (int i = 0; i < try.count; i++)
-			try.items[i].message->alone = !try.in_handler || i == try.done;
+		{
+			try.history = history_of(try.items[i].message);
+			if (!try.in_handler || i == try.done)
+				keep_in_memory(try.items[i].message, consumer_verdict(CAUSE_UNKNOWN, &try.history, &consumer->policy));
+		}
 	}
 }
 

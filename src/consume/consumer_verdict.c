@@ -31,6 +31,8 @@ consumer_verdict(ConsumerCause cause, const ConsumerHistory *history, const Cons
 	/* Moving is of no use if all later messages would follow. */
 	bool may_move = is_long && cause != CAUSE_SUBSCRIPTION && !history->holds_all;
 
+	if (cause == CAUSE_UNKNOWN)
+		return (ConsumerVerdict) {history->place, attempts, 0, false};
 	if (is_deadly || (is_spent && !policy->blocks) || (counts && history->place == PLACE_PARKED))
 		return (ConsumerVerdict) {PLACE_PARKED, attempts, 0, false};
 	if (cause == CAUSE_DEATH || history->place != PLACE_MEMORY || (is_spent && policy->has_room))

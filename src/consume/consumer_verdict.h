@@ -13,6 +13,7 @@
 typedef enum ConsumerCause
 {
 	CAUSE_MESSAGE,
+	CAUSE_UNKNOWN, /* the message shared its transaction */
 	CAUSE_CONFLICT, /* with other transactions, over locks or resources */
 	CAUSE_SUBSCRIPTION, /* any message would have failed, as when the handler is missing */
 	CAUSE_DEATH /* the process ended */

@@ -33,6 +33,8 @@ static const struct
 	{CAUSE_MESSAGE, 9, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp Mtp mtp"}, 10, 30000},
 	{CAUSE_MESSAGE, 0, 1, 0, 0, {"ppp ppp ppp ppp", "ttp ttp mtp mtp"}, 1, 100},
 	{CAUSE_MESSAGE, INT_MAX, 10, 0, 0, {"ppp ppp ppp ppp", "ttp ttp Mtp mtp"}, INT_MAX - 1, 30000},
+	{CAUSE_UNKNOWN, 0, 1, 0, 0, {"mtp mtp mtp mtp", "mtp mtp mtp mtp"}, 0, 0},
+	{CAUSE_UNKNOWN, 12, 10, 400, 3, {"mtp mtp mtp mtp", "mtp mtp mtp mtp"}, 12, 0},
 	{CAUSE_CONFLICT, 0, 1, 0, 0, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 0, 100},
 	{CAUSE_CONFLICT, 0, 1, 100, 0, {"mtt mtt mtt mtt", "mtt mtt mtt mtt"}, 0, 200},
 	{CAUSE_CONFLICT, 0, 1, 200, 0, {"Mtt mtt Mtt mtt", "Mtt mtt Mtt mtt"}, 0, 400},
