@@ -52,12 +52,6 @@ SELECT outbox.capture('bill', projection => 'operation');
 INSERT INTO bill VALUES (5), (-5);
 SELECT * FROM pg_temp.news();
 
--- A volatile projection is called once, so it can't wait for aggregates that it names itself.
-CREATE FUNCTION elsewhere(text, bill, bill, OUT aggregate_id text, OUT payload jsonb) RETURN ('1'::text, '1'::jsonb);
-SELECT outbox.capture('bill', projection => 'elsewhere');
-ALTER FUNCTION elsewhere STABLE;
-SELECT outbox.capture('bill', projection => 'elsewhere');
-
 -- Several actions of foreign keys change one row before its first trigger fires.
 CREATE TABLE person (id int PRIMARY KEY);
 CREATE TABLE note (id int PRIMARY KEY, a int REFERENCES person ON DELETE SET NULL,
@@ -150,6 +144,16 @@ BEGIN;
 DELETE FROM member;
 SELECT pg_stat_get_xact_numscans('member_lower_idx'::regclass) AS lookups;
 COMMIT;
+SELECT * FROM pg_temp.news();
+
+-- Between partitions with captures of their own, a move is one deletion and then one insert.
+CREATE TABLE item (basket int, id int, zone int, PRIMARY KEY (id, zone)) PARTITION BY LIST (zone);
+CREATE TABLE item_0 PARTITION OF item FOR VALUES IN (0);
+CREATE TABLE item_rest PARTITION OF item DEFAULT PARTITION BY LIST (zone);
+CREATE TABLE item_1 PARTITION OF item_rest DEFAULT;
+INSERT INTO item VALUES (7, 1, 0), (7, 2, 0), (7, 3, 1), (7, 4, 1);
+SELECT outbox.capture('item_0', 'item', '{basket}'), outbox.capture('item_rest', 'item', '{basket}');
+UPDATE item SET zone = 1 - zone;
 SELECT * FROM pg_temp.news();
 
 -- Without an index, the table is not scanned for each row.

@@ -2005,13 +2005,6 @@ BEGIN
             DETAIL = 'A projection runs as the table''s owner.',
             HINT = 'Grant that role EXECUTE on the function, and USAGE on its schema.';
     END IF;
-    IF f.provolatile = 'v' AND '{aggregate_type, aggregate_id}' && (f.proargnames || ARRAY(
-        SELECT a.attname::text FROM pg_type t JOIN pg_attribute a ON a.attrelid = t.typrelid WHERE t.oid = f.prorettype))
-    THEN
-        RAISE WARNING 'projection % is VOLATILE and names its own aggregates', function::regprocedure
-            USING DETAIL = 'It can run before they are locked, and miss what their previous writer commits.',
-                  HINT = 'Declare it STABLE if it has no side effects. Otherwise name the aggregate in outbox.capture().';
-    END IF;
     RETURN format('%I.%I', (SELECT n.nspname FROM pg_namespace n WHERE n.oid = f.pronamespace), f.proname);
 END $$;
 CREATE OR REPLACE FUNCTION outbox.capture_check(settings jsonb, on_key_change text, on_truncate text, on_drift text, header_columns jsonb)
@@ -2690,7 +2683,8 @@ COMMENT ON COLUMN outbox.subscriptions.state IS 'active, not connected, paused, 
 COMMENT ON COLUMN outbox.subscriptions.since IS 'when this state began';
 COMMENT ON COLUMN outbox.subscriptions.pid IS 'the worker''s process id; null if it is not running';
 COMMENT ON COLUMN outbox.subscriptions.server IS 'the NATS server it is connected to, without credentials';
-COMMENT ON COLUMN outbox.subscriptions.position IS 'everything up to this sequence number of the stream is done';
+COMMENT ON COLUMN outbox.subscriptions.position IS
+'everything up to this sequence number of the stream is handled, or stored in the database';
 COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that have not been received yet';
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';

@@ -79,13 +79,14 @@ is_unchanged(Relation table, TupleTableSlot *slot)
 	return is_visible;
 }
 
-/* Returns the number of events, or -1 if an aggregate is locked or the row has changed. */
+/* Returns the number of events, or -1 if the row has changed, or another transaction has held one of its aggregates. */
 static int
 enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const char *event_type, bool only_wait)
 {
 	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out = {0};
 	OutboxRowData row;
+	OutboxLockMark mark;
 	uint64		key;
 
 	outbox_rule_read_row(rule, table, ExecFetchSlotHeapTuple(slot, false, NULL), &row);
@@ -94,6 +95,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 	if (!only_wait && !outbox_aggregate_lock_try(key, false))
 		return -1;
 	outbox_capture_tell_drift(rule, capture);
+	mark = outbox_aggregate_lock_mark();
 	outbox_capture_event(rule, OUTBOX_OP_SNAPSHOT, NULL, &row, &out);
 	for (int i = 0; i < out.count; i++)
 	{
@@ -111,7 +113,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 	}
 	if (only_wait)
 		(void) outbox_aggregate_lock_try(key, true);
-	if (only_wait || !is_unchanged(table, slot))
+	if (only_wait || outbox_aggregate_lock_overtaken(mark) || !is_unchanged(table, slot))
 		return -1;
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);

@@ -36,6 +36,7 @@ typedef struct OutboxIdentity
 	Bitmapset  *columns;		/* of the aggregate id and of a unique index; NULL if rows can't be looked up */
 	bool		unique;			/* there is such an index */
 	bool		deferrable;
+	Oid			top;			/* the table within which rows can move */
 
 	/*
 	 * Columns that only the application may keep unique, or NULL: the aggregate id if there is no such index, or the
@@ -49,7 +50,7 @@ typedef enum OutboxFound
 	OUTBOX_FOUND_UNKNOWN,
 	OUTBOX_FOUND_NONE,
 	OUTBOX_FOUND_SAME,
-	OUTBOX_FOUND_OTHER /* agrees only in the unenforced columns, so a consumer may take it for another row */
+	OUTBOX_FOUND_OTHER /* agrees only in the unenforced columns, or belongs to another capture */
 } OutboxFound;
 
 typedef struct OutboxCapture
@@ -78,6 +79,7 @@ typedef struct OutboxCapture
 	Oid			function;		/* it, InvalidOid: gone */
 	char		volatility;		/* of that function; 0 if there is none */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
+	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;
@@ -120,6 +122,8 @@ extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operat
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
 extern void outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity);
 extern bool outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
+extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
+extern List *outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 
 /* capture_owner.c */

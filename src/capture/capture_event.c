@@ -14,6 +14,7 @@
 #include "utils/snapmgr.h"
 
 #include "log/log.h"
+#include "runtime/aggregate_lock.h"
 #include "wire/encode.h"
 
 static void
@@ -219,7 +220,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
 	/* Casts seldom refuse a value, so one subtransaction for the row comes before one for each value. */
-	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}) == NULL)
+	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}, true) == NULL)
 		(void) fill(&(Filling) {rule, old, new, &event, true});
 
 	if (OidIsValid(capture->function))
@@ -343,23 +344,57 @@ lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData 
 	(void) outbox_append_lock(names, count);
 }
 
+/* A projection's first call for a change. */
+typedef struct Attempt
+{
+	const OutboxRule *rule;
+	OutboxOperation operation;
+	const OutboxRowData *old;
+	const OutboxRowData *new;
+	OutboxLockMark mark;
+	uint64		ended;			/* the number of ended transactions in the snapshot before it */
+	OutboxCaptured out;
+} Attempt;
+
+/* Locks the events' aggregates, and returns whether a second call could see a further writer of one. */
+static bool
+is_outdated(Attempt *first)
+{
+	return first->out.count > 0 && outbox_append_lock(first->out.events, first->out.count) &&
+		outbox_aggregate_lock_overtaken(first->mark) && GetTransactionSnapshot()->snapXactCompletionCount != first->ended;
+}
+
+/* Returns NULL if the call's writes must be undone. If it has none, the caller locks, which saves a subtransaction id. */
+static void *
+try_volatile(void *arg)
+{
+	Attempt    *first = arg;
+
+	first->out = make_events(first->rule, first->operation, first->old, first->new);
+	return TransactionIdIsValid(GetCurrentTransactionIdIfAny()) && is_outdated(first) ? NULL : first;
+}
+
 /*
- * A projection must see what the aggregate's previous writer has committed. A volatile one may have side effects, so it
- * runs once, under the lock of the row's aggregate. A stable one tells first which aggregates to lock, if any, and runs
- * again if a lock is new and a transaction has ended meanwhile.
+ * A projection must see what the aggregate's previous writer has committed. A volatile one runs under the lock of the
+ * row's aggregate. Other aggregates are known only after the call, which is repeated if a writer of one came between.
  */
 OutboxCaptured
 outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
-	bool		is_stable = capture->volatility == PROVOLATILE_STABLE;
-	uint64		ended = is_stable ? GetTransactionSnapshot()->snapXactCompletionCount : 0;
-	OutboxCaptured out;
+	Attempt		first;
 
 	if (capture->locks_first)
 		lock_rows(rule, old, new);
-	out = make_events(rule, operation, old, new);
-	if (is_stable && out.count > 0 && outbox_append_lock(out.events, out.count) && GetTransactionSnapshot()->snapXactCompletionCount != ended)
-		out = make_events(rule, operation, old, new);
-	return out;
+	if (!capture->locks_later)
+		return make_events(rule, operation, old, new);
+	first = (Attempt) {rule, operation, old, new, outbox_aggregate_lock_mark(), GetTransactionSnapshot()->snapXactCompletionCount};
+	if (capture->volatility == PROVOLATILE_STABLE)
+		first.out = make_events(rule, operation, old, new);
+	else if (outbox_value_try(try_volatile, &first, false) == NULL)
+	{
+		(void) outbox_append_lock(first.out.events, first.out.count);
+		return make_events(rule, operation, old, new);
+	}
+	return is_outdated(&first) ? make_events(rule, operation, old, new) : first.out;
 }

@@ -14,6 +14,7 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "catalog/partition.h"
 #include "catalog/pg_am.h"
 #include "catalog/pg_inherits.h"
 #include "executor/executor.h"
@@ -141,9 +142,39 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 		best = Max(best, rank);
 		index_close(index, AccessShareLock);
 	}
-	moving = rule->relid == rule->root ? NULL : bms_difference(columns_in(rule, table, RelationGetPartitionQual(table)), key);
+	identity->top = table->rd_rel->relispartition ? llast_oid(lcons_oid(rule->relid, get_partition_ancestors(rule->relid))) : rule->relid;
+	moving = bms_difference(columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))
 		identity->unenforced = bms_difference(identity->columns, moving);
+}
+
+/* Whether a table is the captured one or a partition of it. */
+bool
+outbox_capture_covers(const OutboxRule *rule, Oid relid)
+{
+	return relid == rule->relid || list_member_oid(get_partition_ancestors(relid), rule->root);
+}
+
+/* The captures without a projection that report this operation on a table, under the rule's aggregate type. */
+List *
+outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation)
+{
+	TriggerData	data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
+	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
+	List	   *peers = NIL;
+
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	{
+		const OutboxRule *other;
+
+		data.tg_trigger = &triggers->triggers[i];
+		other = outbox_capture_fires(data.tg_trigger, operation) ? outbox_capture_rule(&data) : NULL;
+		if (other != NULL && !other->calls_function &&
+			strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, ((const OutboxCapture *) other->detail)->aggregate_type) == 0)
+			peers = lappend(peers, (void *) other);
+	}
+	table_close(data.tg_relation, NoLock);
+	return peers;
 }
 
 /* --------------------------------------------------------------- searching */
@@ -280,6 +311,7 @@ search_table(Search *search, Relation table, bool enforced)
 		search->changed += is_changed;
 		search->count += is_live;
 		version.command = stored;
+		version.relid = RelationGetRelid(table);
 		if (is_live)
 			*search->found = version;
 	}
@@ -288,16 +320,15 @@ search_table(Search *search, Relation table, bool enforced)
 
 /* Returns false if it gives up, so that a statement does not scan the table for each of its rows. */
 static bool
-search_partitions(Search *search)
+search_partitions(Search *search, Oid top)
 {
 	static FullTransactionId credited;
 	static FullTransactionId warned;
-	Oid			top = get_rel_relkind(search->rule->root) == RELKIND_PARTITIONED_TABLE ? search->rule->root : InvalidOid;
 	ListCell   *cell;
 
 	credit = FullTransactionIdEquals(credited, GetTopFullTransactionId()) ? Max(credit, 0) + SEARCH_CREDIT : FIRST_CREDIT;
 	credited = GetTopFullTransactionId();
-	foreach(cell, OidIsValid(top) ? find_all_inheritors(top, NoLock, NULL) : list_make1_oid(search->rule->relid))
+	foreach(cell, top != search->rule->relid ? find_all_inheritors(top, NoLock, NULL) : list_make1_oid(top))
 	{
 		LOCKTAG		tag;
 		Relation	table;
@@ -305,6 +336,9 @@ search_partitions(Search *search)
 		/* This transaction has written only partitions that it has locked, and must not wait for the others. */
 		SET_LOCKTAG_RELATION(tag, MyDatabaseId, lfirst_oid(cell));
 		if (!outbox_holds_lock(&tag, RowExclusiveLock))
+			continue;
+		if (top != search->rule->root && !outbox_capture_covers(search->rule, lfirst_oid(cell)) &&
+			outbox_capture_peers(search->rule, lfirst_oid(cell), OUTBOX_OP_INSERT) == NIL)
 			continue;
 		table = table_open(lfirst_oid(cell), NoLock);
 		if (table->rd_tableam == GetHeapamTableAmRoutine())
@@ -367,9 +401,9 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	search.columns = identity->unenforced;
 	if (!(by_key || moved) || search.columns == NULL)
 		return OUTBOX_FOUND_NONE;
-	if (!search_partitions(&search) || (moved && is_ambiguous(&search)))
+	if (!search_partitions(&search, identity->top) || (moved && is_ambiguous(&search)))
 		return OUTBOX_FOUND_UNKNOWN;
 	if (search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId)
 		return OUTBOX_FOUND_NONE;
-	return moved ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
+	return moved && outbox_capture_covers(rule, present->relid) ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
 }

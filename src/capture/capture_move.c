@@ -13,8 +13,8 @@
  *					made of both, and its INSERT trigger passes it over
  *
  * A row kept whose INSERT doesn't come was deleted: a BEFORE trigger of the
- * other partition has refused it. That shows when the capture's next trigger
- * fires, or at the end of the transaction.
+ * other partition has refused it, or the capture does not cover that partition. That shows when the next
+ * trigger of a capture fires, or at the end of the transaction.
  *
  * The condition of the update, and of such a delete, is the WHEN of the trigger on the
  * partitioned table, evaluated here because that trigger doesn't fire.
@@ -66,15 +66,20 @@ end_as_delete(Move *move)
 	free_move(move);
 }
 
-/* Takes the oldest move off the list that is of this capture and at that depth, or deeper if asked. The rule may be NULL. */
+/*
+ * Takes the oldest move off the list that is of this capture and at that depth. With "or_ended", so is one that is deeper,
+ * or that has left its captured table for the rule's. The rule may be NULL.
+ */
 static Move *
-take(const OutboxRule *rule, int depth, bool or_deeper)
+take(const OutboxRule *rule, int depth, bool or_ended)
 {
 	for (int i = 0; i < list_length(moves); i++)
 	{
 		Move	   *move = list_nth(moves, i);
+		bool		is_here = rule != NULL && move->depth == depth;
 
-		if (move->depth == depth ? rule != NULL && move->rule->id == rule->id && move->rule->root == rule->root : or_deeper && move->depth > depth)
+		if ((is_here && move->rule->id == rule->id && move->rule->root == rule->root) ||
+			(or_ended && (move->depth > depth || (is_here && !outbox_capture_covers(move->rule, rule->relid)))))
 		{
 			moves = list_delete_nth_cell(moves, i);
 			return move;
@@ -128,6 +133,7 @@ keep(const OutboxRule *rule, const TriggerData *trigger, int depth)
 	move = palloc(sizeof(Move));
 	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), row};
 	outbox_rule_read_row(rule, NULL, heap_form_tuple(rule->desc, row.values, row.nulls), &move->old);
+	HeapTupleHeaderSetMovedPartitions(move->old.tuple->t_data);
 	moves = lappend(moves, move);
 	MemoryContextSwitchTo(caller);
 }
@@ -139,8 +145,8 @@ is_marked(const TriggerData *trigger)
 }
 
 /*
- * After a trigger has refused a moving row, the next INSERT is that of another row. Within one command, PostgreSQL
- * does not tell which it is. If in doubt, a deletion and an insert are right for both.
+ * If a moving row is refused or leaves the captured partition, the next INSERT is that of another row. Within one command,
+ * PostgreSQL does not tell which it is. If in doubt, a deletion and an insert are right for both.
  */
 static bool
 is_another_row(const OutboxRule *rule, Relation table, const OutboxRowData *old, const OutboxRowData *new)
@@ -149,7 +155,7 @@ is_another_row(const OutboxRule *rule, Relation table, const OutboxRowData *old,
 
 	if (old->relid == new->relid || (capture->identity.columns != NULL && old->command != new->command))
 		return true;
-	return table->trigdesc->trig_insert_before_row && outbox_key_same(&rule->key, rule->desc, old, new) &&
+	return (table->trigdesc->trig_insert_before_row || capture->identity.top != rule->root) && outbox_key_same(&rule->key, rule->desc, old, new) &&
 		(capture->event_types[OUTBOX_OP_INSERT] != NULL || capture->event_types[OUTBOX_OP_DELETE] != NULL) &&
 		!outbox_capture_same_in(rule, capture->identity.unenforced, old, new);
 }
@@ -181,16 +187,14 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 bool
 outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger)
 {
-	if (rule->relid == rule->root)
-		return false;
-	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
-		return is_marked(trigger);
-	if (TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
+	if (rule->relid == rule->root || TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
 	{
 		if (moves != NIL)
 			flush(rule, outbox_capture_trigger_depth());
 		return false;
 	}
+	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
+		return is_marked(trigger);
 	return arrived.id == rule->id && arrived.relid == rule->relid &&
 		ItemPointerEquals(&arrived.tid, &trigger->tg_trigtuple->t_self);
 }

@@ -13,7 +13,7 @@
  */
 #include "capture/capture.h"
 
-#include "access/table.h"
+#include "access/htup_details.h"
 #include "access/tableam.h"
 #include "access/xact.h"
 
@@ -46,9 +46,9 @@ outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, boo
 
 /* Notes a change, and returns what was noted before it. */
 static Reported
-note(const OutboxRule *rule, uint64 aggregate, CommandId command, OutboxOperation operation)
+note(Oid table, uint64 aggregate, CommandId command, OutboxOperation operation)
 {
-	Reported   *entry = &reported[(aggregate + rule->root) % lengthof(reported)];
+	Reported   *entry = &reported[(aggregate + table) % lengthof(reported)];
 	Reported	before = {GetTopFullTransactionId(), -1, -1};
 
 	if (FullTransactionIdEquals(entry->transaction, before.transaction))
@@ -80,36 +80,31 @@ add_event(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData
 	return true;
 }
 
-/* Whether another capture sends this row to the same aggregate. One with "changed" would announce a change again. */
-static bool
-can_stand_in(const OutboxRule *rule, const OutboxRule *other, const OutboxRowData *row)
-{
-	const OutboxCapture *capture = other->detail;
-
-	return other->id != rule->id && other->root == rule->root && !other->calls_function && !capture->has_changed &&
-		strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, capture->aggregate_type) == 0 &&
-		strcmp(outbox_key_text(&other->key, row), outbox_key_text(&rule->key, row)) == 0;
-}
-
-/* Several captures can divide a table's changes among them. If this one can't add the event, the first that can does. */
+/* Several captures can divide a table's changes or its partitions. If this one can't add the event, the first that can does. */
 static void
 correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
-	TriggerData	data = {.type = T_TriggerData};
-	TriggerDesc *triggers;
+	const OutboxRowData *row = old != NULL ? old : new;
+	bool		is_ours = old != NULL || outbox_capture_covers(rule, row->relid);
+	ListCell   *cell;
 
-	if (add_event(rule, operation, old, new))
+	if (is_ours && add_event(rule, operation, old, new))
 		return;
-	data.tg_relation = table_open(rule->relid, AccessShareLock);
-	triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
+	foreach(cell, outbox_capture_peers(rule, row->relid, operation))
 	{
-		data.tg_trigger = &triggers->triggers[i];
-		if (outbox_capture_fires(data.tg_trigger, operation) && can_stand_in(rule, outbox_capture_rule(&data), old != NULL ? old : new) &&
-			add_event(outbox_capture_rule(&data), operation, old, new))
-			break;
+		const OutboxRule *other = lfirst(cell);
+		TupleConversionMap *map = is_ours ? NULL : convert_tuples_by_name(rule->desc, other->desc);
+		OutboxRowData theirs = *row;
+
+		/* A capture with "changed" would announce a change again. */
+		if (is_ours && (other->id == rule->id || other->root != rule->root || ((const OutboxCapture *) other->detail)->has_changed))
+			continue;
+		if (map != NULL)
+			outbox_rule_read_row(other, NULL, execute_attr_map_tuple(row->tuple, map), &theirs);
+		if (strcmp(outbox_key_text(&other->key, &theirs), outbox_key_text(&rule->key, row)) == 0 &&
+			add_event(other, operation, old, is_ours ? new : &theirs))
+			return;
 	}
-	table_close(data.tg_relation, NoLock);
 }
 
 /* Call it after the event of a row. The operation is what its aggregate sees, so a new key is an insert. */
@@ -117,8 +112,9 @@ static void
 settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
 {
 	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
-	Reported	before = note(rule, event->agg_hash, row->command, operation);
+	Reported	before = note(identity->top, event->agg_hash, row->command, operation);
 	bool		removed = operation == OUTBOX_OP_DELETE;
+	bool		is_leaving;
 	bool		may_be_replaced;
 	OutboxRowData present;
 	OutboxFound found;
@@ -126,8 +122,10 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 	/* Nothing has overtaken the transaction's first event of an aggregate. Only a preloaded library knows of that. */
 	if (identity->columns == NULL || (event->follows == 0 && outbox_shared != NULL))
 		return;
+	/* One of an aggregate's several rows has left a partition with a capture of its own. Its insert comes next. */
+	is_leaving = removed && HeapTupleHeaderIndicatesMovedPartitions(row->tuple->t_data) && bms_num_members(identity->unenforced) > rule->key.count;
 	may_be_replaced = (identity->deferrable && before.joined) || before.stored > row->command ||
-		(identity->unenforced != NULL && before.stored == row->command);
+		(identity->unenforced != NULL && before.stored == row->command && !is_leaving);
 	if (removed ? !may_be_replaced : before.any <= row->command)
 		return;
 

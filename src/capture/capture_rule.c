@@ -150,14 +150,12 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 		load_column(capture, &capture->headers[i], desc, columns[i]);
 }
 
-/* Whether each row has its own aggregate id, and the projection replaces it. That id then names no aggregate at all. */
 static bool
-ignores_key(const OutboxRule *rule, const OutboxCapture *capture)
+returns_column(Oid function, const char *name)
 {
 	TupleDesc	result;
 
-	return capture->identity.unique && bms_num_members(capture->identity.columns) == rule->key.count &&
-		get_func_result_type(capture->function, NULL, &result) == TYPEFUNC_COMPOSITE && outbox_value_attnum(result, "aggregate_id") != 0;
+	return get_func_result_type(function, NULL, &result) == TYPEFUNC_COMPOSITE && outbox_value_attnum(result, name) != 0;
 }
 
 /* The function takes (text, row, row). */
@@ -179,7 +177,13 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 		note_drift(capture, "function", capture->projection);
 	else
 		capture->volatility = func_volatile(capture->function);
-	capture->locks_first = capture->volatility == PROVOLATILE_VOLATILE && !ignores_key(rule, capture);
+	capture->locks_later = capture->volatility == PROVOLATILE_STABLE;
+	if (capture->volatility != PROVOLATILE_VOLATILE)
+		return;
+	capture->locks_later = returns_column(capture->function, "aggregate_id") || returns_column(capture->function, "aggregate_type");
+	/* If each row has its own aggregate id and the projection replaces it, that id names no aggregate at all. */
+	capture->locks_first = !(capture->identity.unique && bms_num_members(capture->identity.columns) == rule->key.count &&
+							 returns_column(capture->function, "aggregate_id"));
 }
 
 static const char *

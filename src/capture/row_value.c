@@ -319,9 +319,12 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
-/* Runs work in a subtransaction, and returns its result or NULL after an error. Errors that may pass are raised. */
+/*
+ * Runs work in a subtransaction and returns its result. A result of NULL rolls it back. With "catches", an error counts
+ * as NULL, unless it is one that may pass.
+ */
 void *
-outbox_value_try(void *(*work)(void *), void *arg)
+outbox_value_try(void *(*work)(void *), void *arg, bool catches)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
@@ -337,7 +340,10 @@ outbox_value_try(void *(*work)(void *), void *arg)
 	PG_TRY();
 	{
 		result = work(arg);
-		ReleaseCurrentSubTransaction();
+		if (result != NULL)
+			ReleaseCurrentSubTransaction();
+		else
+			RollbackAndReleaseCurrentSubTransaction();
 	}
 	PG_CATCH();
 	{
@@ -348,7 +354,7 @@ outbox_value_try(void *(*work)(void *), void *arg)
 		error = CopyErrorData();
 		FlushErrorState();
 		RollbackAndReleaseCurrentSubTransaction();
-		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
+		if (!catches || category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
 			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
 			passing = error;
 	}
@@ -406,7 +412,7 @@ is_odd_json(const char *json)
 	if (*c == '\0')
 		return false;
 	fmgr_info(F_JSONB_IN, &input);
-	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}) == NULL;
+	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}, true) == NULL;
 }
 
 /*
@@ -424,7 +430,7 @@ outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool ca
 
 	if (form == FORM_OTHER)
 	{
-		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json) : make_call(&to_json);
+		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json, true) : make_call(&to_json);
 		if (json == NULL)
 			form = FORM_OUTPUT;
 	}

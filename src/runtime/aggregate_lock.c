@@ -28,6 +28,7 @@
 #include "access/twophase.h"
 #include "access/xact.h"
 #include "miscadmin.h"
+#include "port/atomics.h"
 #include "storage/lwlock.h"
 #include "storage/procarray.h"
 #include "storage/shmem.h"
@@ -40,6 +41,7 @@
 #include "runtime/settings.h"
 
 #define PARTITIONS 64
+#define STAMPS (PARTITIONS * 64)
 #define NO_ENTRY PG_UINT32_MAX
 
 /* In pg_locks: locktype advisory, objsubid 101; users' own have 1 and 2. */
@@ -77,6 +79,8 @@ typedef struct LockTable
 	uint32 used;
 	uint32		entry_count;
 	uint32		bucket_count;	/* a power of two */
+	pg_atomic_uint64 marks;		/* counts the calls of outbox_aggregate_lock_mark() */
+	pg_atomic_uint64 freed_at[STAMPS]; /* that count when a key was last freed; buckets of one partition share these */
 	/* followed by uint32 buckets[bucket_count] and Entry entries[entry_count] */
 } LockTable;
 
@@ -134,6 +138,9 @@ outbox_aggregate_lock_shmem_init(int tranche)
 	{
 		for (int i = 0; i < PARTITIONS; i++)
 			LWLockInitialize(&table->partitions[i], tranche);
+		for (int i = 0; i < STAMPS; i++)
+			pg_atomic_init_u64(&table->freed_at[i], 0);
+		pg_atomic_init_u64(&table->marks, 0);
 		SpinLockInit(&table->free_mutex);
 		table->free_first = NO_ENTRY;
 		table->untouched = 0;
@@ -216,6 +223,7 @@ remove_entry(uint32 bucket, uint32 index)
 		entries[i].next = entries[index].next;
 	}
 	entries[index].holder.top = 0;
+	pg_atomic_write_u64(&table->freed_at[bucket % STAMPS], pg_atomic_read_u64(&table->marks));
 
 	SpinLockAcquire(&table->free_mutex);
 	table->used--;
@@ -284,6 +292,8 @@ take_if_room(uint64 key, Holder self, uint64 gone_holder, Holder *holder)
 	*holder = self;
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);
 	entry = find(bucket, MyDatabaseId, key);
+	if (entry != NULL && entry->holder.top == gone_holder)
+		pg_atomic_write_u64(&table->freed_at[bucket % STAMPS], pg_atomic_read_u64(&table->marks));
 	if (entry != NULL && entry->holder.top != gone_holder)
 		*holder = entry->holder;
 	else if (entry != NULL || (entry = insert(bucket, key, self, held_count < RESERVED_KEYS)) != NULL)
@@ -451,6 +461,26 @@ outbox_aggregate_lock_try(uint64 key, bool wait)
 	if (holder != self.top && wait)
 		wait_and_take(key, self);
 	return holder == self.top || wait || (has_ended(holder) && try_take(key, self, holder).top == self.top);
+}
+
+OutboxLockMark
+outbox_aggregate_lock_mark(void)
+{
+	return (OutboxLockMark) {held_count, table == NULL ? 0 : pg_atomic_add_fetch_u64(&table->marks, 1)};
+}
+
+/* Whether a key that this transaction has taken since the mark may have had another holder since then. */
+bool
+outbox_aggregate_lock_overtaken(OutboxLockMark mark)
+{
+	uint32		index = held_last;
+
+	for (int i = held_count; i > mark.held; i--, index = entries[index].held_before)
+	{
+		if (pg_atomic_read_u64(&table->freed_at[bucket_of(MyDatabaseId, entries[index].key) % STAMPS]) >= mark.number)
+			return true;
+	}
+	return table == NULL;
 }
 
 /* An earlier event that has not been rolled back lasts at least as long as this one. */

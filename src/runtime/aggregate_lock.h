@@ -8,12 +8,21 @@
 
 #include "access/transam.h"
 
+/* A moment of the current transaction. */
+typedef struct OutboxLockMark
+{
+	int			held;
+	uint64		number;
+} OutboxLockMark;
+
 extern Size outbox_aggregate_lock_shmem_size(void);
 extern void outbox_aggregate_lock_shmem_init(int tranche);
 
 extern bool outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 										  const char *(*describe)(void *arg, int index), void *arg);
 extern bool outbox_aggregate_lock_try(uint64 key, bool wait);
+extern OutboxLockMark outbox_aggregate_lock_mark(void);
+extern bool outbox_aggregate_lock_overtaken(OutboxLockMark mark);
 extern int64 outbox_aggregate_lock_note_event(uint64 key, int64 position);
 extern bool outbox_aggregate_lock_has_event(uint64 key);
 extern bool outbox_aggregate_lock_has_any_event(void);

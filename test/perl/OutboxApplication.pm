@@ -55,6 +55,9 @@ sub draw
 	$self->{is_split} = @{ $self->{parts} } > 1;
 	$self->{filter} = $self->{is_split} && $self->{payload} ne 'sum' && chance(0.5) ? 'id % 2 = 0' : undef;
 	$self->{keeps_old_ids} = $self->{payload} !~ /sum|projection/ && !$self->{filter} && chance(0.15);
+	$self->{tables} = ['t'];
+	$self->{tables} = one_of(['t'], ['t'], [qw(t_0 t_1 t_2)], [qw(t_0 t_12)])
+	  if $self->{partitioned} && $self->{payload} !~ /sum|projection/;
 	return $self;
 }
 
@@ -137,14 +140,16 @@ sub schema
 	my $identity = join(', ', 'id', grep { $self->{key} =~ /$_/ } qw(zone basket));
 
 	$self->{home} = one_of(qw(app app private));
-	$self->{names_aggregate} = $self->{payload} eq 'sum' && $volatility eq 'STABLE' && chance(0.5);
+	$self->{names_aggregate} = $self->{payload} eq 'sum' && chance(0.5);
+	$self->{audits} = $self->{payload} eq 'sum' && $volatility eq 'VOLATILE' && chance(0.5);
+	my $audit = $self->{audits} ? 'INSERT INTO app.audit TABLE sums' : 'SELECT';
 	$volatility .= ' SET search_path = app' if chance(0.4);
 	return (<<'TYPES', $self->_table, <<"FUNCTIONS", $self->{by_trigger} ? <<'UNIQUE' : ());
 CREATE SCHEMA app; CREATE SCHEMA private; CREATE DOMAIN code AS int; CREATE TYPE shape AS ENUM ('point', 'curve');
 CREATE FUNCTION shape_json(shape) RETURNS json LANGUAGE plpgsql
 AS $$ BEGIN IF $1 = 'curve' THEN RAISE 'curves are not supported'; END IF; RETURN '{"type": "Point"}'; END $$;
 CREATE CAST (shape AS json) WITH FUNCTION shape_json;
-CREATE TABLE staging (); CREATE TABLE raises ();
+CREATE TABLE staging (); CREATE TABLE raises (); CREATE TABLE audit (basket text, sum jsonb);
 CREATE TABLE people (id int PRIMARY KEY); INSERT INTO people VALUES (1), (2)
 TYPES
 CREATE FUNCTION react(r t) RETURNS int LANGUAGE plpgsql AS \$\$ BEGIN $reaction; RETURN 1; END \$\$;
@@ -156,8 +161,9 @@ SELECT CASE WHEN t.id IS NULL THEN 't.deleted' ELSE 't.stored' END,
 FROM (SELECT (coalesce(new, old)).*) r LEFT JOIN app.t USING ($identity) \$\$;
 CREATE FUNCTION $self->{home}.sum(text, old t, new t) RETURNS TABLE (aggregate_id text, payload jsonb)
 LANGUAGE sql $volatility AS \$\$
-SELECT DISTINCT b::text, to_jsonb((SELECT coalesce(sum(n), 0) FROM app.t WHERE basket = b))
-FROM unnest(ARRAY[old.basket, new.basket]) b WHERE b IS NOT NULL \$\$;
+WITH sums AS (SELECT DISTINCT b::text, to_jsonb((SELECT coalesce(sum(n), 0) FROM app.t WHERE basket = b))
+              FROM unnest(ARRAY[old.basket, new.basket]) b WHERE b IS NOT NULL), audit AS ($audit)
+TABLE sums \$\$;
 GRANT USAGE ON SCHEMA app TO writer; GRANT ALL ON ALL TABLES IN SCHEMA app TO writer
 FUNCTIONS
 CREATE FUNCTION unique_ids() RETURNS trigger LANGUAGE plpgsql
@@ -171,10 +177,10 @@ sub triggers { my ($self) = @_; return map { $self->_trigger($_) } 1 .. one_of(0
 
 # --------------------------------------------------------------- the capture
 
-# The calls that capture all changes of a table. Only "filter" leaves rows out.
+# The calls that capture all changes of these tables. Only "filter" leaves rows out.
 sub capture
 {
-	my ($self, $table) = @_;
+	my ($self, @tables) = @_;
 	my %payload = (
 		old_values => 'old_values => true',
 		columns => q{columns => '{id,zone,n}'},
@@ -188,8 +194,9 @@ sub capture
 	my $arguments = join(', ', $payload{ $self->{payload} } // (), @options, q{on_truncate => 'event'},
 		$self->{keeps_old_ids} ? q{on_key_change => 'update'} : ());
 
-	return 'SELECT ' . join(', ',
-		map { "outbox.capture('$table', 't', '{$key}', $arguments" . $self->_part($_) . ')' } @{ $self->{parts} });
+	my @calls = map { "outbox.capture(c, 't', '{$key}', $arguments" . $self->_part($_) . ')' } @{ $self->{parts} };
+
+	return 'SELECT ' . join(', ', @calls) . " FROM unnest('{" . join(',', @tables) . "}'::regclass[]) c";
 }
 
 # The further arguments of the capture that has these operations.

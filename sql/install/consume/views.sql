@@ -77,7 +77,8 @@ COMMENT ON COLUMN outbox.subscriptions.state IS 'active, not connected, paused, 
 COMMENT ON COLUMN outbox.subscriptions.since IS 'when this state began';
 COMMENT ON COLUMN outbox.subscriptions.pid IS 'the worker''s process id; null if it is not running';
 COMMENT ON COLUMN outbox.subscriptions.server IS 'the NATS server it is connected to, without credentials';
-COMMENT ON COLUMN outbox.subscriptions.position IS 'everything up to this sequence number of the stream is done';
+COMMENT ON COLUMN outbox.subscriptions.position IS
+'everything up to this sequence number of the stream is handled, or stored in the database';
 COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that have not been received yet';
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';

@@ -138,6 +138,20 @@ $writer->query_safe('COMMIT');
 finish($call);
 is(events_of('crossed', q{aggregate_id = '1'}), '1:snapshot:0 1:updated:1', 'a writer that takes aggregates in the opposite order commits');
 
+create_table('summed', 1);
+app(<<'SQL');
+UPDATE gate SET is_open = false;
+CREATE FUNCTION total(operation text, old summed, new summed, OUT aggregate_id text, OUT payload jsonb) LANGUAGE sql
+AS $$ SELECT 'all', jsonb_build_object('n', sum(n)) FROM public.summed
+      HAVING CASE operation WHEN 'snapshot' THEN public.pass_gate() ELSE true END $$;
+SELECT outbox.capture('summed', projection => 'total');
+SQL
+$call = start_backfill('summed', q{, condition => 'id = 1'});
+wait_for_query($node, 'postgres', $at_gate) or die 'the batch does not reach the gate';
+app('INSERT INTO summed (id, n) VALUES (2, 5); UPDATE gate SET is_open = true');
+finish($call);
+is(events_of('summed'), 'created:5 snapshot:5', 'a projection is repeated after a write to its aggregate');
+
 # --------------------------------------------------------- stops and crashes
 
 create_table('stopped', 6);

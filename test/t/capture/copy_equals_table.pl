@@ -165,14 +165,20 @@ sub transaction
 sub two_writers
 {
 	my @writes = map { one_of($INSERT . $app->row(fresh_id()), 'UPDATE t SET n = n + 1 WHERE id > 100') } 1, 2;
+	my $surplus = q{SELECT count(*) - (SELECT count(*) FROM outbox.events WHERE jsonb_typeof(payload) = 'number')
+	                FROM audit};
+	my $before = $app->{audits} && must('postgres', 'judge', $surplus);
 
-	return compare_errors(map { race($_, @writes) } qw(twin postgres));
+	compare_errors(map { race($_, @writes) } qw(twin postgres));
+	die "a projection has not written once for each event\n"
+	  if $app->{audits} && must('postgres', 'judge', $surplus) != $before;
+	return;
 }
 
 # A refusal must leave things as they were. Returns whether the table has a capture.
 sub capture
 {
-	my $call = $app->capture('t');
+	my $call = $app->capture(@{ $app->{tables} });
 
 	if (chance(0.7)) { error_in('postgres', 'owner', $call) }
 	else
@@ -189,18 +195,24 @@ sub capture
 
 sub backfill_call
 {
-	return sprintf(q{CALL outbox.backfill('t', condition => '%s', batch_size => %d)}, filter(), one_of(3, 1000));
+	my ($table) = @_;
+
+	return sprintf("CALL outbox.backfill('$table', condition => '%s', batch_size => %d)", filter(), one_of(3, 1000));
 }
 
 # The rows that existed before, or that DDL has changed, reach the consumer only in this way.
-sub backfill
+sub backfill { return map { backfill_beside_a_write($_) } @{ $app->{tables} } }
+
+sub backfill_beside_a_write
 {
+	my ($table) = @_;
+
 	return if $app->{no_index};
 	my $write = $app->statement($file);
 	my $of_twin = error_in('twin', 'a', $write);
 
 	my $error = error_in('postgres', 'a', "BEGIN; $write");
-	my $call = start('postgres', 'owner', backfill_call());
+	my $call = start('postgres', 'owner', backfill_call($table));
 
 	sleep(0.002) until $call->has_answer || must('postgres', 'judge',
 		q{SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' OR wait_event = 'PgSleep'});
@@ -230,7 +242,7 @@ sub migration
 
 sub attach_captured_table
 {
-	return if !$app->{partitioned};
+	return if !$app->{partitioned} || @{ $app->{tables} } > 1;
 	in_both('owner', 'ALTER TABLE t DETACH PARTITION t_0');
 	error_in('postgres', 'owner', $app->capture('t_0'));
 	in_both('owner', 'ALTER TABLE t ATTACH PARTITION t_0 FOR VALUES IN (0)');
