@@ -52,6 +52,12 @@ SELECT outbox.capture('bill', projection => 'operation');
 INSERT INTO bill VALUES (5), (-5);
 SELECT * FROM pg_temp.news();
 
+-- A projection that writes is called once, so it can't wait for aggregates that it names itself.
+CREATE FUNCTION elsewhere(text, bill, bill, OUT aggregate_id text, OUT payload jsonb) RETURN ('1'::text, '1'::jsonb);
+SELECT outbox.capture('bill', projection => 'elsewhere');
+ALTER FUNCTION elsewhere STABLE;
+SELECT outbox.capture('bill', projection => 'elsewhere');
+
 -- Several actions of foreign keys change one row before its first trigger fires.
 CREATE TABLE person (id int PRIMARY KEY);
 CREATE TABLE note (id int PRIMARY KEY, a int REFERENCES person ON DELETE SET NULL,
@@ -155,6 +161,14 @@ INSERT INTO item VALUES (7, 1, 0), (7, 2, 0), (7, 3, 1), (7, 4, 1);
 SELECT outbox.capture('item_0', 'item', '{basket}'), outbox.capture('item_rest', 'item', '{basket}');
 UPDATE item SET zone = 1 - zone;
 SELECT * FROM pg_temp.news();
+
+-- That also holds for many aggregates that have had an event before.
+SELECT outbox.capture('item_0', 'item', '{id}'), outbox.capture('item_rest', 'item', '{id}');
+BEGIN;
+INSERT INTO item SELECT 8, i, i % 2 FROM generate_series(11, 310) i;
+UPDATE item SET zone = 1 - zone WHERE basket = 8;
+COMMIT;
+SELECT event, count(*) FROM pg_temp.news() GROUP BY 1 ORDER BY 1;
 
 -- Without an index, the table is not scanned for each row.
 CREATE TABLE heap AS SELECT generate_series(1, 2000) id;

@@ -87,6 +87,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 	OutboxCaptured out = {0};
 	OutboxRowData row;
 	OutboxLockMark mark;
+	CommandId	command;
 	uint64		key;
 
 	outbox_rule_read_row(rule, table, ExecFetchSlotHeapTuple(slot, false, NULL), &row);
@@ -96,6 +97,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 		return -1;
 	outbox_capture_tell_drift(rule, capture);
 	mark = outbox_aggregate_lock_mark();
+	command = capture->locks_later ? outbox_capture_next_command() : InvalidCommandId;
 	outbox_capture_event(rule, OUTBOX_OP_SNAPSHOT, NULL, &row, &out);
 	for (int i = 0; i < out.count; i++)
 	{
@@ -113,7 +115,7 @@ enqueue_row(const OutboxRule *rule, Relation table, TupleTableSlot *slot, const 
 	}
 	if (only_wait)
 		(void) outbox_aggregate_lock_try(key, true);
-	if (only_wait || outbox_aggregate_lock_overtaken(mark) || !is_unchanged(table, slot))
+	if (only_wait || (outbox_aggregate_lock_overtaken(mark) && outbox_capture_next_command() == command) || !is_unchanged(table, slot))
 		return -1;
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);

@@ -111,6 +111,7 @@ extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCaptur
 extern bytea *outbox_capture_json(const char *json);
 extern bool outbox_capture_tells_apart(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
+extern CommandId outbox_capture_next_command(void);
 extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
 
 /* capture_order.c */

@@ -5,7 +5,6 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
-#include "catalog/pg_proc.h"
 #include "mb/pg_wchar.h"
 #include "utils/builtins.h"
 #include "utils/jsonb.h"
@@ -16,6 +15,9 @@
 #include "log/log.h"
 #include "runtime/aggregate_lock.h"
 #include "wire/encode.h"
+
+/* A projection may name a new aggregate each time that it is repeated. */
+#define MAX_CALLS 10
 
 static void
 append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *row, bool catches, bool *odd)
@@ -220,7 +222,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
 	/* Casts seldom refuse a value, so one subtransaction for the row comes before one for each value. */
-	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}, true) == NULL)
+	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}) == NULL)
 		(void) fill(&(Filling) {rule, old, new, &event, true});
 
 	if (OidIsValid(capture->function))
@@ -344,57 +346,36 @@ lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData 
 	(void) outbox_append_lock(names, count);
 }
 
-/* A projection's first call for a change. */
-typedef struct Attempt
+/* Two calls return the same unless the transaction has written or locked rows between them. */
+CommandId
+outbox_capture_next_command(void)
 {
-	const OutboxRule *rule;
-	OutboxOperation operation;
-	const OutboxRowData *old;
-	const OutboxRowData *new;
-	OutboxLockMark mark;
-	uint64		ended;			/* the number of ended transactions in the snapshot before it */
-	OutboxCaptured out;
-} Attempt;
-
-/* Locks the events' aggregates, and returns whether a second call could see a further writer of one. */
-static bool
-is_outdated(Attempt *first)
-{
-	return first->out.count > 0 && outbox_append_lock(first->out.events, first->out.count) &&
-		outbox_aggregate_lock_overtaken(first->mark) && GetTransactionSnapshot()->snapXactCompletionCount != first->ended;
-}
-
-/* Returns NULL if the call's writes must be undone. If it has none, the caller locks, which saves a subtransaction id. */
-static void *
-try_volatile(void *arg)
-{
-	Attempt    *first = arg;
-
-	first->out = make_events(first->rule, first->operation, first->old, first->new);
-	return TransactionIdIsValid(GetCurrentTransactionIdIfAny()) && is_outdated(first) ? NULL : first;
+	CommandCounterIncrement();
+	return GetCurrentCommandId(false);
 }
 
 /*
  * A projection must see what the aggregate's previous writer has committed. A volatile one runs under the lock of the
  * row's aggregate. Other aggregates are known only after the call, which is repeated if a writer of one came between.
+ * A call that has written stands: undoing it would take a subtransaction for each row, and reverse the order of its locks.
  */
 OutboxCaptured
 outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
 	const OutboxCapture *capture = rule->detail;
-	Attempt		first;
 
 	if (capture->locks_first)
 		lock_rows(rule, old, new);
-	if (!capture->locks_later)
-		return make_events(rule, operation, old, new);
-	first = (Attempt) {rule, operation, old, new, outbox_aggregate_lock_mark(), GetTransactionSnapshot()->snapXactCompletionCount};
-	if (capture->volatility == PROVOLATILE_STABLE)
-		first.out = make_events(rule, operation, old, new);
-	else if (outbox_value_try(try_volatile, &first, false) == NULL)
+	for (int calls = 1; capture->locks_later && calls < MAX_CALLS; calls++)
 	{
-		(void) outbox_append_lock(first.out.events, first.out.count);
-		return make_events(rule, operation, old, new);
+		OutboxLockMark mark = outbox_aggregate_lock_mark();
+		CommandId	command = outbox_capture_next_command();
+		uint64		ended = GetTransactionSnapshot()->snapXactCompletionCount;
+		OutboxCaptured out = make_events(rule, operation, old, new);
+
+		if (out.count == 0 || outbox_capture_next_command() != command || !outbox_append_lock(out.events, out.count) ||
+			!outbox_aggregate_lock_overtaken(mark) || GetTransactionSnapshot()->snapXactCompletionCount == ended)
+			return out;
 	}
-	return is_outdated(&first) ? make_events(rule, operation, old, new) : first.out;
+	return make_events(rule, operation, old, new);
 }

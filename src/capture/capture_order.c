@@ -25,10 +25,11 @@ typedef struct Reported
 	FullTransactionId transaction;
 	int64		any;
 	int64		stored;			/* of the inserts and updates */
+	int64		stored_at;		/* the position of that command's first such event */
 	bool		joined;			/* a row has come into the aggregate */
 } Reported;
 
-/* Aggregates share these entries, and a rollback to a savepoint leaves them. Both cause only needless lookups. */
+/* Aggregates share these entries, and a rollback to a savepoint leaves them. Both can cause needless lookups. */
 static Reported reported[1024];
 
 /* Reads a row that a trigger is given, with its place and the command that has stored or removed it. */
@@ -46,9 +47,9 @@ outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, boo
 
 /* Notes a change, and returns what was noted before it. */
 static Reported
-note(Oid table, uint64 aggregate, CommandId command, OutboxOperation operation)
+note(Oid table, const OutboxNewEvent *event, CommandId command, OutboxOperation operation)
 {
-	Reported   *entry = &reported[(aggregate + table) % lengthof(reported)];
+	Reported   *entry = &reported[(event->agg_hash + table) % lengthof(reported)];
 	Reported	before = {GetTopFullTransactionId(), -1, -1};
 
 	if (FullTransactionIdEquals(entry->transaction, before.transaction))
@@ -56,6 +57,7 @@ note(Oid table, uint64 aggregate, CommandId command, OutboxOperation operation)
 	entry->transaction = before.transaction;
 	entry->any = Max(before.any, command);
 	entry->stored = operation == OUTBOX_OP_DELETE ? before.stored : Max(before.stored, command);
+	entry->stored_at = entry->stored > before.stored ? event->position : before.stored_at;
 	entry->joined = before.joined || operation == OUTBOX_OP_INSERT;
 	return before;
 }
@@ -112,7 +114,7 @@ static void
 settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
 {
 	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
-	Reported	before = note(identity->top, event->agg_hash, row->command, operation);
+	Reported	before = note(identity->top, event, row->command, operation);
 	bool		removed = operation == OUTBOX_OP_DELETE;
 	bool		is_leaving;
 	bool		may_be_replaced;
@@ -125,7 +127,8 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 	/* One of an aggregate's several rows has left a partition with a capture of its own. Its insert comes next. */
 	is_leaving = removed && HeapTupleHeaderIndicatesMovedPartitions(row->tuple->t_data) && bms_num_members(identity->unenforced) > rule->key.count;
 	may_be_replaced = (identity->deferrable && before.joined) || before.stored > row->command ||
-		(identity->unenforced != NULL && before.stored == row->command && !is_leaving);
+		(identity->unenforced != NULL && before.stored == row->command && !is_leaving &&
+		 (event->follows == 0 || event->follows >= before.stored_at));
 	if (removed ? !may_be_replaced : before.any <= row->command)
 		return;
 

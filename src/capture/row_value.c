@@ -319,12 +319,9 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
-/*
- * Runs work in a subtransaction and returns its result. A result of NULL rolls it back. With "catches", an error counts
- * as NULL, unless it is one that may pass.
- */
+/* Runs work in a subtransaction, and returns its result or NULL after an error. Errors that may pass are raised. */
 void *
-outbox_value_try(void *(*work)(void *), void *arg, bool catches)
+outbox_value_try(void *(*work)(void *), void *arg)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
@@ -340,10 +337,7 @@ outbox_value_try(void *(*work)(void *), void *arg, bool catches)
 	PG_TRY();
 	{
 		result = work(arg);
-		if (result != NULL)
-			ReleaseCurrentSubTransaction();
-		else
-			RollbackAndReleaseCurrentSubTransaction();
+		ReleaseCurrentSubTransaction();
 	}
 	PG_CATCH();
 	{
@@ -354,7 +348,7 @@ outbox_value_try(void *(*work)(void *), void *arg, bool catches)
 		error = CopyErrorData();
 		FlushErrorState();
 		RollbackAndReleaseCurrentSubTransaction();
-		if (!catches || category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
+		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
 			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
 			passing = error;
 	}
@@ -412,7 +406,7 @@ is_odd_json(const char *json)
 	if (*c == '\0')
 		return false;
 	fmgr_info(F_JSONB_IN, &input);
-	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}, true) == NULL;
+	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}) == NULL;
 }
 
 /*
@@ -430,7 +424,7 @@ outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool ca
 
 	if (form == FORM_OTHER)
 	{
-		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json, true) : make_call(&to_json);
+		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json) : make_call(&to_json);
 		if (json == NULL)
 			form = FORM_OUTPUT;
 	}

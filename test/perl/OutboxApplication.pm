@@ -141,7 +141,7 @@ sub schema
 
 	$self->{home} = one_of(qw(app app private));
 	$self->{names_aggregate} = $self->{payload} eq 'sum' && chance(0.5);
-	$self->{audits} = $self->{payload} eq 'sum' && $volatility eq 'VOLATILE' && chance(0.5);
+	$self->{audits} = $self->{payload} eq 'sum' && $volatility eq 'VOLATILE' && !$self->{names_aggregate};
 	my $audit = $self->{audits} ? 'INSERT INTO app.audit TABLE sums' : 'SELECT';
 	$volatility .= ' SET search_path = app' if chance(0.4);
 	return (<<'TYPES', $self->_table, <<"FUNCTIONS", $self->{by_trigger} ? <<'UNIQUE' : ());

@@ -34,6 +34,13 @@ BEGIN
             DETAIL = 'A projection runs as the table''s owner.',
             HINT = 'Grant that role EXECUTE on the function, and USAGE on its schema.';
     END IF;
+    IF f.provolatile = 'v' AND '{aggregate_type, aggregate_id}' && (f.proargnames || ARRAY(
+        SELECT a.attname::text FROM pg_type t JOIN pg_attribute a ON a.attrelid = t.typrelid WHERE t.oid = f.prorettype))
+    THEN
+        RAISE WARNING 'projection % is VOLATILE and names its own aggregates', function::regprocedure
+            USING DETAIL = 'A call that writes cannot be repeated, so it can miss what their previous writer commits.',
+                  HINT = 'Declare it STABLE if it has no side effects. Otherwise name the aggregate in outbox.capture().';
+    END IF;
     RETURN format('%I.%I', (SELECT n.nspname FROM pg_namespace n WHERE n.oid = f.pronamespace), f.proname);
 END $$;
 COMMENT ON FUNCTION outbox.capture_projection(regclass, oid) IS 'part of outbox.capture(): checks a projection and returns its qualified name';
