@@ -152,6 +152,13 @@ SELECT pg_stat_get_xact_numscans('member_lower_idx'::regclass) AS lookups;
 COMMIT;
 SELECT * FROM pg_temp.news();
 
+-- A projection takes the table's rows, and not the built-in type of the same name.
+\set SHOW_CONTEXT never
+CREATE FUNCTION geometric(text, line, line) RETURNS jsonb STABLE RETURN '1'::jsonb;
+SELECT outbox.capture('line', 'line', '{id}', projection => 'geometric');
+CREATE FUNCTION of_rows(text, capture_test.line, capture_test.line) RETURNS jsonb STABLE RETURN '1'::jsonb;
+SELECT outbox.capture('line', 'line', '{id}', projection => 'of_rows');
+
 -- Between partitions with captures of their own, a move is one deletion and then one insert.
 CREATE TABLE item (basket int, id int, zone int, PRIMARY KEY (id, zone)) PARTITION BY LIST (zone);
 CREATE TABLE item_0 PARTITION OF item FOR VALUES IN (0);

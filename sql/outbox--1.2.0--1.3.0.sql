@@ -2070,6 +2070,7 @@ DECLARE
     partitioned boolean;
     key         pg_catalog.text[];
     function    pg_catalog.oid;
+    row_type    pg_catalog.regtype;
     settings    pg_catalog.jsonb;
     rule_id     bigint;
     op          pg_catalog.record;
@@ -2081,10 +2082,13 @@ BEGIN
                              ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
                                                                                 THEN header_columns ELSE '{}' END) h (k, v)))));
     IF projection IS NOT NULL THEN
-        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, target))::pg_catalog.oid;
+        -- The name of a table such as "line" means a built-in type, unless it has its schema.
+        SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, row_type));
         IF function IS NULL THEN
-            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, target, target USING ERRCODE = 'undefined_function',
-                HINT = 'A projection takes the operation, the old row and the new row.';
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, row_type, row_type
+                USING ERRCODE = 'undefined_function',
+                      HINT = 'A projection takes the operation, the old row and the new row.';
         END IF;
     END IF;
     IF on_truncate IS NULL THEN
