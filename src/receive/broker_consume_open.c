@@ -364,17 +364,20 @@ is_ahead_of_owner(const BrokerConsumer *consumer, const jsConsumerInfo *info)
 }
 
 /*
- * A consumer that has not delivered what the owner has handled was restored from
- * a backup, and so was perhaps its stream, which then gives these sequences to other
- * messages. They are read again; the owner knows those that it has seen.
+ * A stream with a message from before the creation of the owner's stream may be the backup of an earlier one,
+ * in which the position means nothing. Only its durable consumer (NULL: none) knows what was handled of it.
+ * A mirror has such messages anyway, because it keeps the times and sequences of its origin.
  */
 static void
-follow_restored_consumer(BrokerConsumer *consumer, const jsConsumerInfo *info)
+follow_earlier_stream(BrokerConsumer *consumer, const jsConsumerInfo *info)
 {
 	BrokerConsumeConfig *config = &consumer->config;
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
+	uint64_t handled = info == NULL || is_probe(info) ? 0 : position_of(info, false);
 
-	if (config->has_position && config->delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < config->position)
-		config->position = position_of(info, false);
+	if (handled < config->position && consumer->stream.facts.messages > 0 && outbox_stream_time_ns(extent->first_time) < config->stream_created_ns &&
+		outbox_stream_time_ns(extent->created) != config->stream_created_ns && !extent->is_mirror)
+		config->position = handled;
 }
 
 /*
@@ -468,6 +471,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 {
 	bool		retains = consumer->stream.facts.interest_retention || consumer->stream.facts.workqueue_retention;
 	bool		ahead = retains && is_ahead_of_owner(consumer, info);
+	bool		behind = (uint64_t) earlier((int64_t) info->Delivered.Stream, consumer->stream.extent.last_sequence) < consumer->config.position;
 	bool		kept;
 
 	if (info->Config->DeliverSubject != NULL && info->Config->DeliverSubject[0] != '\0')
@@ -475,9 +479,12 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 		broker_text(error, "consumer \"%s\" is push based", consumer->config.durable);
 		return false;
 	}
-	if (!retains && consumer->config.mark.sequence > 0 && (uint64_t) earlier((int64_t) info->Delivered.Stream, consumer->stream.extent.last_sequence) < consumer->config.position)
+	follow_earlier_stream(consumer, info);
+	if (!retains && consumer->config.mark.sequence > 0 && behind)
 		return delete_consumer(consumer, consumer->config.durable, js, bounds, error) && begin_consumer(consumer, js, bounds, error);
-	follow_restored_consumer(consumer, info);
+	/* A consumer that has not delivered what the owner has handled was restored, and its stream may give these sequences to other messages. */
+	if (consumer->config.delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < consumer->config.position)
+		consumer->config.position = position_of(info, false);
 	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= (uint64_t) consumer->stream.extent.last_sequence : is_clean(consumer, info);
 	consumer->recovering = kept && info->NumAckPending > 0;
 	pthread_mutex_lock(&consumer->lock);
@@ -513,6 +520,7 @@ see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *er
 		if (consumer->stream.facts.interest_retention && config->has_position && !consumer->status.stream_is_new &&
 			!consumer->status.contiguous && last > consumer->accounted)
 			broker_consume_doubt(consumer, consumer->accounted + 1, last);
+		follow_earlier_stream(consumer, NULL);
 		return begin_consumer(consumer, js, bounds, error);
 	}
 	if (sight != BROKER_SIGHT_SEEN)
