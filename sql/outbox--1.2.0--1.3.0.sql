@@ -1624,9 +1624,23 @@ BEGIN
         named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
         witness_sequence = greatest(m.witness_sequence, witness_sequence),
         witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
-        created_ns = CASE WHEN witness_sequence > m.witness_sequence THEN created_ns ELSE m.created_ns END
+        created_ns = CASE WHEN witness_sequence >= m.witness_sequence THEN created_ns ELSE m.created_ns END
     WHERE m.stream = stream AND m.life = life;
     RETURN FOUND;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.end_absence(stream text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE outbox.stream_mark m
+    SET life = m.life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, created_ns = 0,
+        refilled = false, absent = false
+    WHERE m.stream = stream AND m.absent;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.cover_losses(run uuid, stream text, from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

@@ -117,7 +117,6 @@ typedef struct BrokerStream
 	OutboxStreamExtent extent;
 	int64_t		single_interest_us; /* when it was seen with interest retention and one replica; 0: it wasn't */
 	int64_t		few_peers_since_us; /* since when the cluster has too few servers to create it; 0: not so */
-	int64_t		accepted_ns;	/* the creation time of the last stream of this name that needed no wait for a consumer */
 	uint64_t	reached;		/* the highest sequence that a stream of this name is known to have had */
 	int			too_long_line;	/* the server closes the connection at a protocol line so long; 0: none is known */
 	bool		hidden;

@@ -218,14 +218,10 @@ note_stream(Broker *broker, const BrokerAttempt *attempt)
 {
 	bool		seems_gone = broker_watch_note(broker, attempt);
 	OutboxStreamFacts *facts = &broker->stream.facts;
-	int64_t		created_ns = outbox_stream_time_ns(broker->stream.extent.created);
 
 	broker_mark_look(broker, attempt != NULL && attempt->error[0] == '\0' ? attempt : NULL);
-	/* A database that has published nothing gets no alarm, and knows a new stream only by its time of creation. */
-	if (broker->stream.accepted_ns == 0 || broker->stream.extent.consumers > 0 || broker->mark == NULL || broker->mark->alarmed || broker->mark->sequence > 0)
-		broker->stream.accepted_ns = created_ns;
 	facts->awaits_consumer = facts->interest_retention && broker->stream.extent.consumers == 0 && broker->mark != NULL &&
-		(broker->mark->alarmed || broker->mark->in_doubt || created_ns != broker->stream.accepted_ns);
+		(broker->mark->alarmed || broker->mark->in_doubt);
 	if (facts->awaits_consumer)
 		broker_text(broker->stream_text, "stream \"%s\" has lost its consumers and would drop events, so they wait", broker->settings->config.stream);
 	if (broker->stream_text[0] == '\0' && seems_gone)

@@ -92,14 +92,19 @@ broker_mark_claim(Broker *broker, bool connect)
 	return claim->is_open ? claim->named : (BrokerNamed) {0};
 }
 
-/* A stream of that name has had the witness's sequence, but this one has stored it, or an earlier one, only later. */
+/*
+ * A stream of that name has had the witness's sequence, but this one has stored it, or an earlier one, only later.
+ * An interest stream without consumers keeps no message that could tell, so its time of creation has to do.
+ */
 static bool
 is_another_stream(const BrokerWitness *witness, const BrokerStream *stream)
 {
 	const OutboxStreamExtent *extent = &stream->extent;
 
-	return stream->facts.messages > 0 && (uint64_t) extent->first_sequence <= witness->sequence &&
-		outbox_stream_time_ns(extent->first_time) > witness->stored_ns && outbox_stream_time_ns(extent->created) != witness->created_ns;
+	if (witness->created_ns == 0 || outbox_stream_time_ns(extent->created) == witness->created_ns)
+		return false;
+	return (stream->facts.interest_retention && extent->consumers == 0) ||
+		(stream->facts.messages > 0 && (uint64_t) extent->first_sequence <= witness->sequence && outbox_stream_time_ns(extent->first_time) > witness->stored_ns);
 }
 
 /* The stream was created to begin after a sequence that one of its name has had. After a loss, the mark itself is at the base. */
@@ -145,8 +150,10 @@ take_witness(BrokerMark *mark, const BrokerStream *stream)
 	int64_t first_ns = outbox_stream_time_ns(stream->extent.first_time);
 	int64_t last_ns = outbox_stream_time_ns(stream->extent.last_time);
 
-	if (stream->extent.last_sequence > stream->extent.base_sequence && last_ns > 0)
+	if (mark->sequence > 0 && stream->extent.last_sequence > stream->extent.base_sequence && last_ns > 0)
 		mark->witness = (BrokerWitness) {(uint64_t) stream->extent.last_sequence, first_ns > last_ns ? first_ns : last_ns, outbox_stream_time_ns(stream->extent.created)};
+	else if (stream->facts.interest_retention && mark->witness.sequence == 0)
+		mark->witness.created_ns = outbox_stream_time_ns(stream->extent.created);
 }
 
 /* Takes an answer of the stream's leader. */
@@ -172,8 +179,7 @@ judge(Broker *broker, const BrokerAttempt *attempt)
 		broker_mark_raise(broker, last);
 		mark->refilled = false;
 	}
-	if (mark->sequence > 0)
-		take_witness(mark, &attempt->stream);
+	take_witness(mark, &attempt->stream);
 }
 
 /* Takes the result of an attempt, which is NULL if it got no answer. */
@@ -188,6 +194,9 @@ broker_mark_look(Broker *broker, const BrokerAttempt *attempt)
 	if (claim->sequence == 0 && !claim->refilled)
 	{
 		claim->is_open = false;
+		/* An interest stream that has lost its consumers would also drop the first events of a database. */
+		if (sight == BROKER_SIGHT_SEEN && attempt->stream.facts.interest_retention)
+			judge(broker, attempt);
 		/* The mark was set while the look was under way. */
 		if (broker->mark->sequence > 0 || broker->mark->refilled)
 			broker_watch_glance_soon(broker);

@@ -47,7 +47,7 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	destination->paused = column(11) != 0;
 	if (!destination->saved.loaded || destination->saved.life != column(1))
 	{
-		destination->saved = (OutboxSavedMark) {true, column(1), stored.sequence, stored.witness.sequence != 0, stored.refilled, stored.absent};
+		destination->saved = (OutboxSavedMark) {true, column(1), stored};
 		*mark = stored;
 		mark->sequence = column(9);
 		if (destination->broker != NULL)
@@ -57,11 +57,11 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	{
 		broker_mark_raise(destination->broker, column(9));
 		/* The relay that noted an absence may not be there to see its end. */
-		if (stored.absent != destination->saved.absent)
-			mark->absent = destination->saved.absent = stored.absent;
-		if (stored.refilled && !destination->saved.refilled)
+		if (stored.absent != destination->saved.mark.absent)
+			mark->absent = destination->saved.mark.absent = stored.absent;
+		if (stored.refilled && !destination->saved.mark.refilled)
 		{
-			mark->refilled = destination->saved.refilled = true;
+			mark->refilled = destination->saved.mark.refilled = true;
 			broker_mark_replaced(destination->broker);
 		}
 	}
@@ -107,8 +107,8 @@ write_mark(const OutboxDestination *destination)
 	Datum values[] = {CStringGetTextDatum(destination->stream), Int64GetDatum(destination->saved.life), Int64GetDatum(mark->sequence),
 					  Int64GetDatum(mark->named.sequence), CStringGetTextDatum(mark->named.id), Int64GetDatum(mark->witness.sequence),
 					  Int64GetDatum(mark->witness.stored_ns), Int64GetDatum(mark->witness.created_ns),
-					  BoolGetDatum(destination->saved.refilled && !mark->refilled), CStringGetTextDatum(mark->loss),
-					  BoolGetDatum(destination->saved.absent), BoolGetDatum(mark->absent)};
+					  BoolGetDatum(destination->saved.mark.refilled && !mark->refilled), CStringGetTextDatum(mark->loss),
+					  BoolGetDatum(destination->saved.mark.absent), BoolGetDatum(mark->absent)};
 
 	outbox_spi_run("SELECT outbox.save_mark($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)", lengthof(types), types, values);
 	return DatumGetBool(outbox_spi_value(0, 1));
@@ -125,7 +125,7 @@ save_mark(OutboxRelay *relay, OutboxDestination *destination)
 	outbox_spi_connect();
 	written = write_mark(destination);
 	if (written)
-		destination->saved = (OutboxSavedMark) {true, destination->saved.life + has_lost, mark->sequence, mark->witness.sequence != 0, mark->refilled, mark->absent};
+		destination->saved = (OutboxSavedMark) {true, destination->saved.life + has_lost, *mark};
 	else
 		load_mark(destination, false);
 	/* New acknowledgements cover the traces of a loss, so a crash must not take its record back. */
@@ -147,25 +147,16 @@ save_mark(OutboxRelay *relay, OutboxDestination *destination)
 }
 
 void
-outbox_loss_record(OutboxRelay *relay)
+outbox_loss_record(OutboxRelay *relay, bool with_sequences)
 {
 	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
 		const BrokerMark *mark = &destination->mark;
+		const BrokerMark *saved = &destination->saved.mark;
 
-		if (mark->loss[0] != '\0' || (mark->witness.sequence != 0) != destination->saved.has_witness || mark->refilled != destination->saved.refilled ||
-			mark->absent != destination->saved.absent)
+		if (mark->loss[0] != '\0' || (mark->witness.sequence != 0) != (saved->witness.sequence != 0) || mark->witness.created_ns != saved->witness.created_ns ||
+			mark->refilled != saved->refilled || mark->absent != saved->absent || (with_sequences && mark->sequence != saved->sequence))
 			save_mark(relay, destination);
-	}
-}
-
-void
-outbox_loss_save_marks(OutboxRelay *relay)
-{
-	for (int i = 0; i < outbox_relay_connections(relay); i++)
-	{
-		if (relay->destinations[i].mark.sequence != relay->destinations[i].saved.sequence)
-			save_mark(relay, &relay->destinations[i]);
 	}
 }

@@ -490,7 +490,7 @@ reload_settings(void)
 	/* New settings may end the connections, and with them the acknowledgements that have arrived. */
 	outbox_publisher_poll(&relay);
 	outbox_store_settle(&relay);
-	outbox_loss_save_marks(&relay);
+	outbox_loss_record(&relay, true);
 	ConfigReloadPending = false;
 	ProcessConfigFile(PGC_SIGHUP);
 	if (outbox_config_forbids(OUTBOX_WORK_PUBLISH, NULL))
@@ -519,7 +519,7 @@ work(bool woken)
 	bool		reading;
 
 	outbox_publisher_poll(&relay);
-	outbox_loss_record(&relay);
+	outbox_loss_record(&relay, false);
 	if (timer_work(now))
 		woken = true;
 	outbox_pace_tick(&relay, now);
@@ -577,7 +577,7 @@ drain(void)
 	if (outbox_destinations_counts(&relay).in_flight == 0)
 	{
 		outbox_store_settle(&relay);
-		outbox_loss_save_marks(&relay);
+		outbox_loss_record(&relay, true);
 		if (relay.rerouted)
 			outbox_relay_leave(&relay, "its streams or routes have changed");
 		if (outbox_turn_is_over(&relay))
@@ -604,7 +604,7 @@ finish_sending(void)
 		outbox_store_settle(&relay);
 	}
 	outbox_store_settle(&relay);
-	outbox_loss_save_marks(&relay);
+	outbox_loss_record(&relay, true);
 	proc_exit(0);
 }
 

@@ -128,10 +128,7 @@ typedef struct OutboxSavedMark
 {
 	bool loaded;
 	int64 life;
-	uint64 sequence;
-	bool has_witness;
-	bool refilled;
-	bool absent;
+	BrokerMark mark;
 } OutboxSavedMark;
 
 #define OUTBOX_SILENT_TYPES 4096

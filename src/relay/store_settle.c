@@ -376,7 +376,7 @@ outbox_store_enact(OutboxRelay *relay)
 void
 outbox_store_settle(OutboxRelay *relay)
 {
-	outbox_loss_record(relay);
+	outbox_loss_record(relay, false);
 	relay->settle_at = PG_INT64_MAX;
 	if (relay->acked_count == 0 && relay->failure_count == 0)
 		return;
@@ -456,7 +456,7 @@ outbox_store_advance_watermark(OutboxRelay *relay)
 	int64		own = outbox_store_own_watermark(relay);
 	int64		common;
 
-	outbox_loss_save_marks(relay);
+	outbox_loss_record(relay, true);
 	common = outbox_membership_watermark(relay, own);
 	outbox_tracker_trim(relay->tracker, own);
 	if (common > (int64) pg_atomic_read_u64(&relay->database->relays->watermark))

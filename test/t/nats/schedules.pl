@@ -135,6 +135,14 @@ SKIP:
 	ok(wait_relay($node, $db), 'a relay');
 	ok(wait_for_query($node, $db, q{SELECT count(*) = 2 FROM effects}), 'a subscription has handled what was delivered');
 	is($node->safe_psql($db, 'SELECT string_agg(event_id || $$ $$ || subject, $$ $$) FROM effects'), "$behind wide.order.soon $soon wide.order.soon", 'and no schedule');
+	$node->safe_psql($db, q{SELECT outbox.pause_subscription('WIDE', 'all')});
+	wait_for_query($node, $db, q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'outbox consumer'})
+	  or die 'the subscription does not pause';
+	enqueue_for('unseen', 2);
+	wait_until(30, sub { messages_under('wide.order.unseen', 'WIDE') == 1 }) or die 'the stream does not deliver';
+	$node->safe_psql($db, q{SELECT outbox.resume_subscription('WIDE', 'all')});
+	ok(wait_for_query($node, $db, 'SELECT count(*) = 3 FROM effects'), 'a schedule comes and goes during a pause');
+	is($node->safe_psql($db, 'SELECT missed FROM outbox.subscriptions'), 0, 'and does not count as missed');
 	create_stream('REPLAY', subjects => ['replay.>']);
 	my $batch = $node->safe_psql($db, q{SELECT DISTINCT batch_id FROM outbox.replay(aggregate_type => 'order', target_stream => 'REPLAY', target_prefix => 'replay')});
 	ok(wait_for_query($node, $db, "SELECT state = 'done' FROM outbox.replays WHERE batch_id = '$batch'"), 'replayed');

@@ -33,14 +33,22 @@ $node->stop;
 $nats->tool('delete', 'OUTBOX');
 make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
 $node->start;
-alarmed('OUTBOX', 'ended at sequence 0', 'a stream that is created again raises it');
+alarmed('OUTBOX', 'created again', 'a stream that is created again raises it');
 
-# A second database has published nothing yet, so it has lost nothing.
-sql('CREATE DATABASE idle');
-$node->safe_psql('idle', 'CREATE EXTENSION outbox');
-wait_relay($node, 'idle') or die 'the second database has no relay';
+sub add_database
+{
+	my ($db) = @_;
+
+	sql("CREATE DATABASE $db");
+	$node->safe_psql($db, 'CREATE EXTENSION outbox');
+	return ok(wait_for_query($node, $db, 'SELECT created_ns > 0 FROM outbox.stream_mark'), "$db knows the stream");
+}
+
+# A second database has published nothing yet, and its relay does not run at the time of the loss.
+add_database('idle');
+$node->stop;
 $nats->tool('delete', 'OUTBOX');
-$node->reload;
+$node->start;
 foreach my $db (qw(postgres idle))
 {
 	ok(wait_for_query($node, $db, q{SELECT count(*) > 0 FROM outbox.health() WHERE detail ~ 'lost its consumers'},
@@ -53,6 +61,15 @@ $nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.c',
 	'{"stream_name": "OUTBOX", "config": {"durable_name": "c", "ack_policy": "explicit"}}');
 ok(wait_published($node, 'idle'), 'a consumer ends the wait');
 is(stored($nats, 'OUTBOX'), 1, 'and has the event that waited');
+
+# A relay that keeps its connection publishes before it sees that the stream is another one.
+add_database('unaware');
+$nats->tool('delete', 'OUTBOX');
+sql(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
+wait_until(30, sub { stored($nats, 'OUTBOX') >= 0 }) or die 'the stream is not created again';
+watch_database($node, 'unaware');
+sql(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
+alarmed('OUTBOX', 'created again', 'a first event that the new stream drops raises the alarm');
 
 check_no_crash($node);
 done_testing();
