@@ -6,6 +6,7 @@
  * A message is certainly missed if an earlier connection had received it and it
  * does not come again, or if a subscription without a filter skips its sequence.
  * Neither holds in a key-value bucket, where a later value may have replaced it.
+ * A skipped sequence is only in doubt if the stream has schedules, which it removes when they are due.
  * What is only in doubt is found by broker_consume_watch.c. A loss is recorded in
  * the transaction that moves the account past it, so it is counted once.
  */
@@ -48,7 +49,8 @@ pass(ConsumerAccount *account, const BrokerConsumeStatus *status, uint64 sequenc
 	if (status->contiguous)
 	{
 		add_range(account, account->reached + 1, sequence);
-		account->missed += (int64) (sequence - account->reached);
+		account->doubts += status->has_schedules;
+		account->missed += status->has_schedules ? 0 : (int64) (sequence - account->reached);
 	}
 	account->reached = sequence;
 }

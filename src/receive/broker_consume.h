@@ -79,6 +79,7 @@ typedef struct BrokerConsumeStatus
 	bool		stream_is_new;	/* not the one of the position: from its beginning */
 	bool		contiguous;		/* every sequence of the stream is for this consumer, so a gap is a loss */
 	bool		is_bucket;		/* a key-value bucket, where a value that was replaced is no loss */
+	bool		has_schedules;	/* a gap may be a message that waited for its time, and was then stored again */
 	bool		ack_confirmed;	/* the server has an acknowledgement of a message after the position */
 	bool		full;			/* the owner has taken all messages, and must finish some before more are requested */
 	uint64_t	reached;		/* where the owner's account begins */

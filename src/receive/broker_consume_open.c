@@ -137,6 +137,7 @@ look_at_stream(BrokerConsumer *consumer, char *error)
 	known->tried_up_to = 0;
 	/* The clients of NATS know a bucket by the same two signs. */
 	known->is_bucket = strncmp(consumer->settings->config.stream, "KV_", strlen("KV_")) == 0 && consumer->stream.facts.max_per_subject > 0;
+	known->has_schedules = consumer->stream.facts.allows_schedules;
 	/* A mirror can have gaps of its own. A filter that matches the stream's subjects is not enough, because these can change. */
 	known->contiguous = !extent->is_mirror && !known->is_bucket && (config->filter[0] == '\0' || strcmp(config->filter, ">") == 0);
 	known->mark.stored_ns = outbox_stream_time_ns(extent->last_time);
