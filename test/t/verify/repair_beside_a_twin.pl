@@ -504,6 +504,20 @@ sub check_reader
 	return;
 }
 
+# A subscription records its doubts in a transaction of their own, which may follow that of its last event.
+sub end_warnings
+{
+	my @cases = @_;
+
+	operate((steps('The stream is lost'))[1]);
+	operate(sql(q{SELECT substring(remedy FROM 'SELECT .*') FROM outbox.health() WHERE reason = 'messages_missed'}));
+
+	my $health = health();
+
+	$_->{wrong}{'health() still reports'} = findings_of($_, $health) foreach @cases;
+	return !grep { findings_of($_, $health) } @cases;
+}
+
 sub check_readers
 {
 	my @cases = @_;
@@ -515,12 +529,7 @@ sub check_readers
 	{
 		check_reader($case, $_) foreach qw(subscription outside);
 	}
-	operate((steps('The stream is lost'))[1]);
-	operate(sql(q{SELECT substring(remedy FROM 'SELECT .*') FROM outbox.health() WHERE reason = 'messages_missed'}));
-
-	my $health = health();
-
-	$_->{wrong}{'health() still reports'} = findings_of($_, $health) foreach @cases;
+	wait_until(30, sub { end_warnings(@cases) });
 	$node->stop;
 	edit_replicas(1, @cases);
 	# The streams must outlast a restart. It also spares the mirrors their long wait for a lost consumer.
@@ -592,14 +601,14 @@ sub suffer_the_loss
 {
 	my @cases = @_;
 
-	operate((steps('The stream is restored from its backup'))[0]);
-	wait_state($node, 'postgres', 'paused') or die 'the relay does not pause';
+	sql_in($_, 'SET ROLE ops;' . (steps('The stream is restored from its backup'))[0]) foreach @DATABASES;
+	wait_state($node, $_, 'paused') or die 'the relay does not pause' foreach @DATABASES;
 	enqueue_unlimited(map { (enqueue_call($_, 0, 1)) x ($_->{pending} // 0) } @cases);
 	$node->stop if $round->{database_down};
 	lose($_) foreach @cases;
 	$round->{database_down} ? $node->start : $node->reload;
 	promote($_) foreach grep { $_->{loss} eq 'promoted' } @cases;
-	operate('SELECT outbox.resume()');
+	sql_in($_, 'SET ROLE ops; SELECT outbox.resume()') foreach @DATABASES;
 	return await_streams(@cases);
 }
 
