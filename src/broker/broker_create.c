@@ -123,6 +123,7 @@ broker_create_stream(BrokerSide *side, BrokerStream *stream, char *text)
 		/* Mirrors and sources of a lost stream take only sequences above those that they have. */
 		.first_sequence = stream->reached > 0 && stream->facts.api_level >= FIRST_SEQ_API_LEVEL ? (int64_t) stream->reached + BROKER_SEQUENCE_GAP : 0,
 		.abilities = true,
+		.description = config->for_replay ? OUTBOX_REPLAY_DESCRIPTION : NULL,
 	};
 	AckReply refusal;
 

@@ -12,6 +12,7 @@
  * impossible name. Every stream refuses it, and gives its own name in the refusal.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "broker/broker_internal.h"
@@ -75,6 +76,35 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	return BROKER_SIGHT_NO_API;
 }
 
+/* If this fails, the message that needs the subjects is refused. */
+static void
+widen(BrokerSide *side, const char *subjects)
+{
+	const BrokerConfig *config = &side->settings->config;
+	OutboxBuffer request = {0};
+	natsMsg *info;
+	natsMsg *answer = NULL;
+
+	(void) broker_side_ask(side, "STREAM.INFO.", config->stream, "", config->connect_timeout_ms, &info);
+	if (info != NULL && outbox_stream_info_widen(broker_payload(info), (size_t) natsMsg_GetDataLength(info), subjects, &request))
+		(void) broker_side_ask(side, "STREAM.UPDATE.", config->stream, request.data, config->connect_timeout_ms, &answer);
+	natsMsg_Destroy(info);
+	natsMsg_Destroy(answer);
+	free(request.data);
+}
+
+static void
+look_at_consumers(BrokerSide *side, BrokerStream *stream)
+{
+	natsMsg *answer;
+
+	stream->wanted.length = 0;
+	(void) broker_side_ask(side, "CONSUMER.LIST.", side->settings->config.stream, "", side->settings->config.connect_timeout_ms, &answer);
+	if (answer != NULL)
+		stream->extent.delivered = outbox_consumer_list_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->wanted);
+	natsMsg_Destroy(answer);
+}
+
 /* Asks the stream, and concludes from the answer what may be published to it. */
 static BrokerSight
 look_up(BrokerSide *side, BrokerStream *stream, char *text)
@@ -88,6 +118,14 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 		sight = broker_stream_ask(side, "{\"deleted_details\":true}", stream, text);
 	if (sight != BROKER_SIGHT_SEEN)
 		return sight;
+	if (stream->wider != NULL && !outbox_subject_list_covers(&stream->subjects, stream->wider))
+	{
+		widen(side, stream->wider);
+		(void) broker_stream_ask(side, "", stream, text);
+	}
+	stream->wider = NULL;
+	if (config->for_replay && (facts->interest_retention || facts->workqueue_retention))
+		look_at_consumers(side, stream);
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
 	stream->few_peers_since_us = 0;
 	stream->single_interest_us = facts->interest_retention && facts->replicas <= 1 ? broker_now_us() : 0;

@@ -32,13 +32,14 @@ typedef struct ClickhouseSource
 	OutboxReplaySource base;
 	OutboxArchiveWish wish;
 	OutboxClickhouse server;
-	OutboxBuffer whose;			/* the condition for the database's rows, under each name that it has had */
-	OutboxBuffer wanted;		/* the conditions of the filter */
-	int64_t		last;			/* position handed out, or passed over */
-	char		last_id[37];	/* the next page begins after this event of that position */
+	OutboxBuffer whose; /* the condition for the database's rows, under each name that it has had */
+	OutboxBuffer later; /* for what its original has archived since; empty if it had no other name */
+	OutboxBuffer wanted; /* the conditions of the filter */
+	int64_t last; /* position handed out, or passed over */
+	char last_id[37]; /* the next page begins after this event of that position */
 	OutboxHanded handed;
-	size_t		at;				/* in the page */
-	OutboxLine	line;
+	size_t at; /* in the page */
+	OutboxLine line;
 } ClickhouseSource;
 
 static bool
@@ -55,7 +56,7 @@ fetch_number(ClickhouseSource *source, const char *aggregate, long long first, l
 {
 	const char *row;
 
-	if (source->whose.no_memory || source->wanted.no_memory)
+	if (source->whose.no_memory || source->later.no_memory || source->wanted.no_memory)
 		return outbox_source_fail(&source->base, "out of memory");
 	row = outbox_clickhouse_select(&source->server, "%s FROM %s WHERE (%s) AND position >= %lld AND position <= %lld", aggregate,
 								   source->server.table, source->whose.data, first, last);
@@ -71,22 +72,51 @@ static bool
 add_name(ClickhouseSource *source, const OutboxSpan *span, long long from)
 {
 	const char *name;
-	char		text[120];
+	char text[120];
 
 	outbox_encode_time(span->first_time, text);
 	name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
 									source->server.table, (long long) span->first_position, (long long) span->last_position, text);
+	if (name == NULL || name[0] == '\0' || strcmp(name, source->wish.database) == 0)
+		return name != NULL || complain(source);
 	snprintf(text, sizeof(text), " OR position >= %lld AND position <= %lld AND database = ", from, (long long) span->last_position);
 	outbox_clickhouse_put_value(&source->whose, text, name);
-	return name != NULL || complain(source);
+	snprintf(text, sizeof(text), " OR position > %lld AND database = ", (long long) span->last_position);
+	outbox_clickhouse_put_value(&source->later, text, name);
+	return true;
+}
+
+/* Adds the rows that a copy inherits without a record of them, and fails if it wants doubtful ones. */
+static bool
+add_inherited(ClickhouseSource *source)
+{
+	const char *row;
+	char time[64];
+
+	if (source->later.length == 0)
+		return true;
+	outbox_encode_time(source->wish.made_at, time);
+	outbox_buffer_put_text(&source->whose, " OR (0");
+	outbox_buffer_put_text(&source->whose, source->later.data);
+	outbox_clickhouse_put_value(&source->whose, ") AND created_at <= ", time);
+	if (source->whose.no_memory)
+		return outbox_source_fail(&source->base, "out of memory");
+	outbox_encode_time(source->wish.armed_at < YEAR_10000_US ? source->wish.armed_at : YEAR_10000_US - 1, time);
+	row = outbox_clickhouse_select(&source->server,
+								   "min(position), any(database) FROM %s WHERE (0%s) AND NOT (%s) AND created_at <= '%s' AND position > %lld AND position <= %lld AND %s",
+								   source->server.table, source->later.data, source->whose.data, time, (long long) source->last,
+								   (long long) source->wish.filter->to_position, source->wanted.data);
+	if (row == NULL)
+		return complain(source);
+	return row[0] == '0' || outbox_source_fail(&source->base, OUTBOX_DOUBTFUL_EVENTS, row + strspn(row, "0123456789\t"), strtoll(row, NULL, 10));
 }
 
 /* Finds the database's first position, also from before it was renamed or restored. */
 static bool
 find_oldest(ClickhouseSource *source, int64_t *oldest)
 {
-	bool		good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
-	int64_t		before = -1;
+	bool good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
+	int64_t before = -1;
 
 	for (int i = source->wish.known.count - 1; good && i >= 0 && *oldest != before; i--)
 	{
@@ -106,19 +136,18 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 {
 	const OutboxReplayFilter *filter = source->wish.filter;
 	OutboxReplaySource *base = &source->base;
-	int64_t		oldest = 0;
+	int64_t oldest = 0;
 
-	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) ||
-		!fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time))
+	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position))
 		return false;
+	base->first_position = source->wish.known.count == 0 ? oldest : 0;
 	for (int i = 0; i < source->wish.known.count; i++)
 	{
 		const OutboxSpan *span = &source->wish.known.spans[i];
-		int64_t		found = 0;
+		int64_t found = 0;
 
 		if (span->events == 0 || !outbox_replay_wants(filter, behind, span) ||
-			(span->first_position < oldest && !outbox_replay_has_start(filter, behind)) ||
-			(span->elsewhere && span->last_position > base->last_position && !outbox_replay_has_end(filter)))
+			(span->first_position < oldest && !outbox_replay_has_start(filter, behind)))
 			continue;
 		if (!fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found))
 			return false;
@@ -126,11 +155,12 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 		if (found < span->events &&
 			!(add_name(source, span, span->first_position) && fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found)))
 			return false;
-		if (found < span->events)
+		if (found < span->events && !(span->elsewhere && span->last_position > base->last_position && !outbox_replay_has_end(filter)))
 			return outbox_source_fail(base, "ClickHouse has only %lld of the %lld events of range %lld, at positions %lld to %lld", (long long) found,
 									  (long long) span->events, (long long) span->range, (long long) span->first_position, (long long) span->last_position);
 	}
-	return true;
+	return add_inherited(source) && fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) &&
+		fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time);
 }
 
 /* ------------------------------------------------------------------- events */
@@ -138,8 +168,8 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 static void
 put_filter(OutboxBuffer *query, const OutboxReplayFilter *filter)
 {
-	char		from[64] = "";
-	char		to[64] = "z";
+	char from[64] = "";
+	char to[64] = "z";
 
 	if (filter->from_time > YEAR_5_US)
 		outbox_encode_time(filter->from_time, from);
@@ -155,8 +185,8 @@ put_filter(OutboxBuffer *query, const OutboxReplayFilter *filter)
 static bool
 fetch_page(ClickhouseSource *source)
 {
-	char	   *query;
-	bool		good;
+	char *query;
+	bool good;
 
 	if (asprintf(&query,
 				 "SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, payload_kind,"
@@ -177,8 +207,8 @@ fetch_page(ClickhouseSource *source)
 static bool
 read_line(ClickhouseSource *source, OutboxRow *row)
 {
-	char	   *line = source->server.answer.data + source->at;
-	size_t		length = (size_t) (strchrnul(line, '\n') - line);
+	char *line = source->server.answer.data + source->at;
+	size_t length = (size_t) (strchrnul(line, '\n') - line);
 	const char *wrong = line;
 
 	source->at += length + 1;
@@ -220,6 +250,7 @@ close_source(OutboxReplaySource *base)
 
 	outbox_clickhouse_close(&source->server);
 	free(source->whose.data);
+	free(source->later.data);
 	free(source->wanted.data);
 	free(source->line.headers.data);
 	free(source);

@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "broker/signals.h"
-#include "wire/encode.h"
 
 #define BATCH_BYTES (1024 * 1024)
 
@@ -23,9 +22,6 @@
 
 /* The replicas of a stream may differ a little about when it was created. */
 #define SAME_STREAM_NS 100000000
-
-/* Room for a prefix and a template's subjects. */
-#define SUBJECTS_SIZE (2 * OUTBOX_MAX_SUBJECT + OUTBOX_MAX_TEMPLATE)
 
 void
 outbox_run_end(OutboxRun *run, OutboxRunState state, const char *format, ...)
@@ -53,9 +49,9 @@ outbox_run_route_to(const OutboxEnvelope *envelope, const char *stream)
 	return NULL;
 }
 
-/* What a created stream listens to. A named target takes all that has the prefix, because routes and events have their own subjects. */
+/* What a created stream listens to. It leaves room for other targets under its prefix, unless it takes the events of several routes. */
 static bool
-name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[SUBJECTS_SIZE])
+name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[OUTBOX_RUN_SUBJECTS_SIZE])
 {
 	const OutboxEnvelope *envelope = run->envelope;
 	const char *template = route != NULL ? route->subject_template : envelope->subject_template;
@@ -63,26 +59,26 @@ name_subjects(const OutboxRun *run, const OutboxRoute *route, char subjects[SUBJ
 
 	if (envelope->subject_prefix != NULL)
 	{
-		prefix = snprintf(subjects, SUBJECTS_SIZE, "%s.", envelope->subject_prefix);
-		if (run->target_stream != NULL)
+		prefix = snprintf(subjects, OUTBOX_RUN_SUBJECTS_SIZE, "%s.", envelope->subject_prefix);
+		if (run->target_stream != NULL && envelope->routes.count > 0)
 			template = "{aggregate_type}";
 	}
-	return prefix < SUBJECTS_SIZE && outbox_encode_stream_subjects(template, subjects + prefix, (size_t) (SUBJECTS_SIZE - prefix)) >= 0;
+	return prefix < OUTBOX_RUN_SUBJECTS_SIZE && outbox_encode_stream_subjects(template, subjects + prefix, (size_t) (OUTBOX_RUN_SUBJECTS_SIZE - prefix)) >= 0;
 }
 
-/* A stream is connected to when its first event comes, so that no other one can stop the replay. Returns NULL if the run has ended. */
-static Broker *
-broker_of(OutboxRun *run, const char *stream)
+/* A stream is connected to when its first event comes, so that no other one can stop the replay. Returns its index, or -1 if the run has ended. */
+static int
+target_of(OutboxRun *run, const char *stream)
 {
 	OutboxPlayer *player = &run->player;
-	char subjects[SUBJECTS_SIZE] = "";
+	char subjects[OUTBOX_RUN_SUBJECTS_SIZE] = "";
 	OutboxRunTarget target = {stream, NULL, subjects};
 	int at = player->broker_count;
 
 	for (int i = 0; i < player->broker_count; i++)
 	{
 		if (strcmp(run->streams[i], stream) == 0)
-			return player->brokers[i];
+			return i;
 	}
 	target.route = outbox_run_route_to(run->envelope, stream);
 	if (at > OUTBOX_MAX_ROUTED_STREAMS)
@@ -91,12 +87,12 @@ broker_of(OutboxRun *run, const char *stream)
 		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "the prefix or a subject template is too long");
 	else
 	{
-		run->streams[at] = stream;
+		snprintf(run->streams[at], sizeof(run->streams[at]), "%s", stream);
 		player->stored[at].sequences = &run->sequences[at];
 		run->owner->connect(run, &target, &player->brokers[at]);
 		player->broker_count += player->brokers[at] != NULL;
 	}
-	return run->state == OUTBOX_RUN_RUNNING ? player->brokers[at] : NULL;
+	return run->state == OUTBOX_RUN_RUNNING ? at : -1;
 }
 
 /* Any other trouble of a stream may pass, or shows in the answers to messages. */
@@ -166,8 +162,8 @@ add_message(OutboxRun *run, OutboxRow *row)
 	size_t size = 0;
 
 	envelope.stream = run->target_stream != NULL ? run->target_stream : outbox_run_routed_stream(run->envelope, row);
-	next->broker = broker_of(run, envelope.stream);
-	if (next->broker == NULL)
+	next->target = target_of(run, envelope.stream);
+	if (next->target < 0)
 		return 0;
 	next->position = row->position;
 	next->created_at = row->created_at;
@@ -215,6 +211,23 @@ all_is_sent(const OutboxRun *run)
 	return run->source_ended && run->batch_at == run->batch_count;
 }
 
+/* Returns false if the message must wait. */
+static bool
+send_message(OutboxRun *run, const OutboxRunMessage *next, int64_t *wait_us)
+{
+	OutboxPlayer *player = &run->player;
+	Broker *broker = player->brokers[next->target];
+
+	if (run->wider[0] != '\0' && broker_is_stray(broker, next->message.subject) && !broker_widen(broker, run->wider, &run->widening))
+		return false;
+	if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), wait_us) ||
+		!outbox_player_send_to(player, broker, &next->message, next->position, next->created_at, next->aggregate))
+		return false;
+	if (broker_is_unwanted(broker, next->message.subject))
+		player->stored[next->target].created_ns = -1;
+	return true;
+}
+
 /* Returns what outbox_run_step() does. */
 static int64_t
 send_batch(OutboxRun *run)
@@ -241,8 +254,7 @@ send_batch(OutboxRun *run)
 			if (player->lenient != NULL)
 				player->lenient->refused(player->lenient, next->position, "the event was erased meanwhile");
 		}
-		else if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), &wait_us) ||
-				 !outbox_player_send_to(player, next->broker, &next->message, next->position, next->created_at, next->aggregate))
+		else if (!send_message(run, next, &wait_us))
 			break;
 		free(next->block);
 		run->batch_at++;
@@ -278,7 +290,8 @@ retry(OutboxRun *run, int64_t now_us)
 static bool
 has_removed(const OutboxRun *run, OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
 {
-	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0;
+	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0 &&
+		(run->has_erased || extent->delivered >= stored->events - facts->messages);
 	bool is_erased = run->has_erased && !facts->interest_retention && facts->max_per_subject == 0;
 	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
 		(facts->max_bytes > 0 && facts->messages > 0 && facts->max_bytes - facts->bytes < facts->bytes / facts->messages * 2);
@@ -295,7 +308,7 @@ has_removed(const OutboxRun *run, OutboxStored *stored, const OutboxStreamFacts 
 		stored->created_ns = -1;
 	/* The sequences of earlier runs are unknown, so a hole that a limit has left may be one of theirs. */
 	return extent->lacks_own || facts->messages < stored->events || extent->first_sequence > stored->first_sequence ||
-		(run->done_before > 0 && facts->max_per_subject > 0 && extent->last_hole >= stored->first_sequence);
+		(stored->first_sequence != stored->sequences->first && facts->max_per_subject > 0 && extent->last_hole >= stored->first_sequence);
 }
 
 /* Returns true when a new look has shown that a stream still has its events, or that only its acknowledgements can be had. */
@@ -359,17 +372,35 @@ judge(OutboxRun *run, int64_t now_us)
 		conclude(run, now_us);
 }
 
-void
-outbox_run_recall(OutboxRun *run, const char *stream, OutboxStored stored)
+const char *
+outbox_run_stored(const OutboxRun *run)
 {
-	const Broker *broker = broker_of(run, stream);
+	static char text[(1 + OUTBOX_MAX_ROUTED_STREAMS) * (BROKER_TEXT_SIZE + 72)];
+	int length = 0;
 
 	for (int i = 0; i < run->player.broker_count; i++)
+		length += sprintf(text + length, "%lld,%lld,%lld,%.255s/", (long long) run->player.stored[i].events,
+						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].created_ns, run->streams[i]);
+	return text;
+}
+
+bool
+outbox_run_recall(OutboxRun *run, const char *text)
+{
+	long long events, first, created;
+	char stream[256];
+	int length;
+
+	while (sscanf(text, "%18lld,%18lld,%19lld,%255[^/]%n", &events, &first, &created, stream, &length) == 4 && text[length] == '/')
 	{
-		stored.sequences = &run->sequences[i];
-		if (run->player.brokers[i] == broker)
-			run->player.stored[i] = stored;
+		bool is_target = run != NULL && events > 0 && first > 0 && (run->target_stream == NULL || strcmp(stream, run->target_stream) == 0);
+		int at = is_target ? target_of(run, stream) : -1;
+
+		if (at >= 0)
+			run->player.stored[at] = (OutboxStored) {events, first, created, &run->sequences[at]};
+		text += length + 1;
 	}
+	return text[0] == '\0';
 }
 
 void
@@ -377,9 +408,11 @@ outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after)
 {
 	outbox_player_begin(&run->player, NULL, rate, OUTBOX_PLAYER_WINDOW);
 	run->player.reached = after;
+	if (run->target_stream != NULL && run->envelope->subject_prefix != NULL)
+		snprintf(run->wider, sizeof(run->wider), "%s.>", run->envelope->subject_prefix);
 	open_source(run);
 	if (run->state == OUTBOX_RUN_RUNNING && (run->target_stream != NULL || run->envelope->routes.count == 0))
-		(void) broker_of(run, run->target_stream != NULL ? run->target_stream : run->envelope->stream);
+		(void) target_of(run, run->target_stream != NULL ? run->target_stream : run->envelope->stream);
 }
 
 int64_t

@@ -11,6 +11,10 @@
 
 #include "history/replay_player.h"
 #include "history/replay_source.h"
+#include "wire/encode.h"
+
+/* Room for a prefix and a template's subjects. */
+#define OUTBOX_RUN_SUBJECTS_SIZE (2 * OUTBOX_MAX_SUBJECT + OUTBOX_MAX_TEMPLATE)
 
 /* Messages are built in batches, so that a source in the database needs one transaction for each batch. */
 #define OUTBOX_RUN_BATCH 256
@@ -37,7 +41,7 @@ typedef struct OutboxRunMessage
 {
 	void *block; /* holds the message, and is freed when that is sent */
 	BrokerMessage message;
-	Broker *broker;
+	int target; /* the index of its stream */
 	int64_t position;
 	int64_t created_at;
 	uint64_t aggregate;
@@ -74,11 +78,13 @@ struct OutboxRun
 	OutboxRunState state;
 	char text[OUTBOX_SOURCE_TEXT_SIZE]; /* why it has ended */
 	OutboxPlayer player;
-	const char *streams[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* of the player's brokers */
+	char streams[1 + OUTBOX_MAX_ROUTED_STREAMS][BROKER_TEXT_SIZE]; /* of the player's brokers */
 
 	/* The rest is private. */
 	uint64_t looks[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* their tickets of broker_look() */
 	OutboxSequences sequences[1 + OUTBOX_MAX_ROUTED_STREAMS];
+	char wider[OUTBOX_RUN_SUBJECTS_SIZE]; /* "PREFIX.>", if the target may get that for an event that needs it */
+	uint64_t widening; /* the ticket of broker_widen() */
 	OutboxReplaySource *source;
 	bool source_ended;
 	OutboxRunMessage batch[OUTBOX_RUN_BATCH];
@@ -103,8 +109,11 @@ outbox_run_routed_stream(const OutboxEnvelope *envelope, const OutboxRow *row)
 
 extern void outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after);
 
-/* Tells a run that has begun what a stream has acknowledged to earlier runs. The name must outlive the run. */
-extern void outbox_run_recall(OutboxRun *run, const char *stream, OutboxStored stored);
+/* Says what the streams have acknowledged: "EVENTS,FIRST_SEQUENCE,CREATION,NAME/" for each. The text lives until the next call. */
+extern const char *outbox_run_stored(const OutboxRun *run);
+
+/* Gives that text to a later run that has begun; without a run, it is only checked. Returns whether it is valid. */
+extern bool outbox_run_recall(OutboxRun *run, const char *text);
 
 /* Takes answers and sends what may be sent. Returns the microseconds until there is more to send; -1: after an answer. */
 extern int64_t outbox_run_step(OutboxRun *run, OutboxLiveTraffic live);

@@ -41,59 +41,32 @@
 
 typedef struct Replay
 {
-	OutboxJobWorker *worker;	/* NULL until the job is prepared */
+	OutboxJobWorker *worker; /* NULL until the job is prepared */
 	const OutboxReplayJob *job;
-	OutboxReplayOpen open;		/* NULL: the job's own source */
+	OutboxReplayOpen open; /* NULL: the job's own source */
 	OutboxEnvelope envelope;
-	OutboxRun	run;
-	int64		total;
+	OutboxRun run;
+	int64 total;
 
 	WaitEventSet *events;
-	int64		tell_at;
+	int64 tell_at;
 	OutboxLiveWatch live;
 
 	OutboxReplaySource *counter; /* counts the events of the log; NULL: total is known */
-	int64		counted;
-	int64		count_at;
-	int64		left_out;		/* erased events, which the source and its total include */
+	int64 counted;
+	int64 count_at;
+	int64 left_out; /* erased events, which the source and its total include */
 } Replay;
 
 static Replay replay;
 
 /* ----------------------------------------------------------------- progress */
 
-/* Returns a line for each stream, for a later run; NULL if this one has added nothing. The text lives until the next call. */
-static const char *
-write_stored(const OutboxRun *run)
-{
-	static char text[lengthof(run->streams) * (BROKER_TEXT_SIZE + 72)];
-	int			length = 0;
-
-	for (int i = 0; i < run->player.broker_count; i++)
-		length += sprintf(text + length, "%lld %lld %lld %.255s\n", (long long) run->player.stored[i].events,
-						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].created_ns, run->streams[i]);
-	return run->player.done > 0 ? text : NULL;
-}
-
-static void
-recall_stored(OutboxRun *run, char *text)
-{
-	for (char *line; (line = strsep(&text, "\n")) != NULL;)
-	{
-		OutboxStored stored = {.events = strtoll(line, &line, 10)};
-
-		stored.first_sequence = strtoll(line, &line, 10);
-		stored.created_ns = strtoll(line, &line, 10);
-		if (stored.events > 0 && stored.first_sequence > 0 && line[0] == ' ')
-			outbox_run_recall(run, line + 1, stored);
-	}
-}
-
 /* The text lives until the next call. */
 static void
 get_figures(OutboxReplayFigures *figures)
 {
-	static char	text[2 * BROKER_TEXT_SIZE + 64];
+	static char text[2 * BROKER_TEXT_SIZE + 64];
 	const OutboxReplayJob *job = replay.job;
 	const OutboxPlayer *player = &replay.run.player;
 	BrokerStatus status;
@@ -110,7 +83,7 @@ get_figures(OutboxReplayFigures *figures)
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),
 		.reached = player->reached,
 		.time_reached = player->reached_time == 0 ? 0 : player->reached_time - outbox_unix_us(0),
-		.stored = write_stored(&replay.run),
+		.stored = player->done > 0 ? outbox_run_stored(&replay.run) : NULL,
 		.error = text[0] == '\0' ? NULL : text,
 	};
 }
@@ -153,7 +126,7 @@ void
 outbox_replay_last_figures(const OutboxJobWorker *worker, const char *error, OutboxReplayFigures *figures)
 {
 	const OutboxRun *run = &replay.run;
-	bool		target_failed = run->state == OUTBOX_RUN_UNREACHABLE || run->state == OUTBOX_RUN_REFUSED;
+	bool target_failed = run->state == OUTBOX_RUN_UNREACHABLE || run->state == OUTBOX_RUN_REFUSED;
 
 	if (replay.job == NULL)
 		start_figures(&worker->job);
@@ -180,7 +153,7 @@ static OutboxReplaySource *
 open_source(OutboxRun *run, int64_t after)
 {
 	OutboxReplaySource *source;
-	int64		count;
+	int64 count;
 
 	if (replay.open != NULL)
 		return replay.open(after);
@@ -197,7 +170,7 @@ open_source(OutboxRun *run, int64_t after)
 static bool
 leaves_out(const OutboxRunMessage *message)
 {
-	bool		is_erased = outbox_replay_is_erased(message->aggregate, message->position, message->created_at);
+	bool is_erased = outbox_replay_is_erased(message->aggregate, message->position, message->created_at);
 
 	replay.left_out += is_erased;
 	replay.run.expected -= is_erased;
@@ -217,7 +190,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 static void
 count_on(int64 now)
 {
-	bool		more = outbox_replay_log_count(replay.counter, &replay.counted);
+	bool more = outbox_replay_log_count(replay.counter, &replay.counted);
 
 	replay.count_at = now + COUNT_US;
 	if (more)
@@ -252,9 +225,9 @@ begin_to_count(void)
 static void
 wait_for_something(int64 wait_us)
 {
-	WaitEvent	event[2];
-	int64		now = outbox_clock_now();
-	int64		until = replay.tell_at;
+	WaitEvent event[2];
+	int64 now = outbox_clock_now();
+	int64 until = replay.tell_at;
 
 	wait_us = outbox_run_wait_limit(&replay.run, wait_us);
 	if (wait_us >= 0)
@@ -275,10 +248,10 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 {
 	while (run->state == OUTBOX_RUN_RUNNING)
 	{
-		int64		now = outbox_clock_now();
+		int64 now = outbox_clock_now();
 		OutboxLiveTraffic traffic = outbox_live_traffic(&replay.live, worker->database, now);
-		uint32		calls = pg_atomic_read_u32(&worker->database->replayers->replay_calls);
-		int64		wait_us;
+		uint32 calls = pg_atomic_read_u32(&worker->database->replayers->replay_calls);
+		int64 wait_us;
 
 		outbox_worker_check(0);
 		/* Another extension, or other settings: the next process will know. */
@@ -328,7 +301,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 {
 	static const OutboxRunOwner owner = {now_us, open_source, connect_to, tell};
 	const OutboxReplayJob *job = replay.job;
-	OutboxRun  *run = &replay.run;
+	OutboxRun *run = &replay.run;
 
 	replay.open = open;
 	if (open != NULL)
@@ -355,8 +328,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		tell(run);
 	}
 	outbox_run_begin(run, job->rate, job->reached);
-	if (job->reached > 0)
-		recall_stored(run, job->stored);
+	if (job->reached > 0 && job->stored != NULL)
+		(void) outbox_run_recall(run, job->stored);
 	if (!run_to_end(replay.worker, run))
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)
@@ -382,7 +355,7 @@ static void
 replay_one(OutboxJobWorker *worker)
 {
 	const char *state;
-	bool		more = false;
+	bool more = false;
 
 	if (!outbox_replay_claim(&worker->job, &more))
 		return;

@@ -6,6 +6,8 @@
  */
 #include "postgres.h"
 
+#include <sys/stat.h>
+
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "commands/dbcommands.h"
@@ -45,7 +47,7 @@ static const char *
 keep_utf8(const char *text)
 {
 	MemoryContext memory = CurrentMemoryContext;
-	bool		own = !IsTransactionState();
+	bool own = !IsTransactionState();
 	const char *kept = NULL;
 
 	if (text == NULL)
@@ -93,9 +95,10 @@ number_at(uint64 row, int column)
 static void
 read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *wish)
 {
-	Oid			type = TEXTOID;
-	Datum		value = CStringGetTextDatum(destination);
+	Oid type = TEXTOID;
+	Datum value = CStringGetTextDatum(destination);
 	OutboxSpan *spans;
+	struct stat status;
 
 	outbox_spi_read("SELECT DISTINCT ON (range) * FROM (SELECT range, events, first_position, last_position, first_time, last_time,"
 					" (pg_catalog.rtrim(destination, '/') <> pg_catalog.rtrim($1, '/'))::int::bigint AS elsewhere"
@@ -108,6 +111,15 @@ read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *w
 	for (int i = 0; i < wish->known.count; i++)
 		spans[i] = (OutboxSpan) {number_at(i, 1), number_at(i, 2), number_at(i, 3), number_at(i, 4),
 								 unix_time(number_at(i, 5)), unix_time(number_at(i, 6)), number_at(i, 7) > 0};
+	outbox_spi_read("SELECT concat((SELECT string_agg(lpad(to_hex(key), 11, '0'), ' ') FROM outbox.id_key), ' ',"
+					" (SELECT string_agg(DISTINCT substring(file, '^outbox-[^-]*-'), ' ') FROM outbox.archives)),"
+					" coalesce(max(armed_at), 'infinity') FROM outbox.identity WHERE outbox.not_armed_because() IS NULL",
+					0, NULL, NULL);
+	wish->lineage = MemoryContextStrdup(memory, outbox_spi_text(0, 1));
+	wish->armed_at = unix_time(number_at(0, 2));
+	/* CREATE DATABASE writes this file, and PostgreSQL has no other record of that time. */
+	if (stat(psprintf("%s/PG_VERSION", DatabasePath), &status) == 0)
+		wish->made_at = Min(wish->armed_at, status.st_mtim.tv_sec * INT64CONST(1000000) + status.st_mtim.tv_nsec / 1000);
 	MemoryContextSwitchTo(memory);
 	wish->database = outbox_text_to_utf8(get_database_name(MyDatabaseId));
 }
@@ -120,13 +132,13 @@ OutboxReplaySource *
 outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind)
 {
 	MemoryContext memory = CurrentMemoryContext;
-	bool		own = !IsTransactionState();
-	bool		is_files = strcmp(job->source, "archive") == 0;
+	bool own = !IsTransactionState();
+	bool is_files = strcmp(job->source, "archive") == 0;
 	OutboxReplayFilter *filter = palloc(sizeof(OutboxReplayFilter));
 	OutboxArchiveWish wish = {keep_utf8(job->source_text), NULL, filter, envelope, go_on};
 	OutboxReplaySource *source;
-	char		url[1024];
-	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	char url[1024];
+	char error[OUTBOX_SOURCE_TEXT_SIZE];
 
 	outbox_replay_filter_of(job, filter);
 	outbox_clickhouse_mask(job->source_text, url, sizeof(url));

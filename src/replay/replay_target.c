@@ -28,7 +28,7 @@ void
 outbox_replay_give_way(void)
 {
 	static bool done = false;
-	int			nice;
+	int nice;
 
 	if (done)
 		return;
@@ -60,14 +60,15 @@ target_config(const OutboxReplayJob *job, const OutboxRoute *route, const char *
 void
 outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, const bool *paused, Broker **broker)
 {
-	bool		ok;
-	sigset_t	saved;
+	bool ok;
+	sigset_t saved;
 	OutboxBuffer sibling = {0};
 	BrokerConfig config = outbox_nats_config("outbox replay");
 
 	outbox_replay_give_way();
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
+	config.for_replay = job->target_prefix != NULL;
 	config.paused = paused;
 	config.max_in_flight = OUTBOX_PLAYER_WINDOW;
 	if (job->target_url != NULL)

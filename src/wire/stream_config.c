@@ -329,6 +329,8 @@ outbox_stream_config_merge(const char *config, const OutboxStreamDefaults *defau
 		outbox_buffer_put_json(request, defaults->subjects, strlen(defaults->subjects));
 		outbox_buffer_put_text(request, "]");
 	}
+	if (defaults->description != NULL && put_default_key(request, config, "description"))
+		outbox_buffer_put_json(request, defaults->description, strlen(defaults->description));
 	if (put_default_key(request, config, "storage"))
 		outbox_buffer_put_text(request, "\"file\"");
 	if (put_default_key(request, config, "num_replicas"))
@@ -349,7 +351,7 @@ outbox_stream_config_for_sibling(const char *config, OutboxBuffer *result)
 {
 	/* Only the names count. "max_bytes" stays, because an account may require it. NATS refuses schedules with "discard": "new". */
 	static const char removing[] = "{\"retention\":0,\"discard\":0,\"discard_new_per_subject\":0,\"max_age\":0,\"max_msgs\":0,"
-								   "\"max_msgs_per_subject\":0,\"subject_delete_marker_ttl\":0,\"allow_msg_schedules\":0}";
+								   "\"max_msgs_per_subject\":0,\"subject_delete_marker_ttl\":0,\"allow_msg_schedules\":0,\"description\":0}";
 
 	outbox_buffer_put_text(result, "{");
 	put_members_except(result, config, false, removing);

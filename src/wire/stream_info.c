@@ -1,12 +1,12 @@
 /*
  * stream_info.c
- *	  Reads the answers to STREAM.INFO, STREAM.CREATE, STREAM.MSG.GET, CONSUMER.CREATE and INFO.
+ *	  Reads the answers to STREAM.INFO, STREAM.CREATE, STREAM.MSG.GET, CONSUMER.CREATE, CONSUMER.LIST and INFO.
  *
  * libnats has readers of its own, but each of its versions knows only the fields
  * of the servers of its time.
  */
 #ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* memmem, strverscmp */
+#define _GNU_SOURCE /* memmem, strverscmp */
 #endif
 
 #include "wire/stream_info.h"
@@ -136,7 +136,6 @@ read_subjects(OutboxJson array, OutboxSubjectList *subjects)
 {
 	char pattern[PATTERN_SIZE];
 
-	subjects->length = 0;
 	(void) outbox_json_enter_array(&array);
 	while (outbox_json_element(&array) && outbox_json_copy_string(&array, pattern, sizeof(pattern)))
 		outbox_subject_list_add(subjects, pattern);
@@ -209,6 +208,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->bytes = number(state, "bytes");
 	facts->messages = number(state, "messages");
 	facts->subjects = number(state, "num_subjects");
+	subjects->length = 0;
 	read_subjects(member(config, "subjects"), subjects);
 	return true;
 }
@@ -299,6 +299,7 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	extent->last_sequence = number(state, "last_seq");
 	extent->last_hole = highest(member(state, "deleted"));
 	extent->consumers = number(state, "consumer_count");
+	extent->delivered = INT64_MAX;
 	copy_time(answer, "created", extent->created, sizeof(extent->created));
 	copy_time(state, "first_ts", extent->first_time, sizeof(extent->first_time));
 	copy_time(state, "last_ts", extent->last_time, sizeof(extent->last_time));
@@ -387,6 +388,57 @@ outbox_consumer_info_read(const char *text, size_t len, OutboxConsumerFacts *fac
 	facts->max_batch = number(member(answer, "config"), "max_batch");
 	copy_time(answer, "created", facts->created, sizeof(facts->created));
 	return true;
+}
+
+int64_t
+outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters)
+{
+	OutboxJson answer;
+	OutboxJson list;
+	int64_t delivered = 0;
+	int64_t count = 0;
+
+	outbox_json_begin(&answer, text, len);
+	list = member(answer, "consumers");
+	for ((void) outbox_json_enter_array(&list); outbox_json_element(&list); count++)
+	{
+		OutboxJson one = member(member(list, "config"), "filter_subject");
+		OutboxJson several = member(member(list, "config"), "filter_subjects");
+		char pattern[PATTERN_SIZE];
+
+		read_subjects(several, filters);
+		if (several.failed)
+			outbox_subject_list_add(filters, outbox_json_copy_string(&one, pattern, sizeof(pattern)) ? pattern : ">");
+		if (__builtin_add_overflow(delivered, number(member(list, "delivered"), "consumer_seq"), &delivered))
+			delivered = INT64_MAX;
+		(void) outbox_json_skip(&list, MAX_DEPTH, true);
+	}
+	if (!list.failed && count == number(answer, "total") && member(answer, "missing").failed && filters->length + PATTERN_SIZE < sizeof(filters->patterns))
+		return delivered;
+	filters->length = 0;
+	return INT64_MAX;
+}
+
+bool
+outbox_stream_info_widen(const char *text, size_t len, const char *subjects, OutboxBuffer *request)
+{
+	OutboxJson config;
+	OutboxJson old;
+
+	outbox_json_begin(&config, text, len);
+	config = member(config, "config");
+	old = member(config, "subjects");
+	if (old.failed || !is_word(config, "description", OUTBOX_REPLAY_DESCRIPTION))
+		return false;
+	outbox_buffer_put(request, config.at, (size_t) (old.at - config.at));
+	outbox_buffer_put_text(request, "[");
+	outbox_buffer_put_json(request, subjects, strlen(subjects));
+	outbox_buffer_put_text(request, "]");
+	if (!outbox_json_skip(&old, MAX_DEPTH, true) || !outbox_json_skip(&config, MAX_DEPTH, true))
+		return false;
+	outbox_buffer_put(request, old.at, (size_t) (config.at - old.at));
+	outbox_buffer_put(request, "", 1);
+	return !request->no_memory;
 }
 
 /*

@@ -51,6 +51,7 @@ typedef struct OutboxStreamExtent
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
 	int64_t consumers;
+	int64_t delivered; /* by all consumers of a replay's target; INT64_MAX: unknown */
 	char created[40];
 	char first_time[40];
 	char last_time[40];
@@ -98,6 +99,15 @@ extern bool outbox_stream_info_read(const char *text, size_t len, OutboxStreamFa
 extern bool outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *extent);
 extern bool outbox_consumer_info_read(const char *text, size_t len, OutboxConsumerFacts *facts);
 extern bool outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts);
+
+/* Reads an answer to CONSUMER.LIST. Returns the number of all deliveries, or INT64_MAX and no filters if the list is not whole. */
+extern int64_t outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters);
+
+/* A replay changes only streams that have this description. */
+#define OUTBOX_REPLAY_DESCRIPTION "Created by a replay of outbox"
+
+/* Turns an answer to STREAM.INFO into a request for STREAM.UPDATE with other subjects. Returns false unless a replay has created the stream. */
+extern bool outbox_stream_info_widen(const char *text, size_t len, const char *subjects, OutboxBuffer *request);
 
 /* Nanoseconds since 1970 of a time as JetStream writes it; 0 if there is none. */
 extern int64_t outbox_stream_time_ns(const char *text);

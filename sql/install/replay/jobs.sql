@@ -34,7 +34,7 @@ CREATE TABLE outbox.replay_job (
     finished_at      timestamptz,
     has_start        boolean     NOT NULL DEFAULT false, -- from_position or from_time was given
     ranges           bigint[],                      -- the generations that the log had when the replay was asked for
-    stored           text                           -- a line for each stream: events, first sequence, creation, name
+    stored           text                           -- for each stream: events, first sequence, creation, name
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 

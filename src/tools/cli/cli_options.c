@@ -53,6 +53,7 @@ static const char help[] =
 	"  --dry-run                  only count the events\n"
 	"  --batch-id UUID            reuse an earlier replay's id, so that the stream can drop duplicates\n"
 	"  --behind N                 continue after position N\n"
+	"  --stored TEXT              also check the events up to there; a stopped replay prints this value\n"
 	"  --subject-template T       template for events without a subject of their own\n"
 	"  --cloudevents-source TEXT  value of the header ce-source\n"
 	"  --envelope MODE            binary, structured or bare\n"
@@ -121,6 +122,7 @@ static const Option known[] = {
 	{"dry-run", OPTION_FLAG, MEMBER(dry_run)},
 	{"batch-id", OPTION_BATCH_ID, MEMBER(batch_id)},
 	{"behind", OPTION_NUMBER, MEMBER(behind), 0, INT64_MAX},
+	{"stored", OPTION_TEXT, MEMBER(stored)},
 	{"subject-template", OPTION_TEXT, MEMBER(subject_template)},
 	{"cloudevents-source", OPTION_TEXT, MEMBER(source)},
 	{"envelope", OPTION_TEXT, MEMBER(envelope)},
@@ -181,7 +183,7 @@ is_subject(const char *text, bool wildcards)
 {
 	for (;;)
 	{
-		size_t		len = strcspn(text, ".");
+		size_t len = strcspn(text, ".");
 
 		if (len == 0 || memchr(text, ' ', len) != NULL)
 			return false;
@@ -234,8 +236,12 @@ check(const CliOptions *options)
 		return cli_complain("--subject-template %s", complaint);
 	if (options->envelope != NULL && !outbox_envelope_mode(options->envelope, &mode))
 		return cli_complain("--envelope must be binary, structured or bare");
+	if (options->stored != NULL && !outbox_run_recall(NULL, options->stored))
+		return cli_complain("--stored must be the value that a stopped replay has printed");
 	if (options->broker.url == NULL)
 		return true;
+	if (options->behind > 0 && options->batch_id[0] != '\0' && options->stored == NULL)
+		fprintf(stderr, "outbox-replay: warning: without --stored, only the events after --behind are checked in the stream\n");
 	if (!outbox_url_check_list(options->broker.url))
 		return cli_complain("--to-nats must be a list of NATS URLs with commas between them, such as nats://nats.example.com:4222");
 	if (options->broker.stream == NULL && options->from_database == NULL && options->routes_from == NULL)
@@ -248,7 +254,7 @@ check(const CliOptions *options)
 static void
 make_batch_id(char *text)
 {
-	uint8_t		uuid[16];
+	uint8_t uuid[16];
 
 	if (getrandom(uuid, sizeof(uuid), 0) != sizeof(uuid))
 		memset(uuid, 0, sizeof(uuid));

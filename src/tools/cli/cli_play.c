@@ -16,7 +16,7 @@ static const CliOptions *play_options;
 static OutboxReplaySource *
 open_source(OutboxRun *run, int64_t after)
 {
-	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	char error[OUTBOX_SOURCE_TEXT_SIZE];
 	OutboxReplaySource *source = cli_open(play_options, run->envelope, after, error);
 
 	if (source == NULL)
@@ -29,7 +29,7 @@ static void
 wait_for_brokers(const OutboxRun *run, const Broker *new_broker, int64_t wait_us)
 {
 	struct pollfd waits[2 + OUTBOX_MAX_ROUTED_STREAMS];
-	int			count = 0;
+	int count = 0;
 
 	for (; count < run->player.broker_count; count++)
 		waits[count] = (struct pollfd) {.fd = broker_fd(run->player.brokers[count]), .events = POLLIN};
@@ -44,7 +44,7 @@ static bool
 check_connection(OutboxRun *run, Broker *const *broker, BrokerStatus *status)
 {
 	static int64_t down_since_us[1 + OUTBOX_MAX_ROUTED_STREAMS];
-	int64_t    *since_us = &down_since_us[broker - run->player.brokers];
+	int64_t *since_us = &down_since_us[broker - run->player.brokers];
 
 	broker_get_status(*broker, status);
 	if (status->state == BROKER_ONLINE)
@@ -65,6 +65,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 
 	if (play_options->subject_prefix == NULL && target->route != NULL && config.stream_config == NULL)
 		config.stream_config = target->route->stream_config;
+	config.for_replay = play_options->subject_prefix != NULL;
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
 	*broker = broker_create();
@@ -85,7 +86,8 @@ report(const OutboxRun *run, int64_t since_us)
 {
 	const OutboxPlayer *player = &run->player;
 	const CliOptions *options = play_options;
-	int64_t		repeated = outbox_player_repeated(player, run->ahead);
+	const char *stored = player->done > 0 ? outbox_run_stored(run) : options->stored;
+	int64_t repeated = outbox_player_repeated(player, run->ahead);
 
 	if (!options->quiet)
 		printf("batch %s: %lld events, up to position %lld, in %.1f s%s\n", options->batch_id, (long long) player->done,
@@ -100,8 +102,9 @@ report(const OutboxRun *run, int64_t since_us)
 		fprintf(stderr, "position %lld: ", (long long) player->trouble_position);
 	fprintf(stderr, "%s\n", run->text);
 	if ((player->tail > 0 || options->behind > 0) && strstr(run->text, OUTBOX_START_ANEW) == NULL)
-		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld; up to %d events are then sent again with the same Nats-Msg-Id\n",
-				options->batch_id, (long long) player->reached, outbox_player_ahead(player) + outbox_player_in_flight(player));
+		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld%s%s; up to %d events are then sent again with the same Nats-Msg-Id\n",
+				options->batch_id, (long long) player->reached, stored != NULL ? " --stored " : "", stored != NULL ? stored : "",
+				outbox_player_ahead(player) + outbox_player_in_flight(player));
 }
 
 int
@@ -116,14 +119,16 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 		[OUTBOX_RUN_REFUSED] = CLI_REFUSED,
 	};
 	static OutboxRun run;
-	int64_t		since_us = cli_now_us();
+	int64_t since_us = cli_now_us();
 
 	play_options = options;
 	run = (OutboxRun) {.owner = &owner, .envelope = envelope, .target_stream = options->broker.stream, .expected = total};
 	outbox_run_begin(&run, options->rate, options->behind);
+	if (options->stored != NULL && run.state == OUTBOX_RUN_RUNNING)
+		(void) outbox_run_recall(&run, options->stored);
 	while (run.state == OUTBOX_RUN_RUNNING)
 	{
-		int64_t		wait_us;
+		int64_t wait_us;
 		BrokerStatus status;
 
 		run.cancelled = cli_interrupted;

@@ -2,6 +2,8 @@
  * cli_source.c
  *	  Opens the source of events that the options name, and finds the settings of its messages.
  */
+#include <string.h>
+
 #include "history/replay_archive.h"
 #include "tools/cli/cli.h"
 #include "wire/encode.h"
@@ -13,6 +15,7 @@ CliDatabase *cli_database = NULL;
 OutboxEnvelope cli_envelope;
 
 static const CliOptions *given;
+static OutboxKnownRanges known;
 
 bool
 cli_go_on(void *arg)
@@ -54,7 +57,7 @@ use_settings(const ArchiveManifest *manifest)
 static bool
 ask_database(CliOptions *options)
 {
-	char		error[OUTBOX_SOURCE_TEXT_SIZE] = "the database of --routes-from does not have the extension";
+	char error[OUTBOX_SOURCE_TEXT_SIZE] = "the database of --routes-from does not have the extension";
 
 	cli_database = cli_database_connect(options->routes_from, error);
 	if (cli_database == NULL || !cli_database_routes(cli_database, &cli_envelope.routes, error) ||
@@ -71,6 +74,9 @@ ask_database(CliOptions *options)
 	options->source = first_of(options->source, cli_database_value(cli_database, "SELECT outbox.event_source()"));
 	if (options->from_database != NULL)
 		options->database = cli_database_value(cli_database, "SELECT current_database()");
+	/* A table has no manifests, so only its database knows of missing rows and of earlier names. */
+	if (options->from_clickhouse != NULL && strcmp(options->database, first_of(cli_database_value(cli_database, "SELECT current_database()"), "")) == 0)
+		known = cli_database_ranges(cli_database);
 	return true;
 }
 
@@ -94,7 +100,7 @@ OutboxReplaySource *
 cli_open(const CliOptions *options, const OutboxEnvelope *envelope, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
 	OutboxArchiveWish wish = {first_of(options->from_archive, options->from_clickhouse), options->database, &options->filter, envelope, cli_go_on,
-							  .use_settings = use_settings, .with_streams = options->table_has_streams};
+							  known, use_settings, options->table_has_streams, .armed_at = INT64_MAX};
 
 	if (options->from_database != NULL)
 		return cli_database_open(cli_database, &options->filter, envelope, behind, error);

@@ -27,8 +27,8 @@ interrupt(int signal_number)
 static void
 print_count(const char *name, const OutboxReplayCount *count)
 {
-	char		first[64] = "";
-	char		last[64] = "";
+	char first[64] = "";
+	char last[64] = "";
 
 	if (count->events > 0)
 	{
@@ -52,27 +52,44 @@ check_route(const CliOptions *options, const OutboxRow *row)
 						(long long) row->position, row->stream[0] != '\0' ? row->stream : "(unknown)");
 }
 
+/* An archive does not say whether such bytes were a text, nor in which encoding. */
+static void
+check_text(const OutboxEnvelope *envelope, const OutboxRow *row)
+{
+	static bool has_warned;
+
+	if (has_warned || envelope->mode != OUTBOX_ENVELOPE_STRUCTURED || row->payload_kind != PAYLOAD_BYTES || row->content_type == NULL ||
+		memchr(row->payload, 0, (size_t) row->payload_len) != NULL || outbox_decode_is_utf8(row->payload, (size_t) row->payload_len))
+		return;
+	has_warned = true;
+	fprintf(stderr, "outbox-replay: warning: position %lld may be a text that is not UTF-8. Such events are sent unconverted, as data_base64\n", (long long) row->position);
+}
+
 /* Counts what would be sent. */
 static int
 survey(const CliOptions *options, const OutboxEnvelope *envelope, OutboxReplaySurvey *result)
 {
-	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	char error[OUTBOX_SOURCE_TEXT_SIZE];
 	OutboxReplaySource *source = cli_open(options, envelope, options->behind, error);
 	OutboxSourceResult got = OUTBOX_SOURCE_FAILED;
-	int64_t		since_us = cli_now_us();
-	OutboxRow	row;
-	bool		misdirected = false;
+	int64_t since_us = cli_now_us();
+	OutboxRow row;
+	bool misdirected = false;
 
 	if (source == NULL)
 	{
 		fprintf(stderr, "outbox-replay: %s\n", error);
 		return CLI_SOURCE;
 	}
+	if (source->first_position > 1 && source->first_position > options->filter.from_position && options->behind == 0)
+		fprintf(stderr, "outbox-replay: warning: database \"%s\" begins at position %lld in the table. If it had another name before, give --routes-from\n",
+				options->database, (long long) source->first_position);
 	while (!cli_interrupted && (got = source->next(source, &row)) == OUTBOX_SOURCE_ROW)
 	{
 		misdirected = !check_route(options, &row);
 		if (misdirected)
 			break;
+		check_text(envelope, &row);
 		if (!outbox_replay_survey_add(result, &row))
 		{
 			fprintf(stderr, "outbox-replay: out of memory\n");
@@ -100,7 +117,7 @@ static int
 dry_run(const CliOptions *options, const OutboxEnvelope *envelope)
 {
 	OutboxReplaySurvey counts = {{0}};
-	int			exit_code = survey(options, envelope, &counts);
+	int exit_code = survey(options, envelope, &counts);
 
 	if (exit_code == CLI_DONE)
 	{
@@ -119,7 +136,7 @@ static int
 replay(const CliOptions *options, const OutboxEnvelope *envelope)
 {
 	OutboxReplaySurvey counts = {{0}};
-	int64_t		total = -1;
+	int64_t total = -1;
 
 	if (options->subject_prefix != NULL && strlen(options->subject_prefix) > CLI_MAX_PREFIX)
 	{
@@ -129,7 +146,7 @@ replay(const CliOptions *options, const OutboxEnvelope *envelope)
 	/* An archive is read to its end first, so that a fork or a gap is found before anything is sent. A bar needs to know its end. */
 	if (options->from_database == NULL || (!options->quiet && cli_has_terminal()))
 	{
-		int			exit_code = survey(options, envelope, &counts);
+		int exit_code = survey(options, envelope, &counts);
 
 		total = counts.all.events;
 		outbox_replay_survey_free(&counts);
@@ -145,8 +162,8 @@ int
 main(int argc, char **argv)
 {
 	struct sigaction action = {.sa_handler = interrupt};
-	int			exit_code;
-	CliOptions	options = {
+	int exit_code;
+	CliOptions options = {
 		.filter = {.from_time = INT64_MIN, .to_time = INT64_MAX, .from_position = 0, .to_position = INT64_MAX},
 		.broker = {
 			.client_name = "outbox-replay",

@@ -95,13 +95,16 @@ my @to_small = ('--from-archive', $directory, '--to-nats', $url, '--stream', 'SM
 ($code, $out, $err) = command(@to_small);
 is($code, 4, 'a refused event ends the command');
 my ($position) = $err =~ /^outbox-replay: position (\d+): JetStream error 10054/ or fail("with the reason: $err");
-my ($id, $behind) = $err =~ /to go on, add --batch-id (\S+) --behind (\d+); up to \d+ events are then sent again/ or fail("and how to go on: $err");
+my ($id, $behind, $stored) = $err =~ /to go on, add --batch-id (\S+) --behind (\d+) --stored (\S+); up to \d+ events/
+  or fail("and how to go on: $err");
 is($behind, $position - 1, 'just before it');
 $nats->tool('delete', 'SMALL');
 $nats->tool('create', 'SMALL', 'small.>');
 ($code, $out, $err) = command(@to_small, '--batch-id', $id, '--behind', $behind);
-is($code, 0, 'and so it goes on');
+like("$code: $err", qr/^0: .*warning: without --stored/, 'and so it goes on');
 is_deeply([ replay_problems($nats, 'SMALL', $id, [ grep { $_->{headers}{'ce-sequence'} > $behind } @original ], prefix => 'small.') ], [], 'to the end');
+is((command(@to_small, '--batch-id', $id, '--behind', $behind, '--stored', $stored))[0], 4,
+	'with --stored, it misses the earlier events');
 my $begun = time();
 ($code, $out, $err) = command(@to_small, '--rate', 20, '--to-position', 25, '--quiet');
 cmp_ok(time() - $begun, '>=', 1, 'a rate is kept');
@@ -146,6 +149,7 @@ my @wrong = (
 	[ 1, qr/--rate must be a number from 1/, '--from-archive', 'x', '--rate', '0' ],
 	[ 1, qr/needs --stream/, '--from-archive', 'x', '--to-nats', 'nats://127.0.0.1' ],
 	[ 1, qr/not a valid pattern/, '--from-archive', 'x', '--topic', 'a.>.b' ],
+	[ 1, qr/--stored must be/, '--from-archive', 'x', '--stored', '1,x' ],
 	[ 1, qr/unrecognized option/, '--from-nowhere' ],
 	[ 1, qr/unexpected argument "x"/, '--from-archive', 'x', 'x' ],
 	[ 2, qr/could not open archive directory ".*": No such file/, '--from-archive', "$directory/none" ],

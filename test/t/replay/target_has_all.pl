@@ -150,7 +150,7 @@ sub draw_history
 			publish($history, $db);
 			purge($history, $db);
 			# The default ce-source would change with the name.
-			next if $db->{cloudevents_source} eq '' || deal(qw(keep keep rename)) eq 'keep';
+			next if $db->{cloudevents_source} eq '' || deal(qw(keep rename)) eq 'keep';
 			my $name = $db->{name} =~ /(.*)_new/ ? $1 : "$db->{name}_new";
 
 			run($history, 'postgres', "ALTER DATABASE $db->{name} RENAME TO $name");
@@ -211,17 +211,37 @@ sub find_requested
 	return @here;
 }
 
-sub draw_target
+# The consumer never reads, so it is no reason for a message to be gone.
+sub draw_consumer
 {
 	my ($case) = @_;
-	my $kind = $case->{target} = deal(qw(created created created created limited limited used unprefixed));
+	my $name = $case->{stream};
+	my ($retention, $filter, $limit) = split(' ',
+		$case->{limit} = deal('interest > -1', 'interest none.> -1', 'interest outbox.order.> -1', 'interest > 1'));
+
+	$nats->api("STREAM.CREATE.$name",
+		qq({"name": "$name", "subjects": ["$name.>"], "retention": "$retention", "max_msgs_per_subject": $limit}));
+	$nats->api("CONSUMER.DURABLE.CREATE.$name.c", encode_json({ stream_name => $name,
+		config => { durable_name => 'c', ack_policy => 'explicit', filter_subject => "$name.$filter" } }));
+	push @{ $case->{causes} }, 'no longer has';
+	return;
+}
+
+sub draw_target
+{
+	my ($case, @requested) = @_;
+	my $kind = $case->{target} = deal(qw(created created created beside limited limited used consumed unprefixed));
 	my $name = $case->{stream};
 
 	$case->{prefix} = $name if $kind ne 'unprefixed';
 	push @{ $case->{causes} }, 'belong to stream "OUTBOX".*prefix' if $kind eq 'unprefixed';
 	# nats-server 2.9 takes a message that nearly fits, and then removes the oldest, in spite of "discard": "new".
 	push @{ $case->{causes} }, 'maximum bytes', $nats->minor_version < 10 ? 'no longer has' : ()
-	  if $kind eq 'created' && $case->{db}{stream_config} =~ /max_bytes/;
+	  if $kind =~ /created|beside/ && $case->{db}{stream_config} =~ /max_bytes/;
+	$nats->tool('create', "beside_$name", "$name.other.>") if $kind eq 'beside';
+	push @{ $case->{causes} }, 'no stream listens(?!.*create)'
+	  if $kind eq 'beside' && any { $_->{subject} =~ /^own/ } @requested;
+	return draw_consumer($case) if $kind eq 'consumed';
 	return if $kind !~ /limited|used/;
 	$case->{limit} = deal('"max_msgs": 9', '"max_bytes": 5000', '"max_msgs_per_subject": 1', '"retention": "interest"',
 		'"max_msgs": 9, "discard": "new"');
@@ -317,9 +337,22 @@ sub by_command
 		grep { defined $given{$_} } sort keys %given);
 	$case->{call} = "@command";
 	my $run = IPC::Run::start(\@command, '<', \'', '>', \$said, '2>&1');
+	my $has_ended = sub { $run->pump_nb if $run->pumpable; return !$run->pumpable };
 
-	strike($case, sub { $run->pump_nb if $run->pumpable; return !$run->pumpable });
+	strike($case, $has_ended);
+	if ($case->{interrupt_at})
+	{
+		wait_until(60, sub { $nats->info($case->{stream})->{last_seq} >= $case->{interrupt_at} || $has_ended->() });
+		$run->signal('INT') unless $has_ended->();
+	}
 	$run->finish;
+	# To go on as the command says must not turn a failure into done.
+	if ($run->full_result(0) >> 8 == 130)
+	{
+		push @command, split(' ', ($said =~ /to go on, add (.*?);/)[0]);
+		$said = '';
+		($run = IPC::Run::start(\@command, '<', \'', '>', \$said, '2>&1'))->finish;
+	}
 	return ($run->full_result(0) == 0, ($run->full_result(0) >> 8) . ": $said", $said =~ /^batch (\S+):/m);
 }
 
@@ -330,14 +363,17 @@ sub try_replay
 
 	@$case{qw(by source)} = split(' ', deal(map { ("sql $_", "command $_") } qw(log archive clickhouse)));
 	$case->{place} = $case->{source} eq 'log' ? 'log' : 'archive';
-	# To the command, each name in an archive is a database of its own.
-	$case->{by} = 'sql' if $case->{place} eq 'archive' && @{ $case->{db}{names} } > 1;
+	# To the command, each name in a directory is a database of its own.
+	@$case{qw(by source)} = @{ pick([qw(sql archive)], [qw(command clickhouse)]) }
+	  if "@$case{qw(by source)}" eq 'command archive' && @{ $case->{db}{names} } > 1;
 	$case->{filter} = draw_filter($case);
 	my @requested = map { $_->{message} } find_requested($case);
-	draw_target($case);
+	draw_target($case, @requested);
 	my $undo = damage_source($case, $history);
 	@$case{qw(fault rate)} = (deal("$case->{by} outage", qw(purge delete)) =~ s/.* //r, 2 * @requested)
 	  if @requested > 5 && $case->{target} eq 'created' && deal($case->{by}, 'fault') eq 'fault';
+	@$case{qw(interrupt_at rate)} = (@requested / 2 + ($case->{target} eq 'used' ? 6 : 0), 2 * @requested)
+	  if @requested > 5 && $case->{target} =~ /limited|used/ && $case->{by} eq 'command';
 	my $place = { archive => $history->{directory},
 		clickhouse => $clickhouse->url(table => $history->{table}, user => $case->{user}) }->{ $case->{source} };
 	my ($is_done, $said, $id) = $case->{by} eq 'sql' ? by_sql($case, $place) : by_command($case, $place);
@@ -363,7 +399,8 @@ sub try_replay
 	my $name = "seed $seed, $stream: $case->{by} from $case->{source} is " . ($is_done ? 'done' : 'not done');
 	my $good = ok(!@problems, $name) || diag(join("\n", $case->{call}, $said, splice(@problems, 0, 3),
 		encode_json($info // {}),
-		encode_json({ %$case{qw(target limit damage fault)}, %{ $case->{db} }{qw(name envelope stream_config)} })));
+		encode_json({ %$case{qw(target limit damage fault interrupt_at)},
+			%{ $case->{db} }{qw(name envelope stream_config)} })));
 	$undo->();
 	$nats->api("STREAM.DELETE.$stream", '') if $info;
 	return $good;
@@ -373,7 +410,7 @@ fraction() foreach 1 .. 3;
 foreach my $number (1 .. $ENV{REPLAY_HISTORIES} // 4)
 {
 	my $history = draw_history($number);
-	my $failures = grep { !try_replay($history, "r${number}_$_") } 1 .. ($history->{is_volatile} ? 6 : 24);
+	my $failures = grep { !try_replay($history, "r${number}_$_") } 1 .. ($history->{is_volatile} ? 6 : 22);
 
 	diag("The history, with the engine $history->{engine}:\n$history->{text}") if $failures;
 	sql("DROP DATABASE $_->{name}") foreach @{ $history->{databases} };

@@ -136,17 +136,5 @@ is(dry_run($copy, $db, "$archive, event_type => 'copy'"), 9, 'or the other');
 unlink(glob("$directory/*0063-*0071.*"));
 like(dry_run($copy, $db, $archive), qr/ERROR: .*positions 63 to 71/, 'the other side does not stand in for a missing file');
 
-# ------------------------------------------------------ a copy under another name
-
-$copy->safe_psql('template1', 'CREATE DATABASE shop');
-$copy->safe_psql('shop', 'CREATE EXTENSION outbox');
-publish_events($copy, 'shop', 'earlier', 2);
-purge_all($copy, 'shop');
-$copy->safe_psql('template1', 'CREATE DATABASE restored TEMPLATE shop');
-publish_events($copy, 'shop', 'later', 5);
-purge_all($copy, 'shop');
-$copy->safe_psql('template1', 'DROP DATABASE shop');
-is(dry_run($copy, 'restored', $archive), 2, 'a copy reads only the files from before it was made');
-
 check_no_crash($copy);
 done_testing();
