@@ -24,35 +24,32 @@
 typedef struct SqlSource
 {
 	OutboxReplaySource base;
-	char	   *query;
-	int64		last;			/* handed out */
-	MemoryContext memory;		/* of the source */
+	int64 last; /* handed out */
+	MemoryContext memory; /* of the source */
 	MemoryContext batch;
-	OutboxRow  *rows;
-	int			count;
-	int			at;
-	bool		ended;
-	Tuplestorestate *store;		/* the query's result */
+	OutboxRow *rows;
+	int count;
+	int at;
+	Tuplestorestate *store; /* the query's result */
 	TupleTableSlot *slot;
-	OutboxRowShape *shape;
 } SqlSource;
 
 /* Runs the query and keeps what it finds; returns how much that is. */
 static int64
-keep_result(SqlSource *source)
+keep_result(SqlSource *source, const char *query)
 {
-	Oid			types[1] = {INT8OID};
-	Datum		values[1] = {Int64GetDatum(source->last)};
+	Oid types[1] = {INT8OID};
+	Datum values[1] = {Int64GetDatum(source->last)};
 	MemoryContext caller = CurrentMemoryContext;
-	Portal		portal;
-	int64		kept = 0;
+	Portal portal;
 
 	outbox_replay_begin();
-	portal = SPI_cursor_open_with_args(NULL, source->query, 1, types, values, NULL, true, CURSOR_OPT_NO_SCROLL);
+	query = psprintf("SELECT * FROM (%s) r WHERE position > $1 OR $1 = 0 OR position IS NULL ORDER BY position", query);
+	portal = SPI_cursor_open_with_args(NULL, query, 1, types, values, NULL, true, CURSOR_OPT_NO_SCROLL);
 	MemoryContextSwitchTo(source->memory);
 	source->store = tuplestore_begin_heap(false, true, work_mem);
 	source->slot = MakeSingleTupleTableSlot(CreateTupleDescCopy(portal->tupDesc), &TTSOpsMinimalTuple);
-	source->shape = outbox_row_shape(portal->tupDesc);
+	(void) outbox_row_check(portal->tupDesc);
 	do
 	{
 		SPI_cursor_fetch(portal, true, BATCH);
@@ -61,7 +58,6 @@ keep_result(SqlSource *source)
 		for (uint64 i = 0; i < SPI_processed; i++)
 			tuplestore_puttuple(source->store, toast_flatten_tuple(SPI_tuptable->vals[i], SPI_tuptable->tupdesc));
 		source->count = (int) SPI_processed;
-		kept += source->count;
 		SPI_freetuptable(SPI_tuptable);
 		MemoryContextReset(source->batch);
 		CHECK_FOR_INTERRUPTS();
@@ -69,7 +65,7 @@ keep_result(SqlSource *source)
 	SPI_cursor_close(portal);
 	outbox_replay_end();
 	MemoryContextSwitchTo(caller);
-	return kept;
+	return tuplestore_tuple_count(source->store);
 }
 
 /* The next part of what was kept. Types are looked up, so it takes a transaction. */
@@ -84,21 +80,20 @@ read_kept(SqlSource *source)
 	MemoryContextSwitchTo(source->batch);
 	source->rows = palloc(sizeof(OutboxRow) * BATCH);
 	while (source->count < BATCH && tuplestore_gettupleslot(source->store, true, false, source->slot))
-		outbox_row_read(source->shape, ExecCopySlotHeapTuple(source->slot), source->slot->tts_tupleDescriptor,
+		outbox_row_read(ExecCopySlotHeapTuple(source->slot), source->slot->tts_tupleDescriptor,
 						&source->rows[source->count++]);
 	/* The slot owns a row that came from the file. That row lies in the batch's memory, and must be freed before the reset. */
 	ExecClearTuple(source->slot);
 	outbox_replay_end();
 	MemoryContextSwitchTo(caller);
-	source->ended = source->count < BATCH;
 }
 
 static OutboxSourceResult
 next(OutboxReplaySource *base, OutboxRow *row)
 {
-	SqlSource  *source = (SqlSource *) base;
+	SqlSource *source = (SqlSource *) base;
 
-	if (source->at == source->count && !source->ended)
+	if (source->at == source->count)
 		read_kept(source);
 	if (source->at == source->count)
 		return OUTBOX_SOURCE_END;
@@ -118,7 +113,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 static void
 close_source(OutboxReplaySource *base)
 {
-	SqlSource  *source = (SqlSource *) base;
+	SqlSource *source = (SqlSource *) base;
 
 	ExecDropSingleTupleTableSlot(source->slot);
 	tuplestore_end(source->store);
@@ -130,17 +125,13 @@ OutboxReplaySource *
 outbox_replay_sql_open(const OutboxReplayJob *job, int64 behind, int64 *count)
 {
 	MemoryContext memory = AllocSetContextCreate(TopMemoryContext, "outbox replay source", ALLOCSET_DEFAULT_SIZES);
-	SqlSource  *source = MemoryContextAllocZero(memory, sizeof(SqlSource));
-	const char *format = "SELECT * FROM (%s) r WHERE position > $1 OR $1 = 0 OR position IS NULL ORDER BY position";
-	int			size = strlen(format) + strlen(job->query) + 1;
+	SqlSource *source = MemoryContextAllocZero(memory, sizeof(SqlSource));
 
 	source->memory = memory;
 	source->batch = AllocSetContextCreate(memory, "outbox replay batch", ALLOCSET_DEFAULT_SIZES);
 	source->base.next = next;
 	source->base.close = close_source;
 	source->last = behind;
-	source->query = MemoryContextAlloc(memory, size);
-	snprintf(source->query, size, format, job->query);
-	*count = keep_result(source);
+	*count = keep_result(source, job->query);
 	return &source->base;
 }

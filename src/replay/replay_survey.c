@@ -49,9 +49,9 @@ utf8_argument(FunctionCallInfo fcinfo, int number)
 Datum
 outbox_subject_of(PG_FUNCTION_ARGS)
 {
-	char		subject[OUTBOX_SUBJECT_BUFFER];
+	char subject[OUTBOX_SUBJECT_BUFFER];
 	OutboxEnvelope *envelope = fcinfo->flinfo->fn_extra;
-	OutboxRow	row = {0};
+	OutboxRow row = {0};
 
 	if (!PG_ARGISNULL(3))
 		PG_RETURN_DATUM(PG_GETARG_DATUM(3));
@@ -78,7 +78,7 @@ outbox_subject_of(PG_FUNCTION_ARGS)
 Datum
 outbox_encoded_filter(PG_FUNCTION_ARGS)
 {
-	char		advice[OUTBOX_SUBJECT_BUFFER];
+	char advice[OUTBOX_SUBJECT_BUFFER];
 	const char *template = utf8_argument(fcinfo, 3);
 
 	if (outbox_encode_check_template(template) != NULL ||
@@ -105,20 +105,18 @@ outbox_is_clickhouse_url(PG_FUNCTION_ARGS)
 static const char *
 payload_size(const OutboxReplayJob *job, const char *query)
 {
-	char	   *probe = psprintf("SELECT * FROM (%s) r LIMIT 0", query);
+	char *probe = psprintf("SELECT * FROM (%s) r LIMIT 0", query);
 	const char *columns[] = {"payload", "payload_text", "payload_bytes"};
 	StringInfoData size;
 
 	if (strcmp(job->source, "log") == 0)
 		return "octet_length(payload)";
-	if (SPI_execute(probe, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not look at the query of a replay");
-	(void) outbox_row_shape(SPI_tuptable->tupdesc);
+	outbox_spi_read(probe, 0, NULL, NULL);
 	initStringInfo(&size);
 	appendStringInfoString(&size, "coalesce(NULL");
 	for (int i = 0; i < lengthof(columns); i++)
 	{
-		int			number = SPI_fnumber(SPI_tuptable->tupdesc, columns[i]);
+		int number = SPI_fnumber(SPI_tuptable->tupdesc, columns[i]);
 
 		if (number > 0)
 			appendStringInfo(&size, SPI_gettypeid(SPI_tuptable->tupdesc, number) == BYTEAOID ? ", octet_length(%s)" : ", octet_length(%s::text)", columns[i]);
@@ -127,35 +125,11 @@ payload_size(const OutboxReplayJob *job, const char *query)
 	return size.data;
 }
 
-static const char *
-time_column(const OutboxReplayJob *job)
-{
-	if (strcmp(job->source, "log") == 0 || SPI_fnumber(SPI_tuptable->tupdesc, "created_at") > 0)
-		return "created_at";
-	return "occurred_at";
-}
-
-/* Rows of a query, which has the function's columns, become its result. */
-static void
-return_rows(ReturnSetInfo *result)
-{
-	for (uint64 i = 0; i < SPI_processed; i++)
-	{
-		Datum		values[7];
-		bool		nulls[7];
-
-		for (int column = 0; column < lengthof(values); column++)
-			values[column] = SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, column + 1, &nulls[column]);
-		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
-	}
-}
-
 static char *
 query_of(Datum row, Oid type)
 {
-	if (SPI_execute_with_args("SELECT outbox.replay_query($1)", 1, &type, &row, NULL, false, 0) != SPI_OK_SELECT || SPI_processed != 1)
-		elog(ERROR, "could not make the query of a replay");
-	return SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1);
+	outbox_spi_run("SELECT outbox.replay_query($1)", 1, &type, &row);
+	return outbox_spi_text(0, 1);
 }
 
 /* Counted by the database itself. */
@@ -163,22 +137,22 @@ static void
 survey_by_sql(ReturnSetInfo *result, const OutboxReplayJob *job, const char *query)
 {
 	const char *size = payload_size(job, query);
-	const char *time = time_column(job);
-	char	   *survey = psprintf("SELECT event_type::text, count(*), coalesce(sum(%1$s), 0)::bigint, min(position)::bigint, max(position)::bigint,"
+	const char *time = outbox_replay_is_log(job) ? "created_at" : outbox_row_check(SPI_tuptable->tupdesc);
+	char *survey = psprintf("SELECT event_type::text, count(*), coalesce(sum(%1$s), 0)::bigint, min(position)::bigint, max(position)::bigint,"
 							" min(%2$s), max(%2$s) FROM (%3$s) r GROUP BY GROUPING SETS ((), (event_type))"
 							" ORDER BY grouping(event_type) DESC, event_type",
 							size, time, query);
 
-	if (SPI_execute(survey, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not count the events of a replay");
-	return_rows(result);
+	outbox_spi_run(survey, 0, NULL, NULL);
+	for (uint64 i = 0; i < SPI_processed; i++)
+		tuplestore_puttuple(result->setResult, SPI_tuptable->vals[i]);
 }
 
 static void
 return_count(ReturnSetInfo *result, const OutboxReplayCount *count)
 {
-	Datum		values[7];
-	bool		nulls[7] = {false};
+	Datum values[7];
+	bool nulls[7] = {false};
 
 	nulls[0] = count->event_type == NULL;
 	if (!nulls[0])
@@ -202,7 +176,7 @@ survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
 	OutboxEnvelope envelope;
 	OutboxReplaySource *source;
 	OutboxSourceResult got;
-	OutboxRow	row;
+	OutboxRow row;
 
 	outbox_held_envelope(&envelope);
 	envelope.routes = outbox_routes_load(CurrentMemoryContext);

@@ -10,14 +10,13 @@
 #include "log/text.h"
 #include "retention/archive.h"
 
-#include <dirent.h>
 #include <unistd.h>
 
 #include "commands/dbcommands.h"
 #include "executor/spi.h"
-#include "fmgr.h"
 #include "funcapi.h"
 #include "miscadmin.h"
+#include "storage/fd.h"
 #include "utils/builtins.h"
 
 #include "runtime/settings.h"
@@ -33,47 +32,22 @@ enum
 	COLUMN_LAST_POSITION,
 	COLUMN_EVENTS,
 	COLUMN_PROBLEM,
+	COLUMN_SHA256, /* only in the query */
 	COLUMNS
 };
 
-/* A row of outbox.archives that names a file. */
-typedef struct Listed
-{
-	int64		range;
-	char	   *directory;
-	char	   *file;
-	int64		first_position;
-	int64		last_position;
-	int64		events;
-	char	   *sha256;
-} Listed;
-
-static void
-put(ReturnSetInfo *result, const Listed *row, const char *problem)
-{
-	Datum		values[COLUMNS] = {0};
-	bool		nulls[COLUMNS] = {false};
-
-	values[COLUMN_RANGE] = Int64GetDatum(row->range);
-	nulls[COLUMN_RANGE] = row->range == 0;
-	nulls[COLUMN_DIRECTORY] = row->directory == NULL;
-	if (row->directory != NULL)
-		values[COLUMN_DIRECTORY] = outbox_text_datum(row->directory);
-	nulls[COLUMN_FILE] = row->file == NULL;
-	if (row->file != NULL)
-		values[COLUMN_FILE] = CStringGetTextDatum(row->file);
-	nulls[COLUMN_FIRST_POSITION] = nulls[COLUMN_LAST_POSITION] = row->first_position == 0;
-	values[COLUMN_FIRST_POSITION] = Int64GetDatum(row->first_position);
-	values[COLUMN_LAST_POSITION] = Int64GetDatum(row->last_position);
-	nulls[COLUMN_EVENTS] = row->events == 0;
-	values[COLUMN_EVENTS] = Int64GetDatum(row->events);
-	nulls[COLUMN_PROBLEM] = problem == NULL;
-	if (problem != NULL)
-		values[COLUMN_PROBLEM] = outbox_text_datum(problem);
-	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
-}
-
-/* ------------------------------------------------------------ listed files */
+/* The files that should be there; ranges between them that are neither archived nor in the log; and unknown files among $1, in directory $2. */
+static const char query[] =
+	"(SELECT range, directory, file, first_position, last_position, events, NULL::text, coalesce(sha256, '')"
+	" FROM outbox.archive_files ORDER BY range, archived_at)"
+	" UNION ALL (SELECT g, NULL, NULL, p.first_position, p.last_position, NULL, 'a gap: this range was removed without having been archived', NULL"
+	" FROM (SELECT min(range) AS lo, max(range) AS hi FROM outbox.archives WHERE kind = 'f') a,"
+	" LATERAL generate_series(a.lo, a.hi) g LEFT JOIN outbox.purges p ON p.generation = g"
+	" WHERE NOT EXISTS (SELECT FROM outbox.archives o WHERE o.range = g AND o.kind = 'f' AND o.state = 'd')"
+	" AND NOT EXISTS (SELECT FROM outbox.ring r WHERE r.generation = g) ORDER BY g)"
+	" UNION ALL (SELECT NULL, $2, f, p[1]::bigint, p[2]::bigint, NULL, 'outbox.archives does not know this file', NULL"
+	" FROM string_to_table($1, '/') f, regexp_match(f, '-([0-9]+)-([0-9]+)[.a-z]+$') p"
+	" WHERE f <> '' AND NOT EXISTS (SELECT FROM outbox.archive_files a WHERE a.file = f) ORDER BY f COLLATE \"C\")";
 
 /*
  * Reading stops here when the session is asked to: the error must not leave
@@ -87,141 +61,55 @@ may_go_on(void *arg)
 
 /* Whether the manifest and outbox.archives mean the same file. */
 static bool
-agrees(const Listed *row, const ArchiveManifest *manifest, ArchiveError *error)
+agrees(const Datum *row, const ArchiveManifest *manifest)
 {
-	if (strcmp(manifest->file, row->file) != 0)
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest belongs to another file");
-	if (strcmp(manifest->sha256, row->sha256) != 0 || manifest->events != row->events || manifest->range != row->range ||
-		manifest->first_position != row->first_position || manifest->last_position != row->last_position)
-		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "the manifest does not match the file's row in outbox.archives");
-	return true;
+	return strcmp(manifest->sha256, TextDatumGetCString(row[COLUMN_SHA256])) == 0 &&
+		manifest->events == DatumGetInt64(row[COLUMN_EVENTS]) && manifest->range == DatumGetInt64(row[COLUMN_RANGE]) &&
+		manifest->first_position == DatumGetInt64(row[COLUMN_FIRST_POSITION]) && manifest->last_position == DatumGetInt64(row[COLUMN_LAST_POSITION]);
 }
 
-static bool
-exists(const char *path)
-{
-	return access(path, F_OK) == 0;
-}
-
-/* What is wrong with a file; NULL: nothing. Sets row->directory to where it was found. */
+/* What is wrong with a file; NULL: nothing. Sets the row's directory to where it was found. */
 static const char *
-problem_of(Listed *row)
+problem_of(Datum *row)
 {
-	char	   *path = psprintf("%s/%s", row->directory, row->file);
+	char *file = TextDatumGetCString(row[COLUMN_FILE]);
+	char *path = psprintf("%s/%s", TextDatumGetCString(row[COLUMN_DIRECTORY]), file);
 	ArchiveManifest manifest;
 	ArchiveError error;
 
-	if (!exists(path) && outbox_archive_directory[0] != '\0')
+	if (access(path, F_OK) != 0)
 	{
-		char	   *moved = psprintf("%s/%s", outbox_archive_directory, row->file);
-
-		if (exists(moved))
-		{
-			row->directory = outbox_archive_directory;
-			path = moved;
-		}
+		path = psprintf("%s/%s", outbox_archive_directory, file);
+		if (outbox_archive_directory[0] == '\0' || access(path, F_OK) != 0)
+			return "the file is missing";
+		row[COLUMN_DIRECTORY] = outbox_text_datum(outbox_archive_directory);
 	}
-	if (!exists(path))
-		return "the file is missing";
 	if (!outbox_archive_manifest_read(path, &manifest, &error))
 		return error.kind == ARCHIVE_MISSING ? "the manifest is missing" : pstrdup(error.text);
-	if (agrees(row, &manifest, &error) && outbox_archive_verify(path, &manifest, may_go_on, NULL, &error))
-		return NULL;
-	CHECK_FOR_INTERRUPTS();
-	return pstrdup(error.text);
+	if (strcmp(manifest.file, file) != 0)
+		return "the manifest belongs to another file";
+	if (!agrees(row, &manifest))
+		return "the manifest does not match the file's row in outbox.archives";
+	return outbox_archive_verify(path, &manifest, may_go_on, NULL, &error) ? NULL : pstrdup(error.text);
 }
 
-/* The files that should be there, with the connection to SPI open. */
-static Listed *
-read_listed(int *count)
+/* The files of this database's name in outbox.archive_directory, with a slash after each. */
+static const char *
+list_files(void)
 {
-	Listed	   *rows;
-
-	outbox_spi_read("SELECT range, directory, file, first_position, last_position, events, coalesce(sha256, '') FROM outbox.archive_files"
-					" ORDER BY range, archived_at",
-					0, NULL, NULL);
-	*count = (int) SPI_processed;
-	rows = palloc0(sizeof(Listed) * (*count + 1));
-	for (int i = 0; i < *count; i++)
-	{
-		rows[i].range = DatumGetInt64(outbox_spi_value(i, 1));
-		rows[i].directory = outbox_spi_text(i, 2);
-		rows[i].file = outbox_spi_text(i, 3);
-		rows[i].first_position = DatumGetInt64(outbox_spi_value(i, 4));
-		rows[i].last_position = DatumGetInt64(outbox_spi_value(i, 5));
-		rows[i].events = DatumGetInt64(outbox_spi_value(i, 6));
-		rows[i].sha256 = outbox_spi_text(i, 7);
-	}
-	return rows;
-}
-
-/* --------------------------------------------------------- gaps, strangers */
-
-/* Ranges that are neither in the log nor archived, between those that were. */
-static void
-put_gaps(ReturnSetInfo *result)
-{
-	outbox_spi_read("SELECT g, p.first_position, p.last_position FROM (SELECT min(range) AS lo, max(range) AS hi FROM outbox.archives WHERE kind = 'f') a,"
-					" LATERAL pg_catalog.generate_series(a.lo, a.hi) g LEFT JOIN outbox.purges p ON p.generation = g"
-					" WHERE NOT EXISTS (SELECT FROM outbox.archives o WHERE o.range = g AND o.kind = 'f' AND o.state = 'd')"
-					" AND NOT EXISTS (SELECT FROM outbox.ring r WHERE r.generation = g) ORDER BY g",
-					0, NULL, NULL);
-	for (uint64 i = 0; i < SPI_processed; i++)
-	{
-		Listed		gap = {0};
-
-		gap.range = DatumGetInt64(outbox_spi_value(i, 1));
-		gap.first_position = DatumGetInt64(outbox_spi_value(i, 2));
-		gap.last_position = DatumGetInt64(outbox_spi_value(i, 3));
-		put(result, &gap, "a gap: this range was removed without having been archived");
-	}
-}
-
-static bool
-is_listed(const Listed *rows, int count, const char *file)
-{
-	for (int i = 0; i < count; i++)
-	{
-		if (strcmp(rows[i].file, file) == 0)
-			return true;
-	}
-	return false;
-}
-
-static int
-compare_names(const ListCell *a, const ListCell *b)
-{
-	return strcmp(lfirst(a), lfirst(b));
-}
-
-/* Files of this database's name in outbox.archive_directory that outbox.archives doesn't know. */
-static void
-put_strangers(ReturnSetInfo *result, const Listed *rows, int count)
-{
-	char		prefix[ARCHIVE_NAME_SIZE];
-	List	   *files = NIL;
-	ListCell   *file;
-	DIR		   *folder = outbox_archive_directory[0] == '\0' ? NULL : opendir(outbox_archive_directory);
+	char prefix[ARCHIVE_NAME_SIZE];
+	StringInfo files = makeStringInfo();
+	DIR *folder = AllocateDir(outbox_archive_directory);
 	struct dirent *entry;
 
-	if (folder == NULL)
-		return;
 	outbox_archive_prefix(outbox_text_to_utf8(get_database_name(MyDatabaseId)), prefix);
-	while ((entry = readdir(folder)) != NULL)
+	while ((entry = ReadDirExtended(folder, outbox_archive_directory, DEBUG1)) != NULL)
 	{
-		if (strncmp(entry->d_name, prefix, strlen(prefix)) == 0 && outbox_archive_parse_name(entry->d_name, NULL, NULL, NULL) &&
-			!is_listed(rows, count, entry->d_name))
-			files = lappend(files, pstrdup(entry->d_name));
+		if (strncmp(entry->d_name, prefix, strlen(prefix)) == 0 && outbox_archive_parse_name(entry->d_name, NULL, NULL, NULL))
+			appendStringInfo(files, "%s/", entry->d_name);
 	}
-	closedir(folder);
-	list_sort(files, compare_names);
-	foreach(file, files)
-	{
-		Listed		row = {.directory = outbox_archive_directory, .file = lfirst(file)};
-
-		(void) outbox_archive_parse_name(row.file, &row.first_position, &row.last_position, NULL);
-		put(result, &row, "outbox.archives does not know this file");
-	}
+	FreeDir(folder);
+	return files->data;
 }
 
 /* outbox.verify_archive() */
@@ -229,21 +117,27 @@ Datum
 outbox_verify_archive(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	Listed	   *rows;
-	int			count;
+	Oid types[] = {TEXTOID, TEXTOID};
+	Datum values[] = {outbox_text_datum(list_files()), outbox_text_datum(outbox_archive_directory)};
 
 	InitMaterializedSRF(fcinfo, 0);
 	outbox_spi_connect();
-	rows = read_listed(&count);
-	for (int i = 0; i < count; i++)
+	outbox_spi_read(query, lengthof(types), types, values);
+	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		const char *problem = problem_of(&rows[i]);
+		Datum row[COLUMNS];
+		bool nulls[COLUMNS];
+		const char *problem;
 
-		put(result, &rows[i], problem);
+		heap_deform_tuple(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, row, nulls);
+		if (nulls[COLUMN_PROBLEM] && (problem = problem_of(row)) != NULL)
+		{
+			row[COLUMN_PROBLEM] = outbox_text_datum(problem);
+			nulls[COLUMN_PROBLEM] = false;
+		}
 		CHECK_FOR_INTERRUPTS();
+		tuplestore_putvalues(result->setResult, result->setDesc, row, nulls);
 	}
-	put_gaps(result);
-	put_strangers(result, rows, count);
 	SPI_finish();
 	return (Datum) 0;
 }

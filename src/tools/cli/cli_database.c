@@ -63,25 +63,16 @@ number_at(const PGresult *result, int row, int column)
 CliDatabase *
 cli_database_connect(const char *conninfo, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
-	CliDatabase *database = calloc(1, sizeof(CliDatabase));
-	PGresult *result;
+	static CliDatabase database;
 
-	if (database == NULL)
+	database.connection = PQconnectdb(conninfo);
+	if (PQstatus(database.connection) != CONNECTION_OK)
 	{
-		strcpy(error, "out of memory");
+		take_message("could not connect to the database", PQerrorMessage(database.connection), error);
 		return NULL;
 	}
-	database->connection = PQconnectdb(conninfo);
-	if (PQstatus(database->connection) != CONNECTION_OK)
-	{
-		take_message("could not connect to the database", PQerrorMessage(database->connection), error);
-		PQfinish(database->connection);
-		free(database);
-		return NULL;
-	}
-	result = PQexec(database->connection, "SET client_encoding = 'UTF8'; SET default_transaction_read_only = on; SET jit = off; SET application_name = 'outbox-replay'");
-	PQclear(result);
-	return database;
+	PQclear(PQexec(database.connection, "SET client_encoding = 'UTF8'; SET default_transaction_read_only = on; SET jit = off; SET application_name = 'outbox-replay'"));
+	return &database;
 }
 
 /* Returns the first value of a query, which stays for the life of the process; NULL if it fails or has no row. */
@@ -242,12 +233,9 @@ read_batch(DatabaseSource *source)
 	source->count = PQntuples(source->batch);
 	if (source->batch == NULL)
 		return false;
-	if (source->count >= expected)
-		return true;
-	snprintf(source->base.error, sizeof(source->base.error),
-			 "retention has removed %lld events between positions %lld and %lld before they were sent; replay them from the archive, unless they were erased",
-			 expected - source->count, first, last);
-	return false;
+	return source->count >= expected ||
+		outbox_source_fail(&source->base, "retention has removed %lld events between positions %lld and %lld before they were sent; replay them from the archive, unless they were erased",
+						   expected - source->count, first, last);
 }
 
 /* Fails if the replay starts among events that were removed earlier. */
@@ -323,9 +311,7 @@ read_row(DatabaseSource *source, OutboxRow *row)
 	row->has_version = version != NULL;
 	row->aggregate_version = version == NULL ? 0 : strtoll(version, NULL, 10);
 	source->at++;
-	if (source->payload == NULL)
-		strcpy(source->base.error, "out of memory");
-	return source->payload != NULL;
+	return source->payload != NULL || outbox_source_fail(&source->base, "out of memory");
 }
 
 static OutboxSourceResult
@@ -349,17 +335,13 @@ next(OutboxReplaySource *base, OutboxRow *row)
 }
 
 static void
-free_source(DatabaseSource *source)
+close_source(OutboxReplaySource *base)
 {
+	DatabaseSource *source = (DatabaseSource *) base;
+
 	PQclear(source->batch);
 	PQfreemem(source->payload);
 	free(source);
-}
-
-static void
-close_source(OutboxReplaySource *base)
-{
-	free_source((DatabaseSource *) base);
 }
 
 OutboxReplaySource *
@@ -373,15 +355,10 @@ cli_database_open(CliDatabase *database, const OutboxReplayFilter *filter, const
 		strcpy(error, "out of memory");
 		return NULL;
 	}
-	source->base.next = next;
-	source->base.close = close_source;
-	source->database = database;
-	source->filter = filter;
-	source->envelope = envelope;
-	source->behind = behind;
+	*source = (DatabaseSource) {.base = {.next = next, .close = close_source}, .database = database, .filter = filter, .envelope = envelope, .behind = behind};
 	if (database->blocks != NULL || count_blocks(source))
 		return (OutboxReplaySource *) source;
 	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
-	free_source(source);
+	free(source);
 	return NULL;
 }

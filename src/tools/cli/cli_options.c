@@ -232,6 +232,8 @@ check(const CliOptions *options)
 		return cli_complain("--topic \"%s\" is not a valid pattern", filter->subject);
 	if (options->subject_prefix != NULL && !is_subject(options->subject_prefix, false))
 		return cli_complain("--subject-prefix \"%s\" is not the beginning of a subject", options->subject_prefix);
+	if (options->subject_prefix != NULL && strlen(options->subject_prefix) > CLI_MAX_PREFIX)
+		return cli_complain("--subject-prefix is too long");
 	if (options->subject_template != NULL && (complaint = outbox_encode_check_template(options->subject_template)) != NULL)
 		return cli_complain("--subject-template %s", complaint);
 	if (options->envelope != NULL && !outbox_envelope_mode(options->envelope, &mode))

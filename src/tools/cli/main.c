@@ -138,11 +138,6 @@ replay(const CliOptions *options, const OutboxEnvelope *envelope)
 	OutboxReplaySurvey counts = {{0}};
 	int64_t total = -1;
 
-	if (options->subject_prefix != NULL && strlen(options->subject_prefix) > CLI_MAX_PREFIX)
-	{
-		fprintf(stderr, "outbox-replay: --subject-prefix is too long\n");
-		return CLI_USAGE;
-	}
 	/* An archive is read to its end first, so that a fork or a gap is found before anything is sent. A bar needs to know its end. */
 	if (options->from_database == NULL || (!options->quiet && cli_has_terminal()))
 	{
