@@ -1277,6 +1277,7 @@ COMMENT ON FUNCTION outbox.purge IS
 It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing';
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
+INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
 
@@ -1471,16 +1472,31 @@ END $$;
 CREATE FUNCTION outbox.report_unarchived(job outbox.replay_job, dry_run boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    in_log outbox.replay_job := job;
     rest text;
+    logged record;
     remedy constant text := 'Replay the archive without to_time and to_position, and the rest from the log.';
 BEGIN
-    job.source := 'log';
-    EXECUTE format('SELECT $1 || position FROM (%s ORDER BY l.position LIMIT 1) r', outbox.replay_query(job))
+    IF current_setting('outbox.envelope', true) = 'structured' AND getdatabaseencoding() <> 'UTF8' THEN
+        RAISE WARNING USING MESSAGE = 'non-ASCII texts that were archived before version 1.3.0 are sent as data_base64',
+            DETAIL = format('Those archives have them as bytes in %s.', getdatabaseencoding());
+    END IF;
+    in_log.source := 'log';
+    EXECUTE format('SELECT $1 || position FROM (%s ORDER BY l.position LIMIT 1) r', outbox.replay_query(in_log))
     INTO rest USING 'matching events are still in the log, from position ';
     IF rest IS NULL THEN
         RETURN;
     ELSIF job.to_time = 'infinity' AND job.to_position = 9223372036854775807 THEN
         RAISE NOTICE USING MESSAGE = rest, DETAIL = 'The replay covers what the archive has.';
+        RETURN;
+    END IF;
+    -- The original of a restored dump may have archived them since.
+    SELECT * INTO logged FROM outbox.replay_survey(in_log) LIMIT 1;
+    job.from_position := logged.first_position;
+    job.to_position := logged.last_position;
+    IF EXISTS (SELECT FROM outbox.replay_survey(job) s WHERE s.event_type IS NULL AND s.events = logged.events
+               AND s.first_time = logged.first_time AND s.last_time = logged.last_time) THEN
+        RETURN;
     ELSIF dry_run THEN
         RAISE WARNING USING MESSAGE = rest, DETAIL = 'The replay would be refused.', HINT = remedy;
     ELSE

@@ -4,6 +4,7 @@
  *	  a real server: tiers of limits, and very many subjects.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "unit.h"
@@ -147,9 +148,49 @@ test_overwriting(void)
 	ok(!is_unsafe(COMPRESSION("none") SERVER("2.12.0") ",\"num_replicas\":3"), "which does not matter without compression");
 }
 
+static int64_t
+deliveries(int total, const char *config, OutboxSubjectList *filters)
+{
+	char text[512];
+
+	snprintf(text, sizeof(text), "{\"total\":%d,\"consumers\":[{\"config\":{\"filter_subject\":\"a.*\"},\"delivered\":{\"consumer_seq\":3}},"
+			 "{\"config\":{%s},\"delivered\":{\"consumer_seq\":4}}]}", total, config);
+	filters->length = 0;
+	return outbox_consumer_list_read(text, strlen(text), filters);
+}
+
+static void
+test_consumers(void)
+{
+	static OutboxSubjectList filters;
+
+	ok(deliveries(2, "\"filter_subjects\":[\"b\",\"c.\\u003e\"]", &filters) == 7, "deliveries are added up");
+	ok(outbox_subject_list_covers(&filters, "a.1") && outbox_subject_list_covers(&filters, "c.1.2") && !outbox_subject_list_covers(&filters, "d"),
+	   "each filter counts");
+	ok(deliveries(2, "", &filters) == 7 && outbox_subject_list_covers(&filters, "d"), "a consumer without one wants all");
+	ok(deliveries(300, "", &filters) == INT64_MAX && filters.length == 0, "one page of several says nothing");
+}
+
+#define TARGET(description, subject) "{\"description\":\"" description "\",\"subjects\":[\"" subject "\"],\"max_bytes\":9}"
+
+static void
+test_widening(void)
+{
+	const char *ours = "{\"config\":" TARGET(OUTBOX_REPLAY_DESCRIPTION, "p.a.*") ",\"state\":{}}";
+	const char *theirs = "{\"config\":" TARGET("mine", "p.a.*") ",\"state\":{}}";
+	OutboxBuffer request = {0};
+
+	ok(!outbox_stream_info_widen(theirs, strlen(theirs), "p.>", &request), "a user's stream is not changed");
+	ok(outbox_stream_info_widen(ours, strlen(ours), "p.>", &request) && strcmp(request.data, TARGET(OUTBOX_REPLAY_DESCRIPTION, "p.>")) == 0,
+	   "a replay's stream keeps all but its subjects");
+	free(request.data);
+}
+
 int
 main(void)
 {
+	test_consumers();
+	test_widening();
 	test_overwriting();
 	test_extents();
 	test_times();

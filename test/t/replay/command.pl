@@ -74,6 +74,17 @@ like(replay_command(@clickhouse, qw(--database postgre)), qr/^0: .*no event matc
 $clickhouse->query(q{INSERT INTO outbox_events (position, created_at, database) VALUES (1, '2026-01-01', 'other')});
 like(replay_command(@clickhouse), qr/^1: .*needs --database.*other,postgres/, 'a table with several databases needs --database');
 
+# The messages that a consumer has taken are not missed.
+$node->safe_psql($db, q{CREATE FUNCTION take(outbox.message) RETURNS void LANGUAGE sql AS ''});
+foreach my $kind (qw(interest workqueue))
+{
+	$nats->api("STREAM.CREATE.$kind", qq({"name": "$kind", "subjects": ["$kind.>"], "retention": "$kind"}));
+	$node->safe_psql($db, "SELECT outbox.subscribe(stream => '$kind', durable => '$kind', handler => 'take')");
+	wait_until(60, sub { eval { $nats->api("CONSUMER.INFO.$kind.$kind", ''); 1 } }) or die 'no consumer';
+	like(replay_command('--from-archive', $directory, '--to-nats', $nats->url, '--stream', $kind,
+		'--subject-prefix', $kind, qw(--rate 20)), qr/^0: .*: 9 events/s, "a consumed $kind stream is a good target");
+}
+
 # No stream has this subject yet, so only the responder answers.
 my $responder = respond($nats, 'r.core.joined', '{"stream":"events","seq":0,"duplicate":true}');
 my ($out, $err) = ('', '');
