@@ -64,17 +64,17 @@ live_beside_publisher() {
 }
 
 live_and_replay() {
-	local before after moved
+	local before moved running="FROM outbox.replays WHERE state = 'running'"
 	release_relay
 	fresh_stream
 	live alone
 	sql -c "SELECT outbox.replay(target_stream => 'OUTBOX', aggregate_type => 'order')" >/dev/null
 	wait_for 60 "SELECT bool_or(state = 'running' AND done > 0) FROM outbox.replays" || die 'no replay'
-	before=$(sql -c "SELECT done FROM outbox.replays ORDER BY requested_at DESC LIMIT 1")
+	before=$(sql -c "SELECT done, updated_at $running")
 	live beside
-	after=$(sql -c "SELECT done FROM outbox.replays ORDER BY requested_at DESC LIMIT 1")
-	sql -c "SELECT outbox.replay_cancel(batch_id) FROM outbox.replays WHERE state = 'running'" >/dev/null
-	moved=$(divide "$((after - before))" "$((live_seconds + 1))" 0)
+	moved=$(sql -c "SELECT round((done - ${before%|*}) / extract(epoch FROM updated_at - '${before#*|}')) $running")
+	[ -n "$moved" ] || die 'the replay has ended before the live events'
+	sql -c "SELECT outbox.replay_cancel(batch_id) $running" >/dev/null
 	record beside_replayed "$moved"
 	live_beside_publisher "$moved"
 	hold_relay

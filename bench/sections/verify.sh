@@ -53,31 +53,44 @@ live() {
 	stored=$((stored + 100 + 200 * live_seconds))
 }
 
-# A verify slows down for live events, so it outlasts them and is cancelled.
+# One verify follows another, so live events meet each phase as often as in a long one: log, stream and sorting.
+# The rate is that of the verifies that began and ended beside live events.
 live_beside_verify() {
-	local caller running="FROM outbox.replays WHERE state = 'running'"
-	sql -c 'SELECT FROM outbox.verify()' >/dev/null 2>&1 &
+	local caller
+	touch "$WORK/verify.on"
+	: >"$WORK/verify.runs"
+	(
+		sleep 0.3
+		while [ -e "$WORK/verify.on" ]; do
+			sql -c 'SELECT checked, extract(epoch FROM clock_timestamp() - now()) FROM outbox.verify()' >>"$WORK/verify.runs"
+		done
+	) &
 	caller=$!
-	wait_for 60 "SELECT count(*) = 1 $running" || die 'the verify has not begun'
 	live beside
-	line=$(sql -c "SELECT done $running AND outbox.replay_cancel(batch_id)")
-	[ -n "$line" ] || die 'the verify has ended before the live events'
-	record beside_read "$line"
-	moved=$line
-	wait "$caller" || true
+	moved=$(awk -F '|' '{ n += $1; s += $2 } END { if (s > 0) printf "%d", n / s }' "$WORK/verify.runs")
+	rm "$WORK/verify.on"
+	wait "$caller"
+	[ -n "$moved" ] || die 'no verify has ended beside the live events'
+	record beside_read "$moved"
 }
 
 # read_bare RATE: asks for the headers of so many messages in a second, 32 at a time, and does nothing with them.
+# At the stream's end it begins again, with a new consumer.
 read_bare() {
-	local name=bare_$round api="\$JS.API.CONSUMER" config receiver asked=0 start=${EPOCHREALTIME/[.,]/}
-	config='{"stream_name":"OUTBOX","config":{"name":"'$name'","ack_policy":"none","headers_only":true,"mem_storage":true}}'
+	local name api="\$JS.API.CONSUMER" config receiver asked=0 start=${EPOCHREALTIME/[.,]/}
 	exec 3<>"/dev/tcp/127.0.0.1/$NATS_PORT" 4<> <(:)
 	cat <&3 >"$WORK/bare.out" &
 	receiver=$!
-	printf '%s\r\n' 'CONNECT {"verbose":false,"headers":true}' 'SUB _INBOX.bare 1' "PUB $api.CREATE.OUTBOX.$name _INBOX.bare ${#config}" "$config" >&3
+	printf '%s\r\n' 'CONNECT {"verbose":false,"headers":true}' 'SUB _INBOX.bare 1' >&3
 	while [ -e "$WORK/bare.on" ]; do
 		read -r -t 0.002 -u 4 || true
 		for (( ; asked * 1000000 < (${EPOCHREALTIME/[.,]/} - start) * $1; asked += 32)); do
+			if ((asked % (stored / 32 * 32) == 0)); then
+				name=bare_${round}_$asked
+				config='{"stream_name":"OUTBOX","config":{"name":"'$name'","ack_policy":"none","headers_only":true,"mem_storage":true}}'
+				printf '%s\r\n' "PUB $api.CREATE.OUTBOX.$name _INBOX.bare ${#config}" "$config" >&3
+				read -r -t 0.005 -u 4 || true
+			fi
 			printf '%s\r\n' "PUB $api.MSG.NEXT.OUTBOX.$name _INBOX.bare 2" 32 >&3
 		done
 	done
@@ -86,15 +99,15 @@ read_bare() {
 
 # This shows what nats-server's own work costs for as many messages as the verify has just read.
 live_beside_bare() {
-	local reader
+	local reader start=${EPOCHREALTIME/[.,]/}
 	touch "$WORK/bare.on"
-	read_bare "$((2 * moved / (2 * live_seconds + 1)))" &
+	read_bare "$moved" &
 	reader=$!
 	live bare
 	rm "$WORK/bare.on"
 	wait "$reader"
 	line=$(grep -c '^HMSG' "$WORK/bare.out") || die 'the bare reader got no messages'
-	record bare_read "$line"
+	record bare_read "$(divide "$((line * 1000000))" "$((${EPOCHREALTIME/[.,]/} - start))" 0)"
 }
 
 live_beside_both() {
@@ -107,20 +120,22 @@ run_verify() {
 	events=$(pick 200000 1000000 1000000)
 	step=$(pick 50000 100000 100000)
 	many=$(pick 0 0 10000000)
-	live_seconds=$(pick 4 8 8)
+	live_seconds=$(pick 12 20 20)
+	few=30000
 	stored=0
 	fresh_postgres
 	new_database postgres
 	hold_relay
-	drain_more "$((events - step))" filled
-	each_round drain_and_verify
-	record_ratios ratio verify drain
+	drain_more "$few" first
 	release_relay
 	each_round in_turns 'live alone' live_beside_both
 	hold_relay
 	record_ratios p99_ratio beside_p99_us alone_p99_us
 	record_ratios bare_ratio bare_p99_us alone_p99_us
 	record_ratios over_bare beside_p99_us bare_p99_us
+	drain_more "$((events - step - stored))" filled
+	each_round drain_and_verify
+	record_ratios ratio verify drain
 	((many > 0)) || return 0
 	drain_more "$((many - stored))" drain_many
 	verify_all _many
@@ -141,11 +156,11 @@ report_verify() {
 	((many == 0)) || table_row "verify of $many" "$(spread verify_many)" "$(spread memory_many 1)"
 	cat <<-TEXT
 
-		Then 200 live events in a second come for $live_seconds s: alone, while a verify reads the log and the stream, and beside a bare
+		Before that, from $few events on, 200 live events in a second come for $live_seconds s: alone, while one verify follows another, and beside a bare
 		reader of headers that reads as many messages. The time is from commit to acknowledgement.
 
 	TEXT
-	table_head 'live events' 'p99, us' 'p99 / alone' 'messages read meanwhile'
+	table_head 'live events' 'p99, us' 'p99 / alone' 'messages read in a second'
 	table_row 'alone' "$(spread alone_p99_us)" '' ''
 	table_row 'beside a verify' "$(spread beside_p99_us)" "$(spread p99_ratio 2)" "$(spread beside_read)"
 	table_row 'beside a bare reader' "$(spread bare_p99_us)" "$(spread bare_ratio 2)" "$(spread bare_read)"

@@ -39,7 +39,7 @@ typedef struct OutboxLogVisit
 	bool outside; /* an outside relay has published it */
 } OutboxLogVisit;
 
-extern bool outbox_replay_log_visit(OutboxReplaySource *source, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
+extern bool outbox_replay_log_visit(OutboxReplaySource *source, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
 extern void outbox_replay_log_skip(OutboxReplaySource *source, int64 position);
 
 /* replay_sql.c */

@@ -198,7 +198,7 @@ outbox_verify_read_log(OutboxVerify *verify)
 	{
 		int64 began = outbox_clock_now();
 
-		more = outbox_replay_log_visit(source, take_event, &reading);
+		more = outbox_replay_log_visit(source, has_live_traffic(verify), take_event, &reading);
 		if (more && has_live_traffic(verify))
 			outbox_worker_pause(Min((outbox_clock_now() - began) / 1000 + 1, WAIT_MS), PG_WAIT_EXTENSION);
 	}

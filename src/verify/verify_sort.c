@@ -20,8 +20,8 @@
 
 #define MAX_KEYS 4
 
-/* So many records take a millisecond or two. */
-#define RECORDS_BETWEEN_PAUSES 2048
+/* So many records take a fraction of a millisecond, for which a live event may have to wait. */
+#define RECORDS_BETWEEN_PAUSES 512
 #define MAX_PAUSE_MS 100
 
 struct VerifySort
