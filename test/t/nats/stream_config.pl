@@ -68,7 +68,7 @@ burst($node, $db, 'e', 3);
 ok(wait_published($node, $db, 3), 'events are published');
 $node->safe_psql($db, q{SELECT outbox.replay(target_stream => 'AGAIN', target_prefix => 'again')});
 ok(wait_for_query($node, $db, 'SELECT state FROM outbox.replays', expected => 'done'), 'a replay into a new stream');
-config_has($nats, 'AGAIN', max_bytes => 1e6, subjects => ['again.>']);
+config_has($nats, 'AGAIN', max_bytes => 1e6, subjects => ['again.merged.>']);
 
 my @command = ('outbox-replay', '--from-database', $node->connstr($db), '--to-nats', $nats->url, qw(--stream COMMAND --subject-prefix command --create-stream --quiet));
 command_fails_like([ @command, '--stream-config', '{"sealed": true}' ], qr/--stream-config is invalid: Field "sealed"/, 'the command refuses an invalid one');
