@@ -116,24 +116,34 @@ live_beside_both() {
 	live_beside_bare
 }
 
+# begin_with EVENTS FIGURE: a new cluster and stream.
+begin_with() {
+	stored=0
+	fresh_postgres
+	fresh_stream
+	new_database postgres
+	hold_relay
+	drain_more "$@"
+}
+
+# A verify slows down for live events, so it has few events here.
+live_round() {
+	begin_with "$few" first
+	release_relay
+	in_turns 'live alone' live_beside_both
+}
+
 run_verify() {
 	events=$(pick 200000 1000000 1000000)
 	step=$(pick 50000 100000 100000)
 	many=$(pick 0 0 10000000)
 	live_seconds=$(pick 12 20 20)
-	few=30000
-	stored=0
-	fresh_postgres
-	new_database postgres
-	hold_relay
-	drain_more "$few" first
-	release_relay
-	each_round in_turns 'live alone' live_beside_both
-	hold_relay
+	few=$(pick 6000 20000 20000)
+	each_round live_round
 	record_ratios p99_ratio beside_p99_us alone_p99_us
 	record_ratios bare_ratio bare_p99_us alone_p99_us
 	record_ratios over_bare beside_p99_us bare_p99_us
-	drain_more "$((events - step - stored))" filled
+	begin_with "$((events - step))" filled
 	each_round drain_and_verify
 	record_ratios ratio verify drain
 	((many > 0)) || return 0
