@@ -29,9 +29,9 @@
  * kernel. Tests are less patient.
  */
 #ifndef BROKER_PING_MS
-#define BROKER_PING_MS 120000
-#define BROKER_STALE_US (150 * INT64_C(1000000))
-#define BROKER_PONG_US (15 * INT64_C(1000000))
+#define BROKER_PING_MS			120000
+#define BROKER_STALE_US			(150 * INT64_C(1000000))
+#define BROKER_PONG_US			(15 * INT64_C(1000000))
 #endif
 
 /*
@@ -46,13 +46,13 @@
 #define BROKER_REPLY_SUBJECT_SIZE 128
 
 /* More servers than this in a list are left out. */
-#define BROKER_MAX_SERVERS 32
+#define BROKER_MAX_SERVERS		32
 
 /* Room for a subject of JetStream's API, with the names of a stream and a consumer. */
 #define BROKER_API_SUBJECT_SIZE (BROKER_MAX_API_PREFIX + 2 * BROKER_TEXT_SIZE + 64)
 
 /* A public NKey: 56 characters. */
-#define BROKER_NKEY_SIZE 57
+#define BROKER_NKEY_SIZE		57
 
 /* A new leader may answer before it has applied its log, so a replicated stream counts as behind only after this time. */
 #define BROKER_NEW_LEADER_US (5 * INT64_C(1000000))
@@ -61,7 +61,7 @@
 #define BROKER_SEQUENCE_GAP 100000
 
 /* No server refuses a protocol line of this length, for it would refuse our CONNECT, too. */
-#define BROKER_SAFE_LINE 150
+#define BROKER_SAFE_LINE		150
 
 /*
  * How long one step of an attempt can take when every bound we set is kept.
@@ -77,37 +77,37 @@
 typedef struct BrokerPost
 {
 	pthread_mutex_t lock;
-	pthread_cond_t released; /* holders went down */
-	int holders;
-	int wake_fd; /* eventfd */
+	pthread_cond_t released;	/* holders went down */
+	int			holders;
+	int			wake_fd;		/* eventfd */
 } BrokerPost;
 
 /* As JSON strings want them. All NULL: none. */
 typedef struct BrokerLogin
 {
-	char *user; /* with password, or both NULL */
-	char *password;
-	char *token; /* or NULL */
+	char	   *user;			/* with password, or both NULL */
+	char	   *password;
+	char	   *token;			/* or NULL */
 } BrokerLogin;
 
 /* One entry of the list of URLs. */
 typedef struct BrokerServer
 {
-	char *url; /* scheme, host and port: nothing to hide */
+	char	   *url;			/* scheme, host and port: nothing to hide */
 	char host[256]; /* without the brackets of an IPv6 address */
-	BrokerLogin login;
+	BrokerLogin	login;
 } BrokerServer;
 
 /* An immutable copy of a BrokerConfig; no string in config is NULL. */
 typedef struct BrokerSettings
 {
-	atomic_int holders;
+	atomic_int	holders;
 	BrokerConfig config;
 	BrokerServer *servers;
-	int server_count;
+	int			server_count;
 	const BrokerLogin *first_login; /* for those that have none; may be NULL */
 	char *api; /* what subjects of JetStream's API begin with, in place of "$JS.API" */
-	bool tls_wanted; /* by the scheme of any */
+	bool		tls_wanted;		/* by the scheme of any */
 } BrokerSettings;
 
 /* What is known of a stream and of the way to it; all zero: nothing. */
@@ -115,29 +115,29 @@ typedef struct BrokerStream
 {
 	OutboxStreamFacts facts;
 	OutboxStreamExtent extent;
-	int64_t single_interest_us; /* when it was seen with interest retention and one replica; 0: it wasn't */
-	int64_t few_peers_since_us; /* since when the cluster has too few servers to create it; 0: not so */
-	int64_t accepted_ns; /* the creation time of the last stream of this name that needed no wait for a consumer */
-	uint64_t reached; /* the highest sequence that a stream of this name is known to have had */
-	int too_long_line; /* the server closes the connection at a protocol line so long; 0: none is known */
-	bool hidden;
-	bool elsewhere; /* it has answered although the API here said that it doesn't exist */
-	bool leaderless; /* the last answer was not the leader's, and was dropped */
-	bool acks_unseen; /* it has acknowledged a message while it was not seen */
-	bool account_denied;
-	bool message_denied;
-	bool takes_schedules;
+	int64_t		single_interest_us; /* when it was seen with interest retention and one replica; 0: it wasn't */
+	int64_t		few_peers_since_us; /* since when the cluster has too few servers to create it; 0: not so */
+	int64_t		accepted_ns;	/* the creation time of the last stream of this name that needed no wait for a consumer */
+	uint64_t	reached;		/* the highest sequence that a stream of this name is known to have had */
+	int			too_long_line;	/* the server closes the connection at a protocol line so long; 0: none is known */
+	bool		hidden;
+	bool		elsewhere;		/* it has answered although the API here said that it doesn't exist */
+	bool		leaderless;		/* the last answer was not the leader's, and was dropped */
+	bool		acks_unseen;	/* it has acknowledged a message while it was not seen */
+	bool		account_denied;
+	bool		message_denied;
+	bool		takes_schedules;
 	OutboxSubjectList subjects; /* that no other stream takes */
 	const OutboxSequences *own; /* of broker_look(); NULL before that */
-	const char *wider; /* of broker_widen(), until it was tried */
-	OutboxSubjectList wanted; /* the filters of a replay's target with interest retention; empty if they are unknown */
+	const char *wider;			/* of broker_widen(), until it was tried */
+	OutboxSubjectList wanted;	/* the filters of a replay's target with interest retention; empty if they are unknown */
 } BrokerStream;
 
 /* What the API has said of a stream. */
 typedef enum BrokerSight
 {
-	BROKER_SIGHT_NONE, /* not known for now: no answer, or none from a leader */
-	BROKER_SIGHT_NO_API, /* there is none here, or we may not ask */
+	BROKER_SIGHT_NONE,			/* not known for now: no answer, or none from a leader */
+	BROKER_SIGHT_NO_API,		/* there is none here, or we may not ask */
 	BROKER_SIGHT_ABSENT,
 	BROKER_SIGHT_SEEN
 } BrokerSight;
@@ -146,8 +146,8 @@ typedef struct BrokerQuestion
 {
 	const char *subject;
 	const char *json;
-	const char *expected_stream; /* for the header of that name, or NULL */
-	int timeout_ms;
+	const char *expected_stream;	/* for the header of that name, or NULL */
+	int			timeout_ms;
 } BrokerQuestion;
 
 /* After so many questions the connection for them is replaced. */
@@ -158,13 +158,13 @@ typedef struct BrokerSide
 {
 	const BrokerSettings *settings;
 	const BrokerServer *server;
-	_Atomic int64_t *limit_us; /* the attempt's, renewed with each question */
-	natsConnection *nc; /* NULL while there is none */
-	bool borrowed; /* nc is a subscription's own connection, which is neither opened nor closed here */
-	bool denied; /* the last question was not permitted */
+	_Atomic int64_t *limit_us;	/* the attempt's, renewed with each question */
+	natsConnection *nc;			/* NULL while there is none */
+	bool		borrowed;		/* nc is a subscription's own connection, which is neither opened nor closed here */
+	bool		denied;			/* the last question was not permitted */
 	natsSubscription *answers[BROKER_SIDE_QUESTIONS];
-	int questions; /* asked on this connection */
-	char error[BROKER_TEXT_SIZE];
+	int			questions;		/* asked on this connection */
+	char		error[BROKER_TEXT_SIZE];
 } BrokerSide;
 
 /* broker_side.c */
@@ -174,8 +174,8 @@ extern natsStatus broker_side_request(BrokerSide *side, const BrokerQuestion *qu
 extern natsStatus broker_side_ask(BrokerSide *side, const char *what, const char *name, const char *json, int timeout_ms, natsMsg **answer);
 extern bool broker_side_read_refusal(const BrokerSide *side, natsMsg *answer, AckReply *refusal);
 extern void broker_side_describe(const BrokerSide *side, char *text, const char *action, const AckReply *refusal, const char *advice);
-extern int broker_side_known_servers(BrokerSide *side);
-extern int broker_side_measure_line(BrokerSide *side, int suspect, int known);
+extern int	broker_side_known_servers(BrokerSide *side);
+extern int	broker_side_measure_line(BrokerSide *side, int suspect, int known);
 
 /* broker_stream.c */
 extern BrokerSight broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, char *text);
@@ -258,4 +258,4 @@ extern void broker_add_api_advice(const BrokerSettings *settings, char *error);
 extern natsStatus broker_jetstream(jsCtx **js, natsConnection *nc, const BrokerSettings *settings);
 extern void broker_options_error(const BrokerSettings *settings, natsStatus status, char *error);
 
-#endif /* OUTBOX_BROKER_INTERNAL_H */
+#endif							/* OUTBOX_BROKER_INTERNAL_H */

@@ -82,8 +82,8 @@ widen(BrokerSide *side, const char *subjects)
 {
 	const BrokerConfig *config = &side->settings->config;
 	OutboxBuffer request = {0};
-	natsMsg *info;
-	natsMsg *answer = NULL;
+	natsMsg	   *info;
+	natsMsg	   *answer = NULL;
 
 	(void) broker_side_ask(side, "STREAM.INFO.", config->stream, "", config->connect_timeout_ms, &info);
 	if (info != NULL && outbox_stream_info_widen(broker_payload(info), (size_t) natsMsg_GetDataLength(info), subjects, &request))
@@ -96,7 +96,7 @@ widen(BrokerSide *side, const char *subjects)
 static void
 look_at_consumers(BrokerSide *side, BrokerStream *stream)
 {
-	natsMsg *answer;
+	natsMsg	   *answer;
 
 	stream->wanted.length = 0;
 	(void) broker_side_ask(side, "CONSUMER.LIST.", side->settings->config.stream, "", side->settings->config.connect_timeout_ms, &answer);

@@ -33,28 +33,28 @@
 
 struct ArchiveReader
 {
-	int fd;
-	char *path;
-	int64_t file_size;
-	int64_t raw_read;
+	int			fd;
+	char	   *path;
+	int64_t		file_size;
+	int64_t		raw_read;
 	EVP_MD_CTX *digest;
 
 	ArchiveCompression compression;
-	z_stream gzip;
+	z_stream	gzip;
 	ZSTD_DStream *zstd;
-	bool between; /* the last member, or frame, is complete */
-	bool is_full; /* there may be more text to be had without more bytes */
+	bool		between;		/* the last member, or frame, is complete */
+	bool		is_full;		/* there may be more text to be had without more bytes */
 
 	unsigned char raw[RAW_SIZE];
-	size_t raw_at;
-	size_t raw_end;
-	bool raw_eof;
+	size_t		raw_at;
+	size_t		raw_end;
+	bool		raw_eof;
 
-	char *text; /* unread from text_at on; one byte more than text_size is allocated */
-	size_t text_size;
-	size_t text_at;
-	size_t text_end;
-	size_t searched; /* so much of the unread has no newline */
+	char	   *text;			/* unread from text_at on; one byte more than text_size is allocated */
+	size_t		text_size;
+	size_t		text_at;
+	size_t		text_end;
+	size_t		searched;		/* so much of the unread has no newline */
 };
 
 #define LINES ".jsonl"
@@ -66,11 +66,11 @@ static const char *const suffixes[] = {[ARCHIVE_GZIP] = LINES ".gz", [ARCHIVE_ZS
 void
 outbox_archive_prefix(const char *database, char prefix[ARCHIVE_NAME_SIZE])
 {
-	size_t at = (size_t) snprintf(prefix, ARCHIVE_NAME_SIZE, "outbox-");
+	size_t		at = (size_t) snprintf(prefix, ARCHIVE_NAME_SIZE, "outbox-");
 
 	for (const unsigned char *c = (const unsigned char *) database; *c != '\0' && at + 8 < ARCHIVE_NAME_SIZE; c++)
 	{
-		bool plain = (*c >= 'a' && *c <= 'z') || (*c >= 'A' && *c <= 'Z') || (*c >= '0' && *c <= '9') || *c == '_';
+		bool		plain = (*c >= 'a' && *c <= 'z') || (*c >= 'A' && *c <= 'Z') || (*c >= '0' && *c <= '9') || *c == '_';
 
 		at += (size_t) snprintf(prefix + at, ARCHIVE_NAME_SIZE - at, plain ? "%c" : "%%%02X", *c);
 	}
@@ -81,7 +81,7 @@ void
 outbox_archive_name(const char *database, int64_t first_position, int64_t last_position, ArchiveCompression compression,
 					char name[ARCHIVE_NAME_SIZE])
 {
-	size_t length;
+	size_t		length;
 
 	outbox_archive_prefix(database, name);
 	length = strlen(name);
@@ -93,11 +93,11 @@ outbox_archive_name(const char *database, int64_t first_position, int64_t last_p
 static const char *
 find_suffix(const char *name, ArchiveCompression *compression)
 {
-	size_t length = strlen(name);
+	size_t		length = strlen(name);
 
 	for (int i = 0; i < 2; i++)
 	{
-		size_t suffix = strlen(suffixes[i]);
+		size_t		suffix = strlen(suffixes[i]);
 
 		if (length > suffix && strcmp(name + length - suffix, suffixes[i]) == 0)
 		{
@@ -113,7 +113,7 @@ find_suffix(const char *name, ArchiveCompression *compression)
 static bool
 parse_position(const char *text, char before, ptrdiff_t digits, int64_t *position)
 {
-	int64_t value = 0;
+	int64_t		value = 0;
 
 	if (text[0] != before || digits < 1)
 		return false;
@@ -142,7 +142,7 @@ bool
 outbox_archive_manifest_path(const char *file, char *buffer, size_t size)
 {
 	const char *suffix = find_suffix(file, NULL);
-	size_t length = suffix == NULL ? strlen(file) : (size_t) (suffix - file);
+	size_t		length = suffix == NULL ? strlen(file) : (size_t) (suffix - file);
 
 	return (size_t) snprintf(buffer, size, "%.*s%s", (int) length, file, MANIFEST) < size;
 }
@@ -150,8 +150,8 @@ outbox_archive_manifest_path(const char *file, char *buffer, size_t size)
 bool
 outbox_archive_complain(ArchiveError *error, ArchiveErrorKind kind, int system_error, const char *format, ...)
 {
-	va_list arguments;
-	size_t length;
+	va_list		arguments;
+	size_t		length;
 
 	error->kind = kind;
 	error->system_error = system_error;
@@ -175,7 +175,7 @@ no_memory(ArchiveError *error)
 static bool
 open_file(ArchiveReader *reader, const char *path, ArchiveError *error)
 {
-	struct stat status;
+	struct stat	status;
 
 	reader->fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
 	if (reader->fd < 0)
@@ -249,7 +249,7 @@ outbox_archive_close(ArchiveReader *reader)
 static bool
 read_raw(ArchiveReader *reader, ArchiveError *error)
 {
-	ssize_t count;
+	ssize_t		count;
 
 	do
 		count = read(reader->fd, reader->raw, RAW_SIZE);
@@ -277,7 +277,7 @@ make_room(ArchiveReader *reader, ArchiveError *error)
 	}
 	if (reader->text_end == reader->text_size)
 	{
-		char *larger;
+		char	   *larger;
 
 		if (reader->text_size >= MAX_LINE)
 			return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "\"%s\" has a line that is too long", reader->path);
@@ -300,7 +300,7 @@ damaged(const ArchiveReader *reader, ArchiveError *error)
 static bool
 decompress_gzip(ArchiveReader *reader, ArchiveError *error)
 {
-	int result;
+	int			result;
 
 	/* Another member may follow a complete one, as if the files were one behind the other. */
 	if (reader->between && reader->raw_at == reader->raw_end)
@@ -325,7 +325,7 @@ decompress_zstd(ArchiveReader *reader, ArchiveError *error)
 {
 	ZSTD_inBuffer in = {reader->raw, reader->raw_end, reader->raw_at};
 	ZSTD_outBuffer out = {reader->text, reader->text_size, reader->text_end};
-	size_t result;
+	size_t		result;
 
 	if (reader->between && in.pos == in.size)
 		return true;
@@ -342,7 +342,7 @@ decompress_zstd(ArchiveReader *reader, ArchiveError *error)
 static bool
 read_text(ArchiveReader *reader, ArchiveError *error)
 {
-	size_t before;
+	size_t		before;
 
 	if (!make_room(reader, error))
 		return false;
@@ -366,9 +366,9 @@ outbox_archive_next(ArchiveReader *reader, const char **line, size_t *length, Ar
 {
 	for (;;)
 	{
-		size_t unread = reader->text_end - reader->text_at;
-		char *begin = reader->text + reader->text_at;
-		char *newline = memchr(begin + reader->searched, '\n', unread - reader->searched);
+		size_t		unread = reader->text_end - reader->text_at;
+		char	   *begin = reader->text + reader->text_at;
+		char	   *newline = memchr(begin + reader->searched, '\n', unread - reader->searched);
 
 		if (newline != NULL)
 		{

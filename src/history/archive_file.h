@@ -27,9 +27,9 @@
 typedef enum ArchiveErrorKind
 {
 	ARCHIVE_OK,
-	ARCHIVE_SYSTEM, /* the system refused something; system_error says what */
-	ARCHIVE_MISSING, /* there is no such file */
-	ARCHIVE_DAMAGED, /* the file isn't what was written */
+	ARCHIVE_SYSTEM,				/* the system refused something; system_error says what */
+	ARCHIVE_MISSING,			/* there is no such file */
+	ARCHIVE_DAMAGED,			/* the file isn't what was written */
 	ARCHIVE_NO_MEMORY,
 	ARCHIVE_STOPPED /* the caller wanted it so */
 } ArchiveErrorKind;
@@ -37,8 +37,8 @@ typedef enum ArchiveErrorKind
 typedef struct ArchiveError
 {
 	ArchiveErrorKind kind;
-	int system_error; /* errno; 0: none */
-	char text[ARCHIVE_ERROR_SIZE]; /* a sentence without full stop, in printable ASCII but for file names */
+	int			system_error;	/* errno; 0: none */
+	char		text[ARCHIVE_ERROR_SIZE]; /* a sentence without full stop, in printable ASCII but for file names */
 } ArchiveError;
 
 typedef enum ArchiveCompression
@@ -50,26 +50,26 @@ typedef enum ArchiveCompression
 /* What the manifest says of its file. Texts are UTF-8. */
 typedef struct ArchiveManifest
 {
-	int64_t format_version;
-	char file[ARCHIVE_NAME_SIZE]; /* without directory */
-	char database[ARCHIVE_NAME_SIZE];
-	char system_identifier[ARCHIVE_TIME_SIZE]; /* of the PostgreSQL cluster */
+	int64_t		format_version;
+	char		file[ARCHIVE_NAME_SIZE]; /* without directory */
+	char		database[ARCHIVE_NAME_SIZE];
+	char		system_identifier[ARCHIVE_TIME_SIZE]; /* of the PostgreSQL cluster */
 	char id_keys[ARCHIVE_KEYS_SIZE]; /* up to 16 keys of outbox.id_key, with spaces between; empty before version 1.2.0 */
-	int64_t range; /* the number of the range: one more with each */
-	int64_t first_position;
-	int64_t last_position;
-	char first_time[ARCHIVE_TIME_SIZE]; /* lowest and highest created_at */
-	char last_time[ARCHIVE_TIME_SIZE];
-	int64_t events; /* lines */
-	int64_t text_bytes; /* of the lines, with their newlines */
-	int64_t file_bytes;
-	char sha256[ARCHIVE_SHA256_SIZE]; /* of the file, lower-case hex */
+	int64_t		range;			/* the number of the range: one more with each */
+	int64_t		first_position;
+	int64_t		last_position;
+	char		first_time[ARCHIVE_TIME_SIZE]; /* lowest and highest created_at */
+	char		last_time[ARCHIVE_TIME_SIZE];
+	int64_t		events;			/* lines */
+	int64_t		text_bytes;		/* of the lines, with their newlines */
+	int64_t		file_bytes;
+	char		sha256[ARCHIVE_SHA256_SIZE]; /* of the file, lower-case hex */
 
 	/* These describe the last earlier range that has events, which is 0 if there is none. Version 1.0.0 did not write them. */
-	bool has_previous;
-	int64_t previous_range;
-	int64_t previous_last_position;
-	char previous_last_time[ARCHIVE_TIME_SIZE];
+	bool		has_previous;
+	int64_t		previous_range;
+	int64_t		previous_last_position;
+	char		previous_last_time[ARCHIVE_TIME_SIZE];
 
 	/* These settings were in force when the file was written. They are empty before version 1.3.0. */
 	char subject_template[ARCHIVE_NAME_SIZE];

@@ -36,9 +36,9 @@ typedef enum Need
 static const struct
 {
 	const char *key;
-	size_t offset;
-	size_t size; /* 0: a number */
-	Need need;
+	size_t		offset;
+	size_t		size;			/* 0: a number */
+	Need		need;
 } fields[] = {
 	{"format_version", NUMBER(format_version), REQUIRED},
 	{"file", TEXT(file), REQUIRED},
@@ -98,7 +98,7 @@ read_value(OutboxJson *json, const char *key, ArchiveManifest *manifest, bool fo
 {
 	for (size_t i = 0; i < FIELDS; i++)
 	{
-		void *value = (char *) manifest + fields[i].offset;
+		void	   *value = (char *) manifest + fields[i].offset;
 
 		if (strcmp(fields[i].key, key) != 0)
 			continue;
@@ -120,11 +120,11 @@ is_sha256(const char *text)
 bool
 outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, ArchiveError *error)
 {
-	char format[32] = "";
-	char key[64];
-	bool found[FIELDS] = {false};
-	bool good = true;
-	OutboxJson json;
+	char		format[32] = "";
+	char		key[64];
+	bool		found[FIELDS] = {false};
+	bool		good = true;
+	OutboxJson	json;
 
 	memset(manifest, 0, sizeof(*manifest));
 	outbox_json_begin(&json, text, strlen(text));
@@ -151,11 +151,11 @@ outbox_archive_manifest_parse(const char *text, ArchiveManifest *manifest, Archi
 bool
 outbox_archive_manifest_read(const char *file, ArchiveManifest *manifest, ArchiveError *error)
 {
-	char path[4096 + ARCHIVE_NAME_SIZE];
-	char text[MAX_MANIFEST];
-	size_t length;
-	FILE *in;
-	int failure;
+	char		path[4096 + ARCHIVE_NAME_SIZE];
+	char		text[MAX_MANIFEST];
+	size_t		length;
+	FILE	   *in;
+	int			failure;
 
 	if (!outbox_archive_manifest_path(file, path, sizeof(path)))
 		return outbox_archive_complain(error, ARCHIVE_SYSTEM, ENAMETOOLONG, "could not open a manifest");
@@ -178,16 +178,16 @@ outbox_archive_manifest_read(const char *file, ArchiveManifest *manifest, Archiv
 /* What the lines come to. */
 typedef struct Sum
 {
-	int64_t lines;
-	int64_t bytes;
-	int64_t first;
-	int64_t last;
+	int64_t		lines;
+	int64_t		bytes;
+	int64_t		first;
+	int64_t		last;
 } Sum;
 
 static bool
 add_line(Sum *sum, const char *line, size_t length, ArchiveError *error)
 {
-	int64_t position;
+	int64_t		position;
 
 	if (!outbox_archive_line_position(line, length, &position) || line[length - (line[length - 1] == '\r' ? 2 : 1)] != '}')
 		return outbox_archive_complain(error, ARCHIVE_DAMAGED, 0,
@@ -206,7 +206,7 @@ add_line(Sum *sum, const char *line, size_t length, ArchiveError *error)
 static bool
 compare(const Sum *sum, const ArchiveManifest *manifest, ArchiveReader *reader, ArchiveError *error)
 {
-	char sha256[ARCHIVE_SHA256_SIZE];
+	char		sha256[ARCHIVE_SHA256_SIZE];
 
 	outbox_archive_sha256(reader, sha256);
 	if (strcmp(sha256, manifest->sha256) != 0)
@@ -227,12 +227,12 @@ bool
 outbox_archive_verify(const char *path, const ArchiveManifest *manifest, bool (*go_on)(void *arg), void *arg, ArchiveError *error)
 {
 	ArchiveReader *reader = outbox_archive_open(path, error);
-	Sum sum = {0};
+	Sum			sum = {0};
 	const char *line;
-	size_t length;
-	ArchiveRead read = ARCHIVE_FAILED;
-	int64_t total = reader != NULL ? outbox_archive_size(reader) : 0;
-	bool good = reader != NULL;
+	size_t		length;
+	ArchiveRead	read = ARCHIVE_FAILED;
+	int64_t		total = reader != NULL ? outbox_archive_size(reader) : 0;
+	bool		good = reader != NULL;
 
 	if (good && total != manifest->file_bytes)
 		good = outbox_archive_complain(error, ARCHIVE_DAMAGED, 0, "it has %" PRId64 " bytes, and the manifest says %" PRId64, total,

@@ -36,32 +36,32 @@
 /* A file of the archive, once it is open with the line where it stands. */
 typedef struct File
 {
-	char *path;
+	char	   *path;
 	OutboxSpan span;
 	ArchiveManifest manifest;
-	ArchiveReader *reader; /* NULL: not open yet, or not any more */
-	int64_t position; /* of the line */
-	char *text; /* the line */
-	size_t length;
-	bool is_read; /* the line has been taken apart */
+	ArchiveReader *reader;		/* NULL: not open yet, or not any more */
+	int64_t		position;		/* of the line */
+	char	   *text;			/* the line */
+	size_t		length;
+	bool		is_read;		/* the line has been taken apart */
 } File;
 
 typedef struct ArchiveSource
 {
 	OutboxReplaySource base;
 	OutboxArchiveWish wish;
-	File *files; /* by first position */
-	int file_count;
-	int opened; /* so many of them were opened, and of those ... */
-	int closed; /* ... so many at the beginning are closed again */
-	int64_t behind; /* nothing up to this position is wanted */
+	File	   *files;			/* by first position */
+	int			file_count;
+	int			opened;			/* so many of them were opened, and of those ... */
+	int			closed;			/* ... so many at the beginning are closed again */
+	int64_t		behind;			/* nothing up to this position is wanted */
 	OutboxHanded handed;
 	const File *handed_from; /* its file */
 	const File *read_from; /* the file of the last line */
-	OutboxFileSpan *spans; /* of all files of the database, wanted or not */
-	int span_count;
-	bool has_files;
-	OutboxLine line;
+	OutboxFileSpan *spans;		/* of all files of the database, wanted or not */
+	int			span_count;
+	bool		has_files;
+	OutboxLine	line;
 } ArchiveSource;
 
 /* ------------------------------------------------------------------- files */
@@ -118,14 +118,14 @@ find_lowest(ArchiveSource *source, File **file)
 {
 	for (;;)
 	{
-		File *next = source->opened < source->file_count ? &source->files[source->opened] : NULL;
+		File	   *next = source->opened < source->file_count ? &source->files[source->opened] : NULL;
 
 		*file = NULL;
 		while (source->closed < source->opened && source->files[source->closed].reader == NULL)
 			source->closed++;
 		for (int i = source->closed; i < source->opened; i++)
 		{
-			File *open = &source->files[i];
+			File	   *open = &source->files[i];
 
 			if (open->reader != NULL && (*file == NULL || open->position < (*file)->position))
 				*file = open;
@@ -158,7 +158,7 @@ is_of_copy(const ArchiveSource *source, const File *file, const OutboxRow *row)
 static OutboxSourceResult
 read_line(ArchiveSource *source, File *file, OutboxRow *row)
 {
-	char *error = source->base.error;
+	char	   *error = source->base.error;
 	const char *wrong = outbox_replay_line_read(&source->line, file->text, file->length, row);
 	OutboxNovelty novelty;
 
@@ -196,7 +196,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 {
 	ArchiveSource *source = (ArchiveSource *) base;
 	OutboxSourceResult result = OUTBOX_SOURCE_LATER;
-	File *file;
+	File	   *file;
 
 	while (result == OUTBOX_SOURCE_LATER)
 	{
@@ -264,7 +264,7 @@ check_related(ArchiveSource *source, const File *lower, const File *higher)
 static bool
 add_file(ArchiveSource *source, const char *path, const OutboxSpan *span, const ArchiveManifest *manifest)
 {
-	File *files = realloc(source->files, sizeof(File) * ((size_t) source->file_count + 1));
+	File	   *files = realloc(source->files, sizeof(File) * ((size_t) source->file_count + 1));
 
 	if (files == NULL)
 		return outbox_source_fail(&source->base, "out of memory");
@@ -276,7 +276,7 @@ add_file(ArchiveSource *source, const char *path, const OutboxSpan *span, const 
 static int64_t
 time_or(const char *text, int64_t unknown)
 {
-	int64_t time;
+	int64_t		time;
 
 	return outbox_read_time(text, &time, NULL) ? time : unknown;
 }
@@ -298,8 +298,8 @@ span_of(const ArchiveManifest *manifest)
 static bool
 take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 {
-	OutboxSpan named = {.first_position = first, .last_position = last, .first_time = INT64_MIN, .last_time = INT64_MAX};
-	bool may_be_wanted = outbox_replay_wants(source->wish.filter, source->behind, &named);
+	OutboxSpan	named = {.first_position = first, .last_position = last, .first_time = INT64_MIN, .last_time = INT64_MAX};
+	bool		may_be_wanted = outbox_replay_wants(source->wish.filter, source->behind, &named);
 	OutboxFileSpan *spans;
 	ArchiveManifest manifest;
 	ArchiveError error;
@@ -340,8 +340,8 @@ is_recorded(const ArchiveSource *source, const OutboxSpan *span)
 static bool
 is_of_original(const char *lineage, const ArchiveManifest *manifest)
 {
-	char word[ARCHIVE_NAME_SIZE];
-	int length;
+	char		word[ARCHIVE_NAME_SIZE];
+	int			length;
 
 	outbox_archive_prefix(manifest->database, word);
 	for (const char *rest = manifest->id_keys; sscanf(rest, "%191s%n", word, &length) == 1; rest += length)
@@ -356,15 +356,15 @@ is_of_original(const char *lineage, const ArchiveManifest *manifest)
 static bool
 take_name(ArchiveSource *source, const char *name, char *prefix)
 {
-	static const size_t tail = 2 * 20 + 1; /* two positions and what is between them */
-	size_t stem = strcspn(name, "."); /* a database's name is encoded, and has neither dots nor hyphens */
-	int64_t first;
-	int64_t last;
-	bool is_file = outbox_archive_parse_name(name, &first, &last, NULL);
-	char path[PATH_SIZE];
+	static const size_t tail = 2 * 20 + 1;	/* two positions and what is between them */
+	size_t		stem = strcspn(name, ".");	/* a database's name is encoded, and has neither dots nor hyphens */
+	int64_t		first;
+	int64_t		last;
+	bool		is_file = outbox_archive_parse_name(name, &first, &last, NULL);
+	char		path[PATH_SIZE];
 	ArchiveManifest manifest;
 	ArchiveError error;
-	OutboxSpan span;
+	OutboxSpan	span;
 
 	if (stem <= tail || (!is_file && strcmp(name + stem, ".manifest.json") != 0))
 		return true;
@@ -399,10 +399,10 @@ take_name(ArchiveSource *source, const char *name, char *prefix)
 static bool
 read_directory(ArchiveSource *source, const char *directory, const char *database)
 {
-	char prefix[ARCHIVE_NAME_SIZE] = "";
-	DIR *dir = opendir(directory);
+	char		prefix[ARCHIVE_NAME_SIZE] = "";
+	DIR		   *dir = opendir(directory);
 	struct dirent *entry;
-	bool ok = true;
+	bool		ok = true;
 
 	if (dir == NULL)
 		return outbox_source_fail(&source->base, "could not open archive directory \"%s\": %s", directory, strerror(errno));

@@ -13,22 +13,22 @@
 /* What is wanted of an archive; all of it must live as long as the source. */
 typedef struct OutboxArchiveWish
 {
-	const char *place; /* a directory, or the URL of a table */
-	const char *database; /* whose events; NULL: those of the only one in the directory */
+	const char *place;			/* a directory, or the URL of a table */
+	const char *database;		/* whose events; NULL: those of the only one in the directory */
 	const OutboxReplayFilter *filter;
 	const OutboxEnvelope *envelope;
-	bool (*go_on)(void *arg); /* called now and then during long work, which its false ends */
+	bool (*go_on)(void *arg);	/* called now and then during long work, which its false ends */
 	OutboxKnownRanges known;
 	void (*use_settings)(const ArchiveManifest *manifest); /* optional: may change the envelope before a file's events are read */
-	bool with_streams; /* reads the column "stream", which the table must have */
+	bool		with_streams;	/* reads the column "stream", which the table must have */
 
 	/*
 	 * A copy inherits the events that its original enqueued before the copy was made, and none from after it was armed.
 	 * Nobody can tell whose those in between are.
 	 */
-	int64_t made_at;
-	int64_t armed_at;
-	const char *lineage; /* the database's id keys, and the prefixes of its files; NULL: unknown */
+	int64_t		made_at;
+	int64_t		armed_at;
+	const char *lineage;		/* the database's id keys, and the prefixes of its files; NULL: unknown */
 } OutboxArchiveWish;
 
 #define OUTBOX_DOUBTFUL_EVENTS                                                                                        \
@@ -39,4 +39,4 @@ typedef struct OutboxArchiveWish
 extern OutboxReplaySource *outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE]);
 extern OutboxReplaySource *outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE]);
 
-#endif /* OUTBOX_REPLAY_ARCHIVE_H */
+#endif							/* OUTBOX_REPLAY_ARCHIVE_H */

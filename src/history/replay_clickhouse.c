@@ -32,14 +32,14 @@ typedef struct ClickhouseSource
 	OutboxReplaySource base;
 	OutboxArchiveWish wish;
 	OutboxClickhouse server;
-	OutboxBuffer whose; /* the condition for the database's rows, under each name that it has had */
-	OutboxBuffer later; /* for what its original has archived since; empty if it had no other name */
-	OutboxBuffer wanted; /* the conditions of the filter */
-	int64_t last; /* position handed out, or passed over */
-	char last_id[37]; /* the next page begins after this event of that position */
+	OutboxBuffer whose;			/* the condition for the database's rows, under each name that it has had */
+	OutboxBuffer later;			/* for what its original has archived since; empty if it had no other name */
+	OutboxBuffer wanted;		/* the conditions of the filter */
+	int64_t		last;			/* position handed out, or passed over */
+	char		last_id[37];	/* the next page begins after this event of that position */
 	OutboxHanded handed;
-	size_t at; /* in the page */
-	OutboxLine line;
+	size_t		at;				/* in the page */
+	OutboxLine	line;
 } ClickhouseSource;
 
 static bool
@@ -72,7 +72,7 @@ static bool
 add_name(ClickhouseSource *source, const OutboxSpan *span, long long from)
 {
 	const char *name;
-	char text[120];
+	char		text[120];
 
 	outbox_encode_time(span->first_time, text);
 	name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
@@ -91,7 +91,7 @@ static bool
 add_inherited(ClickhouseSource *source)
 {
 	const char *row;
-	char time[64];
+	char		time[64];
 
 	if (source->later.length == 0)
 		return true;
@@ -115,8 +115,8 @@ add_inherited(ClickhouseSource *source)
 static bool
 find_oldest(ClickhouseSource *source, int64_t *oldest)
 {
-	bool good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
-	int64_t before = -1;
+	bool		good = fetch_number(source, "min(position)", 0, INT64_MAX, oldest);
+	int64_t		before = -1;
 
 	for (int i = source->wish.known.count - 1; good && i >= 0 && *oldest != before; i--)
 	{
@@ -136,7 +136,7 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 {
 	const OutboxReplayFilter *filter = source->wish.filter;
 	OutboxReplaySource *base = &source->base;
-	int64_t oldest = 0;
+	int64_t		oldest = 0;
 
 	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position))
 		return false;
@@ -144,7 +144,7 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 	for (int i = 0; i < source->wish.known.count; i++)
 	{
 		const OutboxSpan *span = &source->wish.known.spans[i];
-		int64_t found = 0;
+		int64_t		found = 0;
 
 		if (span->events == 0 || !outbox_replay_wants(filter, behind, span) ||
 			(span->first_position < oldest && !outbox_replay_has_start(filter, behind)))
@@ -168,8 +168,8 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 static void
 put_filter(OutboxBuffer *query, const OutboxReplayFilter *filter)
 {
-	char from[64] = "";
-	char to[64] = "z";
+	char		from[64] = "";
+	char		to[64] = "z";
 
 	if (filter->from_time > YEAR_5_US)
 		outbox_encode_time(filter->from_time, from);
@@ -185,8 +185,8 @@ put_filter(OutboxBuffer *query, const OutboxReplayFilter *filter)
 static bool
 fetch_page(ClickhouseSource *source)
 {
-	char *query;
-	bool good;
+	char	   *query;
+	bool		good;
 
 	if (asprintf(&query,
 				 "SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, payload_kind,"
@@ -207,8 +207,8 @@ fetch_page(ClickhouseSource *source)
 static bool
 read_line(ClickhouseSource *source, OutboxRow *row)
 {
-	char *line = source->server.answer.data + source->at;
-	size_t length = (size_t) (strchrnul(line, '\n') - line);
+	char	   *line = source->server.answer.data + source->at;
+	size_t		length = (size_t) (strchrnul(line, '\n') - line);
 	const char *wrong = line;
 
 	source->at += length + 1;

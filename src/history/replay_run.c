@@ -71,7 +71,7 @@ static int
 target_of(OutboxRun *run, const char *stream)
 {
 	OutboxPlayer *player = &run->player;
-	char subjects[OUTBOX_RUN_SUBJECTS_SIZE] = "";
+	char		subjects[OUTBOX_RUN_SUBJECTS_SIZE] = "";
 	OutboxRunTarget target = {stream, NULL, subjects};
 	int at = player->broker_count;
 
@@ -216,7 +216,7 @@ static bool
 send_message(OutboxRun *run, const OutboxRunMessage *next, int64_t *wait_us)
 {
 	OutboxPlayer *player = &run->player;
-	Broker *broker = player->brokers[next->target];
+	Broker	   *broker = player->brokers[next->target];
 
 	if (run->wider[0] != '\0' && broker_is_stray(broker, next->message.subject) && !broker_widen(broker, run->wider, &run->widening))
 		return false;
@@ -290,7 +290,7 @@ retry(OutboxRun *run, int64_t now_us)
 static bool
 has_removed(const OutboxRun *run, OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
 {
-	bool is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0 &&
+	bool		is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0 &&
 		(run->has_erased || extent->delivered >= stored->events - facts->messages);
 	bool is_erased = run->has_erased && !facts->interest_retention && facts->max_per_subject == 0;
 	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
@@ -376,7 +376,7 @@ const char *
 outbox_run_stored(const OutboxRun *run)
 {
 	static char text[(1 + OUTBOX_MAX_ROUTED_STREAMS) * (BROKER_TEXT_SIZE + 72)];
-	int length = 0;
+	int			length = 0;
 
 	for (int i = 0; i < run->player.broker_count; i++)
 		length += sprintf(text + length, "%lld,%lld,%lld,%.255s/", (long long) run->player.stored[i].events,
@@ -388,13 +388,13 @@ bool
 outbox_run_recall(OutboxRun *run, const char *text)
 {
 	long long events, first, created;
-	char stream[256];
-	int length;
+	char		stream[256];
+	int			length;
 
 	while (sscanf(text, "%18lld,%18lld,%19lld,%255[^/]%n", &events, &first, &created, stream, &length) == 4 && text[length] == '/')
 	{
-		bool is_target = run != NULL && events > 0 && first > 0 && (run->target_stream == NULL || strcmp(stream, run->target_stream) == 0);
-		int at = is_target ? target_of(run, stream) : -1;
+		bool		is_target = run != NULL && events > 0 && first > 0 && (run->target_stream == NULL || strcmp(stream, run->target_stream) == 0);
+		int			at = is_target ? target_of(run, stream) : -1;
 
 		if (at >= 0)
 			run->player.stored[at] = (OutboxStored) {events, first, created, &run->sequences[at]};

@@ -41,7 +41,7 @@ typedef struct OutboxRunMessage
 {
 	void *block; /* holds the message, and is freed when that is sent */
 	BrokerMessage message;
-	int target; /* the index of its stream */
+	int			target;			/* the index of its stream */
 	int64_t position;
 	int64_t created_at;
 	uint64_t aggregate;
@@ -78,13 +78,13 @@ struct OutboxRun
 	OutboxRunState state;
 	char text[OUTBOX_SOURCE_TEXT_SIZE]; /* why it has ended */
 	OutboxPlayer player;
-	char streams[1 + OUTBOX_MAX_ROUTED_STREAMS][BROKER_TEXT_SIZE]; /* of the player's brokers */
+	char		streams[1 + OUTBOX_MAX_ROUTED_STREAMS][BROKER_TEXT_SIZE]; /* of the player's brokers */
 
 	/* The rest is private. */
 	uint64_t looks[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* their tickets of broker_look() */
 	OutboxSequences sequences[1 + OUTBOX_MAX_ROUTED_STREAMS];
-	char wider[OUTBOX_RUN_SUBJECTS_SIZE]; /* "PREFIX.>", if the target may get that for an event that needs it */
-	uint64_t widening; /* the ticket of broker_widen() */
+	char		wider[OUTBOX_RUN_SUBJECTS_SIZE]; /* "PREFIX.>", if the target may get that for an event that needs it */
+	uint64_t	widening;		/* the ticket of broker_widen() */
 	OutboxReplaySource *source;
 	bool source_ended;
 	OutboxRunMessage batch[OUTBOX_RUN_BATCH];

@@ -20,7 +20,7 @@ typedef enum OutboxSourceResult
 {
 	OUTBOX_SOURCE_ROW,
 	OUTBOX_SOURCE_END,
-	OUTBOX_SOURCE_LATER, /* none so far: there is something else to do, too; then to be asked again */
+	OUTBOX_SOURCE_LATER,		/* none so far: there is something else to do, too; then to be asked again */
 	OUTBOX_SOURCE_FAILED /* error says why */
 } OutboxSourceResult;
 
@@ -37,17 +37,17 @@ typedef struct OutboxReplaySource
 	 * one before is answered. The function is called with signals blocked, and must not fail.
 	 */
 	void (*refused)(struct OutboxReplaySource *source, int64_t position, const char *text);
-	char error[OUTBOX_SOURCE_TEXT_SIZE];
-	int64_t first_position; /* in ClickHouse, if nothing is known of the ranges before it */
-	int64_t last_position; /* of all that an archive has of the database, wanted or not */
-	int64_t last_time;
+	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	int64_t		first_position; /* in ClickHouse, if nothing is known of the ranges before it */
+	int64_t		last_position;	/* of all that an archive has of the database, wanted or not */
+	int64_t		last_time;
 } OutboxReplaySource;
 
 /* Sets the error, and returns false. */
 static inline bool __attribute__((format(printf, 2, 3)))
 outbox_source_fail(OutboxReplaySource *source, const char *format, ...)
 {
-	va_list arguments;
+	va_list		arguments;
 
 	va_start(arguments, format);
 	vsnprintf(source->error, sizeof(source->error), format, arguments);
@@ -59,7 +59,7 @@ outbox_source_fail(OutboxReplaySource *source, const char *format, ...)
 static inline uint64_t
 outbox_source_aggregate(const OutboxRow *row)
 {
-	uint64_t hash = UINT64_C(14695981039346656037);
+	uint64_t	hash = UINT64_C(14695981039346656037);
 
 	for (const char *c = row->aggregate_type; *c != '\0'; c++)
 		hash = (hash ^ (unsigned char) *c) * UINT64_C(1099511628211);

@@ -22,7 +22,7 @@ typedef struct Broker Broker;
 
 typedef enum BrokerState
 {
-	BROKER_OFFLINE, /* waiting for the next attempt; text says why */
+	BROKER_OFFLINE,				/* waiting for the next attempt; text says why */
 	BROKER_CONNECTING,
 	BROKER_ONLINE
 } BrokerState;
@@ -30,29 +30,29 @@ typedef enum BrokerState
 typedef struct BrokerStatus
 {
 	BrokerState state;
-	int64_t since_us; /* CLOCK_REALTIME, when this state began */
-	uint64_t connects; /* successful connections so far */
-	int64_t max_payload; /* the server's, headers included; 0 when never connected */
-	int in_flight; /* messages, those of batches included */
-	int batches_in_flight;
-	bool takes_batches; /* ONLINE: the stream does */
-	bool takes_ttl; /* ONLINE: the stream takes a time to live for each message */
-	bool takes_schedules; /* ONLINE: the stream keeps messages until their time */
-	bool hidden; /* ONLINE: the stream answers, but the API doesn't show it */
-	uint64_t looks; /* changes whenever hidden or facts may have changed */
-	OutboxStreamFacts facts; /* ONLINE. With no_ack or awaits_consumer, no message is taken */
-	char server[BROKER_TEXT_SIZE]; /* URL connected to, without credentials */
-	char text[BROKER_TEXT_SIZE]; /* OFFLINE: last error. ONLINE: trouble with the
+	int64_t		since_us;		/* CLOCK_REALTIME, when this state began */
+	uint64_t	connects;		/* successful connections so far */
+	int64_t		max_payload;	/* the server's, headers included; 0 when never connected */
+	int			in_flight;		/* messages, those of batches included */
+	int			batches_in_flight;
+	bool		takes_batches;	/* ONLINE: the stream does */
+	bool		takes_ttl;		/* ONLINE: the stream takes a time to live for each message */
+	bool		takes_schedules;	/* ONLINE: the stream keeps messages until their time */
+	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
+	uint64_t	looks;			/* changes whenever hidden or facts may have changed */
+	OutboxStreamFacts facts;	/* ONLINE. With no_ack or awaits_consumer, no message is taken */
+	char		server[BROKER_TEXT_SIZE];	/* URL connected to, without credentials */
+	char		text[BROKER_TEXT_SIZE]; /* OFFLINE: last error. ONLINE: trouble with the
 										 * stream (missing, not creatable), or "" */
 } BrokerStatus;
 
 typedef enum BrokerPublishResult
 {
-	BROKER_PUBLISH_OK, /* an outcome will follow */
-	BROKER_PUBLISH_FULL, /* max_in_flight reached, or megabytes wait for the
+	BROKER_PUBLISH_OK,			/* an outcome will follow */
+	BROKER_PUBLISH_FULL,		/* max_in_flight reached, or megabytes wait for the
 								 * socket, or the stream is being looked at: flush and poll first */
-	BROKER_PUBLISH_OFFLINE, /* not connected: nothing was taken */
-	BROKER_PUBLISH_REFUSED /* can't be sent as it is (over max_payload, bad subject):
+	BROKER_PUBLISH_OFFLINE,		/* not connected: nothing was taken */
+	BROKER_PUBLISH_REFUSED		/* can't be sent as it is (over max_payload, bad subject):
 								 * code and text are filled in, no outcome follows */
 } BrokerPublishResult;
 
@@ -73,16 +73,16 @@ extern Broker *broker_create(void);
 extern bool broker_configure(Broker *broker, const BrokerConfig *config);
 
 /* A descriptor that stays the same for the broker's life and is readable while broker_poll() has work. */
-extern int broker_fd(const Broker *broker);
+extern int	broker_fd(const Broker *broker);
 
 /*
  * Moves bytes, runs timeouts and the connection's life, and stores up to max
  * outcomes. Returns how many. Call again while it returns max.
  */
-extern int broker_poll(Broker *broker, BrokerOutcome *outcomes, int max);
+extern int	broker_poll(Broker *broker, BrokerOutcome *outcomes, int max);
 
 /* Milliseconds until broker_poll() must run even though broker_fd() stays silent; -1: never. */
-extern int broker_poll_within(const Broker *broker);
+extern int	broker_poll_within(const Broker *broker);
 
 /*
  * Hands one message to the connection's buffer; broker_flush() sends it. The
@@ -122,9 +122,9 @@ extern bool broker_is_stray(const Broker *broker, const char *subject);
 typedef enum BrokerLook
 {
 	BROKER_LOOK_PENDING,
-	BROKER_LOOK_FAILED, /* the next call tries again */
-	BROKER_LOOK_HIDDEN, /* the API does not show the stream to this user */
-	BROKER_LOOK_DONE /* the facts of the status are new. They and the extent are zeros if there is no such stream */
+	BROKER_LOOK_FAILED,			/* the next call tries again */
+	BROKER_LOOK_HIDDEN,			/* the API does not show the stream to this user */
+	BROKER_LOOK_DONE			/* the facts of the status are new. They and the extent are zeros if there is no such stream */
 } BrokerLook;
 
 /*
@@ -152,4 +152,4 @@ extern void broker_get_status(const Broker *broker, BrokerStatus *status);
  */
 extern bool broker_destroy(Broker *broker, int grace_ms);
 
-#endif /* OUTBOX_BROKER_H */
+#endif							/* OUTBOX_BROKER_H */

@@ -43,9 +43,9 @@ static void
 back_off(Broker *broker, BrokerBackOff *back_off)
 {
 	const BrokerConfig *config = &broker->settings->config;
-	int64_t base_us = (int64_t) config->reconnect_base_ms * 1000;
-	int64_t max_us = (int64_t) config->reconnect_max_ms * 1000;
-	int64_t pause_us;
+	int64_t		base_us = (int64_t) config->reconnect_base_ms * 1000;
+	int64_t		max_us = (int64_t) config->reconnect_max_ms * 1000;
+	int64_t		pause_us;
 
 	back_off->pause_us = back_off->pause_us == 0 ? base_us : 2 * back_off->pause_us;
 	back_off->pause_us = earlier(back_off->pause_us, max_us);
@@ -233,9 +233,9 @@ go_online(Broker *broker, BrokerLink *link)
 static void
 note_stream(Broker *broker, const BrokerAttempt *attempt)
 {
-	bool seems_gone = broker_watch_note(broker, attempt);
+	bool		seems_gone = broker_watch_note(broker, attempt);
 	OutboxStreamFacts *facts = &broker->stream.facts;
-	int64_t created_ns = outbox_stream_time_ns(broker->stream.extent.created);
+	int64_t		created_ns = outbox_stream_time_ns(broker->stream.extent.created);
 
 	broker_mark_look(broker, attempt != NULL && attempt->error[0] == '\0' ? attempt : NULL);
 	/* A database that has published nothing gets no alarm, and knows a new stream only by its time of creation. */
@@ -317,7 +317,7 @@ broker_life_collect(Broker *broker, int64_t now_us)
 void
 broker_life_suspect_stream(Broker *broker)
 {
-	bool first = broker->recheck.pause_us == 0;
+	bool		first = broker->recheck.pause_us == 0;
 
 	if ((broker->attempt != NULL && !broker->attempt->errand.glance) || broker->recheck.next_at_us != BROKER_NEVER)
 		return;

@@ -41,21 +41,21 @@
 
 typedef struct Replay
 {
-	OutboxJobWorker *worker; /* NULL until the job is prepared */
+	OutboxJobWorker *worker;	/* NULL until the job is prepared */
 	const OutboxReplayJob *job;
-	OutboxReplayOpen open; /* NULL: the job's own source */
+	OutboxReplayOpen open;		/* NULL: the job's own source */
 	OutboxEnvelope envelope;
-	OutboxRun run;
-	int64 total;
+	OutboxRun	run;
+	int64		total;
 
 	WaitEventSet *events;
-	int64 tell_at;
+	int64		tell_at;
 	OutboxLiveWatch live;
 
 	OutboxReplaySource *counter; /* counts the events of the log; NULL: total is known */
-	int64 counted;
-	int64 count_at;
-	int64 left_out; /* erased events, which the source and its total include */
+	int64		counted;
+	int64		count_at;
+	int64		left_out;		/* erased events, which the source and its total include */
 } Replay;
 
 static Replay replay;
@@ -66,7 +66,7 @@ static Replay replay;
 static void
 get_figures(OutboxReplayFigures *figures)
 {
-	static char text[2 * BROKER_TEXT_SIZE + 64];
+	static char	text[2 * BROKER_TEXT_SIZE + 64];
 	const OutboxReplayJob *job = replay.job;
 	const OutboxPlayer *player = &replay.run.player;
 	BrokerStatus status;
@@ -126,7 +126,7 @@ void
 outbox_replay_last_figures(const OutboxJobWorker *worker, const char *error, OutboxReplayFigures *figures)
 {
 	const OutboxRun *run = &replay.run;
-	bool target_failed = run->state == OUTBOX_RUN_UNREACHABLE || run->state == OUTBOX_RUN_REFUSED;
+	bool		target_failed = run->state == OUTBOX_RUN_UNREACHABLE || run->state == OUTBOX_RUN_REFUSED;
 
 	if (replay.job == NULL)
 		start_figures(&worker->job);
@@ -153,7 +153,7 @@ static OutboxReplaySource *
 open_source(OutboxRun *run, int64_t after)
 {
 	OutboxReplaySource *source;
-	int64 count;
+	int64		count;
 
 	if (replay.open != NULL)
 		return replay.open(after);
@@ -170,7 +170,7 @@ open_source(OutboxRun *run, int64_t after)
 static bool
 leaves_out(const OutboxRunMessage *message)
 {
-	bool is_erased = outbox_replay_is_erased(message->aggregate, message->position, message->created_at);
+	bool		is_erased = outbox_replay_is_erased(message->aggregate, message->position, message->created_at);
 
 	replay.left_out += is_erased;
 	replay.run.expected -= is_erased;
@@ -190,7 +190,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 static void
 count_on(int64 now)
 {
-	bool more = outbox_replay_log_count(replay.counter, &replay.counted);
+	bool		more = outbox_replay_log_count(replay.counter, &replay.counted);
 
 	replay.count_at = now + COUNT_US;
 	if (more)
@@ -225,9 +225,9 @@ begin_to_count(void)
 static void
 wait_for_something(int64 wait_us)
 {
-	WaitEvent event[2];
-	int64 now = outbox_clock_now();
-	int64 until = replay.tell_at;
+	WaitEvent	event[2];
+	int64		now = outbox_clock_now();
+	int64		until = replay.tell_at;
 
 	wait_us = outbox_run_wait_limit(&replay.run, wait_us);
 	if (wait_us >= 0)
@@ -248,10 +248,10 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 {
 	while (run->state == OUTBOX_RUN_RUNNING)
 	{
-		int64 now = outbox_clock_now();
+		int64		now = outbox_clock_now();
 		OutboxLiveTraffic traffic = outbox_live_traffic(&replay.live, worker->database, now);
-		uint32 calls = pg_atomic_read_u32(&worker->database->replayers->replay_calls);
-		int64 wait_us;
+		uint32		calls = pg_atomic_read_u32(&worker->database->replayers->replay_calls);
+		int64		wait_us;
 
 		outbox_worker_check(0);
 		/* Another extension, or other settings: the next process will know. */
@@ -301,7 +301,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 {
 	static const OutboxRunOwner owner = {now_us, open_source, connect_to, tell};
 	const OutboxReplayJob *job = replay.job;
-	OutboxRun *run = &replay.run;
+	OutboxRun  *run = &replay.run;
 
 	replay.open = open;
 	if (open != NULL)
@@ -355,7 +355,7 @@ static void
 replay_one(OutboxJobWorker *worker)
 {
 	const char *state;
-	bool more = false;
+	bool		more = false;
 
 	if (!outbox_replay_claim(&worker->job, &more))
 		return;

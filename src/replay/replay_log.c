@@ -40,30 +40,30 @@ typedef struct LogSource
 {
 	OutboxReplaySource base;
 	OutboxDatabase *database;
-	pg_uuid_t batch_id;
-	bool only_counts; /* then removed events don't matter */
-	int64 checked_moves; /* database->children->moves when outbox.purges was last read; -1: never */
+	pg_uuid_t	batch_id;
+	bool		only_counts;	/* then removed events don't matter */
+	int64		checked_moves;	/* database->children->moves when outbox.purges was last read; -1: never */
 	const OutboxEnvelope *envelope;
 	OutboxReplayFilter filter;
-	bool filtered; /* by more than positions */
-	bool one_aggregate;
-	uint64 agg_hash; /* of that one */
-	int64 behind; /* done with up to this position */
-	MemoryContext memory; /* of the source */
+	bool		filtered;		/* by more than positions */
+	bool		one_aggregate;
+	uint64		agg_hash;		/* of that one */
+	int64		behind;			/* done with up to this position */
+	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
 
 	/* While a transaction is open: */
-	bool open;
-	int budget; /* rows to look at */
-	bool looked_at; /* the row where the scan stands was */
+	bool		open;
+	int			budget;			/* rows to look at */
+	bool		looked_at;		/* the row where the scan stands was */
 	MemoryContext scan_memory;
 	OutboxLedgerBucket *ledger;
 	OutboxLogMerge merge;
-	Relation delivery;
-	Relation delivery_index;
+	Relation	delivery;
+	Relation	delivery_index;
 	SysScanDesc delivery_scan;
-	int64 delivery_position; /* of the next row there; PG_INT64_MAX: none */
-	char delivery_state;
+	int64		delivery_position;	/* of the next row there; PG_INT64_MAX: none */
+	char		delivery_state;
 } LogSource;
 
 /* ------------------------------------------------------------ deliveries */
@@ -71,9 +71,9 @@ typedef struct LogSource
 static void
 next_delivery(LogSource *source)
 {
-	HeapTuple tuple = systable_getnext_ordered(source->delivery_scan, ForwardScanDirection);
-	TupleDesc desc = RelationGetDescr(source->delivery);
-	bool isnull;
+	HeapTuple	tuple = systable_getnext_ordered(source->delivery_scan, ForwardScanDirection);
+	TupleDesc	desc = RelationGetDescr(source->delivery);
+	bool		isnull;
 
 	source->delivery_position = PG_INT64_MAX;
 	if (tuple == NULL)
@@ -123,9 +123,9 @@ is_published(LogSource *source, int64 position)
 static void
 require_nothing_removed(LogSource *source)
 {
-	int64 moves = pg_atomic_read_u32(&source->database->children->moves);
-	Oid types[] = {UUIDOID, INT8OID};
-	Datum values[] = {UUIDPGetDatum(&source->batch_id), Int64GetDatum(source->behind + 1)};
+	int64		moves = pg_atomic_read_u32(&source->database->children->moves);
+	Oid			types[] = {UUIDOID, INT8OID};
+	Datum		values[] = {UUIDPGetDatum(&source->batch_id), Int64GetDatum(source->behind + 1)};
 	const char *removed;
 
 	if (source->only_counts || moves == source->checked_moves)
@@ -147,8 +147,8 @@ require_nothing_removed(LogSource *source)
 static void
 open_log_scans(LogSource *source, uint32 children)
 {
-	int64 from = source->behind + 1;
-	int64 to = source->filter.to_position;
+	int64		from = source->behind + 1;
+	int64		to = source->filter.to_position;
 
 	if (source->one_aggregate)
 		outbox_log_merge_open_aggregate(&source->merge, source->database, children, source->agg_hash, from, to, ForwardScanDirection);
@@ -162,8 +162,8 @@ begin(LogSource *source)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	const OutboxCatalog *catalog = outbox_replay_begin_transaction();
-	uint32 missing;
-	uint32 children = outbox_ring_lock(source->database, catalog, source->behind + 1, source->behind + 1, &missing);
+	uint32		missing;
+	uint32		children = outbox_ring_lock(source->database, catalog, source->behind + 1, source->behind + 1, &missing);
 
 	PushActiveSnapshot(GetTransactionSnapshot());
 	require_nothing_removed(source);
@@ -182,7 +182,7 @@ begin(LogSource *source)
 static void
 rest(OutboxReplaySource *base)
 {
-	LogSource *source = (LogSource *) base;
+	LogSource  *source = (LogSource *) base;
 	MemoryContext caller = CurrentMemoryContext;
 
 	if (!source->open)
@@ -233,11 +233,11 @@ is_wanted(LogSource *source, OutboxLogRow *row, Datum *payload)
 static OutboxSourceResult
 next(OutboxReplaySource *base, OutboxRow *row)
 {
-	LogSource *source = (LogSource *) base;
+	LogSource  *source = (LogSource *) base;
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSourceResult result = OUTBOX_SOURCE_LATER;
 	OutboxLogRow found;
-	Datum payload;
+	Datum		payload;
 
 	while (result == OUTBOX_SOURCE_LATER && advance(source))
 	{
@@ -258,11 +258,11 @@ next(OutboxReplaySource *base, OutboxRow *row)
 bool
 outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
 {
-	LogSource *source = (LogSource *) base;
+	LogSource  *source = (LogSource *) base;
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxLogRow row;
-	Datum payload;
-	bool more;
+	Datum		payload;
+	bool		more;
 
 	source->only_counts = true;
 	while (advance(source))
@@ -280,9 +280,9 @@ outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
 bool
 outbox_replay_log_visit(OutboxReplaySource *base, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg)
 {
-	LogSource *source = (LogSource *) base;
+	LogSource  *source = (LogSource *) base;
 	MemoryContext caller = CurrentMemoryContext;
-	bool more;
+	bool		more;
 
 	source->only_counts = true;
 	begin(source);
@@ -292,9 +292,9 @@ outbox_replay_log_visit(OutboxReplaySource *base, bool gentle, void (*visit)(Out
 	{
 		const OutboxLogScan *scan = source->merge.at;
 		OutboxLogVisit event;
-		OutboxRow *row = &event.log.row;
-		Datum payload;
-		bool isnull;
+		OutboxRow  *row = &event.log.row;
+		Datum		payload;
+		bool		isnull;
 
 		source->behind = outbox_log_scan_position(scan);
 		event.outside = outbox_ledger_is_outside(source->ledger, source->behind);
@@ -327,7 +327,7 @@ outbox_replay_log_visit(OutboxReplaySource *base, bool gentle, void (*visit)(Out
 void
 outbox_replay_log_skip(OutboxReplaySource *base, int64 position)
 {
-	LogSource *source = (LogSource *) base;
+	LogSource  *source = (LogSource *) base;
 
 	source->only_counts = true;
 	if (position - source->behind < WORTH_A_LEAP)
@@ -349,7 +349,7 @@ outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database, con
 {
 	MemoryContext memory = AllocSetContextCreate(TopMemoryContext, "outbox replay source", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext caller = MemoryContextSwitchTo(memory);
-	LogSource *source = palloc0(sizeof(LogSource));
+	LogSource  *source = palloc0(sizeof(LogSource));
 
 	source->base.next = next;
 	source->base.rest = rest;

@@ -47,7 +47,7 @@ static const char *
 keep_utf8(const char *text)
 {
 	MemoryContext memory = CurrentMemoryContext;
-	bool own = !IsTransactionState();
+	bool		own = !IsTransactionState();
 	const char *kept = NULL;
 
 	if (text == NULL)
@@ -95,8 +95,8 @@ number_at(uint64 row, int column)
 static void
 read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *wish)
 {
-	Oid type = TEXTOID;
-	Datum value = CStringGetTextDatum(destination);
+	Oid			type = TEXTOID;
+	Datum		value = CStringGetTextDatum(destination);
 	OutboxSpan *spans;
 	struct stat status;
 
@@ -132,13 +132,13 @@ OutboxReplaySource *
 outbox_replay_outside_open(const OutboxReplayJob *job, const OutboxEnvelope *envelope, int64 behind)
 {
 	MemoryContext memory = CurrentMemoryContext;
-	bool own = !IsTransactionState();
-	bool is_files = strcmp(job->source, "archive") == 0;
+	bool		own = !IsTransactionState();
+	bool		is_files = strcmp(job->source, "archive") == 0;
 	OutboxReplayFilter *filter = palloc(sizeof(OutboxReplayFilter));
 	OutboxArchiveWish wish = {keep_utf8(job->source_text), NULL, filter, envelope, go_on};
 	OutboxReplaySource *source;
-	char url[1024];
-	char error[OUTBOX_SOURCE_TEXT_SIZE];
+	char		url[1024];
+	char		error[OUTBOX_SOURCE_TEXT_SIZE];
 
 	outbox_replay_filter_of(job, filter);
 	outbox_clickhouse_mask(job->source_text, url, sizeof(url));

@@ -29,7 +29,7 @@ require_column(TupleDesc desc, const char *name)
 static void
 check_time_column(TupleDesc desc, const char *name)
 {
-	int number = SPI_fnumber(desc, name);
+	int			number = SPI_fnumber(desc, name);
 
 	if (number > 0 && SPI_gettypeid(desc, number) != TIMESTAMPTZOID)
 		ereport(ERROR,
@@ -58,7 +58,7 @@ outbox_row_check(TupleDesc desc)
 static char *
 text_of(HeapTuple tuple, TupleDesc desc, const char *name)
 {
-	int number = SPI_fnumber(desc, name);
+	int			number = SPI_fnumber(desc, name);
 
 	return number <= 0 ? NULL : SPI_getvalue(tuple, desc, number);
 }
@@ -66,7 +66,7 @@ text_of(HeapTuple tuple, TupleDesc desc, const char *name)
 static char *
 required_text(HeapTuple tuple, TupleDesc desc, const char *name)
 {
-	char *text = text_of(tuple, desc, name);
+	char	   *text = text_of(tuple, desc, name);
 
 	if (text == NULL)
 		ereport(ERROR,
@@ -78,9 +78,9 @@ required_text(HeapTuple tuple, TupleDesc desc, const char *name)
 static bool
 time_of(HeapTuple tuple, TupleDesc desc, const char *name, int64 *unix_us)
 {
-	int number = SPI_fnumber(desc, name);
-	bool isnull = true;
-	Datum value = number <= 0 ? (Datum) 0 : SPI_getbinval(tuple, desc, number, &isnull);
+	int			number = SPI_fnumber(desc, name);
+	bool		isnull = true;
+	Datum		value = number <= 0 ? (Datum) 0 : SPI_getbinval(tuple, desc, number, &isnull);
 
 	if (!isnull)
 		*unix_us = outbox_unix_us(DatumGetTimestampTz(value));
@@ -99,19 +99,19 @@ set_payload(OutboxRow *row, char kind, const void *data, int len)
 static void
 read_payload_of(HeapTuple tuple, TupleDesc desc, int number, char kind, OutboxRow *row)
 {
-	Oid type = SPI_gettypeid(desc, number);
-	bool isnull;
+	Oid			type = SPI_gettypeid(desc, number);
+	bool		isnull;
 
 	if (type == BYTEAOID)
 	{
-		bytea *bytes = DatumGetByteaPP(SPI_getbinval(tuple, desc, number, &isnull));
+		bytea	   *bytes = DatumGetByteaPP(SPI_getbinval(tuple, desc, number, &isnull));
 
 		set_payload(row, kind == 0 ? PAYLOAD_BYTES : kind, VARDATA_ANY(bytes), VARSIZE_ANY_EXHDR(bytes));
 	}
 	else if (kind == PAYLOAD_BYTES)
 	{
 		/* As in a line of the archive. */
-		bytea *bytes = DatumGetByteaPP(DirectFunctionCall2(binary_decode,
+		bytea	   *bytes = DatumGetByteaPP(DirectFunctionCall2(binary_decode,
 														   CStringGetTextDatum(SPI_getvalue(tuple, desc, number)),
 														   CStringGetTextDatum("base64")));
 
@@ -133,8 +133,8 @@ read_payload_of(HeapTuple tuple, TupleDesc desc, int number, char kind, OutboxRo
 static bool
 read_payload(HeapTuple tuple, TupleDesc desc, OutboxRow *row)
 {
-	int columns[] = {SPI_fnumber(desc, "payload"), SPI_fnumber(desc, "payload_text"), SPI_fnumber(desc, "payload_bytes")};
-	char *kind = text_of(tuple, desc, "payload_kind");
+	int			columns[] = {SPI_fnumber(desc, "payload"), SPI_fnumber(desc, "payload_text"), SPI_fnumber(desc, "payload_bytes")};
+	char	   *kind = text_of(tuple, desc, "payload_kind");
 
 	for (int i = 0; i < lengthof(columns); i++)
 	{
@@ -153,8 +153,8 @@ void
 outbox_row_read(HeapTuple tuple, TupleDesc desc, OutboxRow *row)
 {
 	const char *version = text_of(tuple, desc, "aggregate_version");
-	Datum id = DirectFunctionCall1(uuid_in, CStringGetDatum(required_text(tuple, desc, "event_id")));
-	bool has_payload;
+	Datum		id = DirectFunctionCall1(uuid_in, CStringGetDatum(required_text(tuple, desc, "event_id")));
+	bool		has_payload;
 
 	memset(row, 0, sizeof(*row));
 	row->position = pg_strtoint64(required_text(tuple, desc, "position"));

@@ -29,14 +29,14 @@ extern bool outbox_replay_log_count(OutboxReplaySource *source, int64 *count);
 /* A row of the log, and what is recorded of its publication. */
 typedef struct OutboxLogVisit
 {
-	OutboxLogRow log; /* without its payload */
-	int64 payload_size;
-	bool id_given; /* by the caller of enqueue() */
-	bool published;
-	bool has_failed; /* at least one attempt has */
-	TimestampTz settled_at; /* DT_NOEND: the ledger doesn't have it */
-	const char *stream; /* NULL: the ledger names none */
-	bool outside; /* an outside relay has published it */
+	OutboxLogRow log;			/* without its payload */
+	int64		payload_size;
+	bool		id_given;		/* by the caller of enqueue() */
+	bool		published;
+	bool		has_failed;		/* at least one attempt has */
+	TimestampTz settled_at;		/* DT_NOEND: the ledger doesn't have it */
+	const char *stream;			/* NULL: the ledger names none */
+	bool		outside;		/* an outside relay has published it */
 } OutboxLogVisit;
 
 extern bool outbox_replay_log_visit(OutboxReplaySource *source, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);

@@ -24,13 +24,13 @@
 typedef struct SqlSource
 {
 	OutboxReplaySource base;
-	int64 last; /* handed out */
-	MemoryContext memory; /* of the source */
+	int64		last;			/* handed out */
+	MemoryContext memory;		/* of the source */
 	MemoryContext batch;
-	OutboxRow *rows;
-	int count;
-	int at;
-	Tuplestorestate *store; /* the query's result */
+	OutboxRow  *rows;
+	int			count;
+	int			at;
+	Tuplestorestate *store;		/* the query's result */
 	TupleTableSlot *slot;
 } SqlSource;
 
@@ -38,10 +38,10 @@ typedef struct SqlSource
 static int64
 keep_result(SqlSource *source, const char *query)
 {
-	Oid types[1] = {INT8OID};
-	Datum values[1] = {Int64GetDatum(source->last)};
+	Oid			types[1] = {INT8OID};
+	Datum		values[1] = {Int64GetDatum(source->last)};
 	MemoryContext caller = CurrentMemoryContext;
-	Portal portal;
+	Portal		portal;
 
 	outbox_replay_begin();
 	query = psprintf("SELECT * FROM (%s) r WHERE position > $1 OR $1 = 0 OR position IS NULL ORDER BY position", query);
@@ -91,7 +91,7 @@ read_kept(SqlSource *source)
 static OutboxSourceResult
 next(OutboxReplaySource *base, OutboxRow *row)
 {
-	SqlSource *source = (SqlSource *) base;
+	SqlSource  *source = (SqlSource *) base;
 
 	if (source->at == source->count)
 		read_kept(source);
@@ -113,7 +113,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 static void
 close_source(OutboxReplaySource *base)
 {
-	SqlSource *source = (SqlSource *) base;
+	SqlSource  *source = (SqlSource *) base;
 
 	ExecDropSingleTupleTableSlot(source->slot);
 	tuplestore_end(source->store);
@@ -125,7 +125,7 @@ OutboxReplaySource *
 outbox_replay_sql_open(const OutboxReplayJob *job, int64 behind, int64 *count)
 {
 	MemoryContext memory = AllocSetContextCreate(TopMemoryContext, "outbox replay source", ALLOCSET_DEFAULT_SIZES);
-	SqlSource *source = MemoryContextAllocZero(memory, sizeof(SqlSource));
+	SqlSource  *source = MemoryContextAllocZero(memory, sizeof(SqlSource));
 
 	source->memory = memory;
 	source->batch = AllocSetContextCreate(memory, "outbox replay batch", ALLOCSET_DEFAULT_SIZES);

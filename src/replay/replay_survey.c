@@ -49,9 +49,9 @@ utf8_argument(FunctionCallInfo fcinfo, int number)
 Datum
 outbox_subject_of(PG_FUNCTION_ARGS)
 {
-	char subject[OUTBOX_SUBJECT_BUFFER];
+	char		subject[OUTBOX_SUBJECT_BUFFER];
 	OutboxEnvelope *envelope = fcinfo->flinfo->fn_extra;
-	OutboxRow row = {0};
+	OutboxRow	row = {0};
 
 	if (!PG_ARGISNULL(3))
 		PG_RETURN_DATUM(PG_GETARG_DATUM(3));
@@ -78,7 +78,7 @@ outbox_subject_of(PG_FUNCTION_ARGS)
 Datum
 outbox_encoded_filter(PG_FUNCTION_ARGS)
 {
-	char advice[OUTBOX_SUBJECT_BUFFER];
+	char		advice[OUTBOX_SUBJECT_BUFFER];
 	const char *template = utf8_argument(fcinfo, 3);
 
 	if (outbox_encode_check_template(template) != NULL ||
@@ -105,7 +105,7 @@ outbox_is_clickhouse_url(PG_FUNCTION_ARGS)
 static const char *
 payload_size(const OutboxReplayJob *job, const char *query)
 {
-	char *probe = psprintf("SELECT * FROM (%s) r LIMIT 0", query);
+	char	   *probe = psprintf("SELECT * FROM (%s) r LIMIT 0", query);
 	const char *columns[] = {"payload", "payload_text", "payload_bytes"};
 	StringInfoData size;
 
@@ -116,7 +116,7 @@ payload_size(const OutboxReplayJob *job, const char *query)
 	appendStringInfoString(&size, "coalesce(NULL");
 	for (int i = 0; i < lengthof(columns); i++)
 	{
-		int number = SPI_fnumber(SPI_tuptable->tupdesc, columns[i]);
+		int			number = SPI_fnumber(SPI_tuptable->tupdesc, columns[i]);
 
 		if (number > 0)
 			appendStringInfo(&size, SPI_gettypeid(SPI_tuptable->tupdesc, number) == BYTEAOID ? ", octet_length(%s)" : ", octet_length(%s::text)", columns[i]);
@@ -138,7 +138,7 @@ survey_by_sql(ReturnSetInfo *result, const OutboxReplayJob *job, const char *que
 {
 	const char *size = payload_size(job, query);
 	const char *time = outbox_replay_is_log(job) ? "created_at" : outbox_row_check(SPI_tuptable->tupdesc);
-	char *survey = psprintf("SELECT event_type::text, count(*), coalesce(sum(%1$s), 0)::bigint, min(position)::bigint, max(position)::bigint,"
+	char	   *survey = psprintf("SELECT event_type::text, count(*), coalesce(sum(%1$s), 0)::bigint, min(position)::bigint, max(position)::bigint,"
 							" min(%2$s), max(%2$s) FROM (%3$s) r GROUP BY GROUPING SETS ((), (event_type))"
 							" ORDER BY grouping(event_type) DESC, event_type",
 							size, time, query);
@@ -151,8 +151,8 @@ survey_by_sql(ReturnSetInfo *result, const OutboxReplayJob *job, const char *que
 static void
 return_count(ReturnSetInfo *result, const OutboxReplayCount *count)
 {
-	Datum values[7];
-	bool nulls[7] = {false};
+	Datum		values[7];
+	bool		nulls[7] = {false};
 
 	nulls[0] = count->event_type == NULL;
 	if (!nulls[0])
@@ -176,7 +176,7 @@ survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
 	OutboxEnvelope envelope;
 	OutboxReplaySource *source;
 	OutboxSourceResult got;
-	OutboxRow row;
+	OutboxRow	row;
 
 	outbox_held_envelope(&envelope);
 	envelope.routes = outbox_routes_load(CurrentMemoryContext);

@@ -28,7 +28,7 @@ void
 outbox_replay_give_way(void)
 {
 	static bool done = false;
-	int nice;
+	int			nice;
 
 	if (done)
 		return;
@@ -60,8 +60,8 @@ target_config(const OutboxReplayJob *job, const OutboxRoute *route, const char *
 void
 outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target, const bool *paused, Broker **broker)
 {
-	bool ok;
-	sigset_t saved;
+	bool		ok;
+	sigset_t	saved;
 	OutboxBuffer sibling = {0};
 	BrokerConfig config = outbox_nats_config("outbox replay");
 

@@ -60,12 +60,12 @@ typedef struct Job
 {
 	const OutboxRetention *retention;
 	OutboxArchived *archived;
-	char kind; /* as in outbox.archives: f, u */
+	char		kind;			/* as in outbox.archives: f, u */
 	const char *destination;
-	bool was_done; /* outbox.archives says so, which may be out of date */
+	bool		was_done;		/* outbox.archives says so, which may be out of date */
 	OutboxArchiveRows rows;
-	ArchiveManifest manifest; /* file is empty if there is none */
-	int64 id; /* of the row in outbox.archives */
+	ArchiveManifest manifest;	/* file is empty if there is none */
+	int64		id;				/* of the row in outbox.archives */
 } Job;
 
 /* What was in the way of the range, for outbox.archive_troubles; empty: nothing. */
@@ -78,15 +78,15 @@ static void
 note(Job *job, char state)
 {
 	const ArchiveManifest *m = &job->manifest;
-	bool is_file = m->file[0] != '\0';
-	Oid types[] = {INT8OID, CHAROID, TEXTOID, TEXTOID, INT8OID, INT8OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, INT8OID, TEXTOID,
+	bool		is_file = m->file[0] != '\0';
+	Oid			types[] = {INT8OID, CHAROID, TEXTOID, TEXTOID, INT8OID, INT8OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, INT8OID, TEXTOID,
 				   CHAROID, INT8ARRAYOID, INT8OID};
-	Datum values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), CStringGetTextDatum(job->destination),
+	Datum		values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), CStringGetTextDatum(job->destination),
 					  CStringGetTextDatum(m->file), Int64GetDatum(job->rows.first_position), Int64GetDatum(job->rows.last_position),
 					  TimestampTzGetDatum(job->rows.first_time), TimestampTzGetDatum(job->rows.last_time),
 					  Int64GetDatum(job->rows.events), Int64GetDatum(job->rows.text_bytes), Int64GetDatum(m->file_bytes),
 					  CStringGetTextDatum(m->sha256), CharGetDatum(state), job->archived->kept, Int64GetDatum(job->archived->ledger_rows)};
-	char nulls[lengthof(types) + 1] = "               ";
+	char		nulls[lengthof(types) + 1] = "               ";
 
 	if (!is_file)
 		nulls[3] = nulls[10] = nulls[11] = 'n';
@@ -111,11 +111,11 @@ is_own(const Job *job, const ArchiveManifest *found)
 static bool
 is_known(const Job *job)
 {
-	char *path = psprintf("%s/%s", job->destination, job->manifest.file);
+	char	   *path = psprintf("%s/%s", job->destination, job->manifest.file);
 	ArchiveManifest found;
 	ArchiveError error;
-	Oid types[] = {TEXTOID, TEXTOID, INT8OID};
-	Datum values[3];
+	Oid			types[] = {TEXTOID, TEXTOID, INT8OID};
+	Datum		values[3];
 
 	if (!outbox_archive_manifest_read(path, &found, &error))
 	{
@@ -150,8 +150,8 @@ is_known(const Job *job)
 static void
 forget_others(const Job *job)
 {
-	Oid types[] = {INT8OID, CHAROID, INT8OID};
-	Datum values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), Int64GetDatum(job->id)};
+	Oid			types[] = {INT8OID, CHAROID, INT8OID};
+	Datum		values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), Int64GetDatum(job->id)};
 
 	outbox_retire_must_begin(job->retention);
 	outbox_spi_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
@@ -215,8 +215,8 @@ static void
 name_previous(Job *job)
 {
 	ArchiveManifest *manifest = &job->manifest;
-	Oid types[] = {INT8OID, INT8OID};
-	Datum values[] = {Int64GetDatum(manifest->range), Int64GetDatum(manifest->last_position)};
+	Oid			types[] = {INT8OID, INT8OID};
+	Datum		values[] = {Int64GetDatum(manifest->range), Int64GetDatum(manifest->last_position)};
 
 	outbox_spi_run("SELECT range, last_position, last_time FROM ("
 				   " SELECT range, last_position, last_time, 1 AS choice FROM outbox.archives WHERE kind = 'f' AND state = 'd' AND events > 0"
@@ -237,9 +237,9 @@ name_previous(Job *job)
 static bool
 is_file_there(const Job *job)
 {
-	Oid types[] = {INT8OID};
-	Datum values[] = {Int64GetDatum(job->archived->range)};
-	bool there = true;
+	Oid			types[] = {INT8OID};
+	Datum		values[] = {Int64GetDatum(job->archived->range)};
+	bool		there = true;
 
 	outbox_retire_must_begin(job->retention);
 	outbox_spi_run("SELECT destination || '/' || file, sha256 FROM outbox.archives"
@@ -250,7 +250,7 @@ is_file_there(const Job *job)
 		const char *path = outbox_spi_text(i, 1);
 		ArchiveManifest found;
 		ArchiveError error;
-		struct stat status;
+		struct stat	status;
 
 		there = outbox_archive_manifest_read(path, &found, &error) && stat(path, &status) == 0 && status.st_size == found.file_bytes &&
 			strcmp(found.sha256, outbox_spi_text(i, 2)) == 0;
@@ -282,7 +282,7 @@ static void
 publish(Job *job, ArchiveWriter *writer)
 {
 	ArchiveError error;
-	bool replace;
+	bool		replace;
 
 	OUTBOX_TEST_POINT("archive-written");
 	outbox_retire_must_begin(job->retention);
@@ -313,7 +313,7 @@ archive_to_file(Job *job)
 {
 	ArchiveWriter *writer;
 	ArchiveError error;
-	char prefix[ARCHIVE_NAME_SIZE];
+	char		prefix[ARCHIVE_NAME_SIZE];
 	volatile bool done = false;
 
 	outbox_archive_prefix(job->rows.database, prefix);
@@ -338,7 +338,7 @@ archive_to_file(Job *job)
 static bool
 run_job(Job *job)
 {
-	bool done;
+	bool		done;
 
 	if (job->kind == 'f' ? job->was_done && is_file_there(job) : outbox_archive_to_table(&job->rows, job->archived, job->destination, job->was_done))
 		return true;
@@ -358,7 +358,7 @@ run_job(Job *job)
 static void
 keep_error(MemoryContext context)
 {
-	ErrorData *error;
+	ErrorData  *error;
 
 	MemoryContextSwitchTo(context);
 	error = CopyErrorData();
@@ -401,8 +401,8 @@ static bool
 plan(const OutboxRetention *retention, int child, MemoryContext context, OutboxArchived *archived, bool *has_file, bool *has_url,
 	 char **database)
 {
-	Oid types[] = {INT4OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT4OID};
-	Datum values[] = {Int32GetDatum(child), TimestampTzGetDatum(retention->before),
+	Oid			types[] = {INT4OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT4OID};
+	Datum		values[] = {Int32GetDatum(child), TimestampTzGetDatum(retention->before),
 					  TimestampTzGetDatum(retention->dead_before), Int32GetDatum(MAX_CARRIED)};
 	MemoryContext caller;
 
@@ -431,10 +431,10 @@ plan(const OutboxRetention *retention, int child, MemoryContext context, OutboxA
 static void
 report(const OutboxRetention *retention, int64 range)
 {
-	Oid types[] = {INT8OID, TEXTOID};
-	Datum values[] = {Int64GetDatum(range), outbox_text_datum(trouble.data)};
-	int32 failures;
-	bool is_new;
+	Oid			types[] = {INT8OID, TEXTOID};
+	Datum		values[] = {Int64GetDatum(range), outbox_text_datum(trouble.data)};
+	int32		failures;
+	bool		is_new;
 
 	if (!outbox_retire_begin(retention))
 		return;
@@ -468,7 +468,7 @@ static bool
 archive_to(const OutboxRetention *retention, int child, OutboxArchived *archived, const char *database, char kind, const char *destination,
 		   bool was_done)
 {
-	Job job = {.retention = retention, .archived = archived, .kind = kind, .destination = destination, .was_done = was_done};
+	Job			job = {.retention = retention, .archived = archived, .kind = kind, .destination = destination, .was_done = was_done};
 
 	job.rows.retention = retention;
 	job.rows.child = child;
@@ -486,11 +486,11 @@ outbox_archive_range(const OutboxRetention *retention, int child, OutboxArchived
 {
 	static MemoryContext context = NULL;
 	MemoryContext caller;
-	char url[1024];
-	char *database;
-	bool has_file;
-	bool has_url;
-	bool done = true;
+	char		url[1024];
+	char	   *database;
+	bool		has_file;
+	bool		has_url;
+	bool		done = true;
 
 	memset(archived, 0, sizeof(*archived));
 	archived->wanted = outbox_archive_directory[0] != '\0' || outbox_archive_url[0] != '\0';

@@ -48,14 +48,14 @@ typedef struct Batch
 {
 	OutboxArchiveRows *rows;
 	OutboxLogScan log;
-	Relation delivery;
-	Relation delivery_index;
-	SysScanDesc delivery_scan;
-	HeapTuple delivery_tuple;
+	Relation	delivery;
+	Relation	delivery_index;
+	SysScanDesc	delivery_scan;
+	HeapTuple	delivery_tuple;
 	OutboxLedgerBucket *ledger;
 	MemoryContext row_context;
-	int max_rows;
-	size_t max_bytes;
+	int			max_rows;
+	size_t		max_bytes;
 } Batch;
 
 /* ------------------------------------------------------------------- texts */
@@ -127,8 +127,8 @@ settled_at(Batch *batch, int64 position)
 static void
 advance_delivery(Batch *batch, int64 position)
 {
-	TupleDesc desc = RelationGetDescr(batch->delivery);
-	bool isnull;
+	TupleDesc	desc = RelationGetDescr(batch->delivery);
+	bool		isnull;
 
 	while (batch->delivery_tuple != NULL && DatumGetInt64(heap_getattr(batch->delivery_tuple, DELIVERY_POSITION, desc, &isnull)) < position)
 		batch->delivery_tuple = systable_getnext_ordered(batch->delivery_scan, ForwardScanDirection);
@@ -138,9 +138,9 @@ advance_delivery(Batch *batch, int64 position)
 static bool
 add_delivery(Batch *batch, ArchiveEvent *event)
 {
-	TupleDesc desc = RelationGetDescr(batch->delivery);
-	bool isnull;
-	char state;
+	TupleDesc	desc = RelationGetDescr(batch->delivery);
+	bool		isnull;
+	char		state;
 
 	event->state = "published";
 	event->last_error = NULL;
@@ -192,7 +192,7 @@ add_row(Batch *batch, int64 position)
 {
 	OutboxArchiveRows *rows = batch->rows;
 	OutboxLogRow log_row;
-	OutboxRow row;
+	OutboxRow	row;
 	ArchiveEvent event;
 
 	outbox_log_scan_row(&batch->log, batch->log.tuple, &log_row);
@@ -243,8 +243,8 @@ static void
 open_scans(Batch *batch)
 {
 	const OutboxCatalog *catalog = outbox_database_catalog(false);
-	int child = batch->rows->child;
-	ScanKeyData key;
+	int			child = batch->rows->child;
+	ScanKeyData	key;
 
 	LockRelationOid(catalog->log[child], AccessShareLock);
 	catalog = outbox_database_catalog(false);
@@ -279,7 +279,7 @@ read_batch(Batch *batch)
 
 	for (int count = 0; count < batch->max_rows && rows->buffer.length < batch->max_bytes; count++)
 	{
-		int64 position = outbox_log_scan_position(&batch->log);
+		int64		position = outbox_log_scan_position(&batch->log);
 		MemoryContext caller;
 
 		CHECK_FOR_INTERRUPTS();
@@ -317,13 +317,13 @@ static void
 make_room(Batch *batch)
 {
 	static OutboxLiveWatch live;
-	static int64 worked_until; /* processor_time() at the end of the last pause */
+	static int64 worked_until;	/* processor_time() at the end of the last pause */
 	OutboxArchiveRows *rows = batch->rows;
-	int64 begin = outbox_clock_now();
-	int64 now = begin;
-	bool late = outbox_retire_is_late(rows->paused_us);
-	bool alone = late || outbox_live_traffic(&live, rows->retention->database, now) == OUTBOX_LIVE_IDLE;
-	int64 pause = alone ? 0 : Min(LIVE_PAUSE * (processor_time() - worked_until), MAX_PAUSE_US);
+	int64		begin = outbox_clock_now();
+	int64		now = begin;
+	bool		late = outbox_retire_is_late(rows->paused_us);
+	bool		alone = late || outbox_live_traffic(&live, rows->retention->database, now) == OUTBOX_LIVE_IDLE;
+	int64		pause = alone ? 0 : Min(LIVE_PAUSE * (processor_time() - worked_until), MAX_PAUSE_US);
 
 	batch->max_rows = alone ? BATCH_ROWS : LIVE_BATCH_ROWS;
 	batch->max_bytes = alone ? BATCH_BYTES : LIVE_BATCH_BYTES;
@@ -336,7 +336,7 @@ make_room(Batch *batch)
 bool
 outbox_archive_rows_next(OutboxArchiveRows *rows)
 {
-	Batch batch = {rows};
+	Batch		batch = {rows};
 
 	rows->buffer.length = 0;
 	make_room(&batch);

@@ -110,10 +110,10 @@ check_stream_column(Table *table)
 static char *
 next_question(Table *table, int64 *position, int64 last)
 {
-	Oid types[] = {INT8OID, INT8ARRAYOID, INT8OID};
-	Datum values[] = {Int64GetDatum(*position), table->archived->kept, Int64GetDatum(last)};
+	Oid			types[] = {INT8OID, INT8ARRAYOID, INT8OID};
+	Datum		values[] = {Int64GetDatum(*position), table->archived->kept, Int64GetDatum(last)};
 	MemoryContext caller = CurrentMemoryContext;
-	char *question = NULL;
+	char	   *question = NULL;
 
 	outbox_retire_must_begin(table->rows->retention);
 	outbox_spi_run(psprintf("SELECT count(*), max(position), string_agg(position::text, ','), string_agg(quote_literal(event_id"
@@ -141,13 +141,13 @@ static bool
 compare(Table *table, int64 after, int64 last)
 {
 	OutboxClickhouse *server = &table->server;
-	char *question;
+	char	   *question;
 
 	table->events = table->stored = 0;
 	while ((question = next_question(table, &after, last)) != NULL)
 	{
 		const char *row = outbox_clickhouse_select(server, "%s", question);
-		char *other;
+		char	   *other;
 
 		pfree(question);
 		if (row == NULL && table->may_replace && strstr(server->error, DENIED) != NULL)
@@ -182,8 +182,8 @@ insert_rows(Table *table)
 {
 	OutboxClickhouse *server = &table->server;
 	OutboxArchiveRows *rows = table->rows;
-	int64 after = rows->last_position;
-	bool good;
+	int64		after = rows->last_position;
+	bool		good;
 
 	table->insert.length = 0;
 	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s) FORMAT TabSeparated\n", server->table, rows->with_streams ? ", stream" : ""));
@@ -212,7 +212,7 @@ static bool
 send_range(Table *table)
 {
 	OutboxArchiveRows *rows = table->rows;
-	bool good = !rows->with_streams || check_stream_column(table);
+	bool		good = !rows->with_streams || check_stream_column(table);
 
 	while (good && !rows->at_end && !rows->changed)
 		good = insert_rows(table);
@@ -227,7 +227,7 @@ send_range(Table *table)
 bool
 outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived, const char *destination, bool was_sent)
 {
-	Table *table = palloc0(sizeof(Table));
+	Table	   *table = palloc0(sizeof(Table));
 	volatile bool is_there = false;
 
 	table->rows = rows;
@@ -235,7 +235,7 @@ outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived,
 	outbox_clickhouse_put_value(&table->whose, "database = ", rows->database);
 	PG_TRY();
 	{
-		bool good = outbox_clickhouse_open(&table->server, outbox_archive_url, go_on) && check_engine(table);
+		bool		good = outbox_clickhouse_open(&table->server, outbox_archive_url, go_on) && check_engine(table);
 
 		if (table->whose.no_memory)
 			outbox_out_of_memory();

@@ -72,8 +72,8 @@ agrees(const Datum *row, const ArchiveManifest *manifest)
 static const char *
 problem_of(Datum *row)
 {
-	char *file = TextDatumGetCString(row[COLUMN_FILE]);
-	char *path = psprintf("%s/%s", TextDatumGetCString(row[COLUMN_DIRECTORY]), file);
+	char	   *file = TextDatumGetCString(row[COLUMN_FILE]);
+	char	   *path = psprintf("%s/%s", TextDatumGetCString(row[COLUMN_DIRECTORY]), file);
 	ArchiveManifest manifest;
 	ArchiveError error;
 
@@ -97,9 +97,9 @@ problem_of(Datum *row)
 static const char *
 list_files(void)
 {
-	char prefix[ARCHIVE_NAME_SIZE];
-	StringInfo files = makeStringInfo();
-	DIR *folder = AllocateDir(outbox_archive_directory);
+	char		prefix[ARCHIVE_NAME_SIZE];
+	StringInfo	files = makeStringInfo();
+	DIR		   *folder = AllocateDir(outbox_archive_directory);
 	struct dirent *entry;
 
 	outbox_archive_prefix(outbox_text_to_utf8(get_database_name(MyDatabaseId)), prefix);
@@ -117,16 +117,16 @@ Datum
 outbox_verify_archive(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	Oid types[] = {TEXTOID, TEXTOID};
-	Datum values[] = {outbox_text_datum(list_files()), outbox_text_datum(outbox_archive_directory)};
+	Oid			types[] = {TEXTOID, TEXTOID};
+	Datum		values[] = {outbox_text_datum(list_files()), outbox_text_datum(outbox_archive_directory)};
 
 	InitMaterializedSRF(fcinfo, 0);
 	outbox_spi_connect();
 	outbox_spi_read(query, lengthof(types), types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		Datum row[COLUMNS];
-		bool nulls[COLUMNS];
+		Datum		row[COLUMNS];
+		bool		nulls[COLUMNS];
 		const char *problem;
 
 		heap_deform_tuple(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, row, nulls);

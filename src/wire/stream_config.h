@@ -23,7 +23,7 @@ typedef struct OutboxStreamDefaults
 	int64_t duplicate_window_ms; /* 0 leaves it to the server */
 	int64_t first_sequence; /* so does 0 here */
 	bool abilities; /* atomic batches and times to live, which older servers don't know */
-	const char *description; /* may be NULL */
+	const char *description;	/* may be NULL */
 } OutboxStreamDefaults;
 
 /* An empty text is valid. If the result is false, complaint has a sentence that names the field. */

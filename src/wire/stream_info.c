@@ -6,7 +6,7 @@
  * of the servers of its time.
  */
 #ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* memmem, strverscmp */
+#define _GNU_SOURCE				/* memmem, strverscmp */
 #endif
 
 #include "wire/stream_info.h"
@@ -393,18 +393,18 @@ outbox_consumer_info_read(const char *text, size_t len, OutboxConsumerFacts *fac
 int64_t
 outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters)
 {
-	OutboxJson answer;
-	OutboxJson list;
-	int64_t delivered = 0;
-	int64_t count = 0;
+	OutboxJson	answer;
+	OutboxJson	list;
+	int64_t		delivered = 0;
+	int64_t		count = 0;
 
 	outbox_json_begin(&answer, text, len);
 	list = member(answer, "consumers");
 	for ((void) outbox_json_enter_array(&list); outbox_json_element(&list); count++)
 	{
-		OutboxJson one = member(member(list, "config"), "filter_subject");
-		OutboxJson several = member(member(list, "config"), "filter_subjects");
-		char pattern[PATTERN_SIZE];
+		OutboxJson	one = member(member(list, "config"), "filter_subject");
+		OutboxJson	several = member(member(list, "config"), "filter_subjects");
+		char		pattern[PATTERN_SIZE];
 
 		read_subjects(several, filters);
 		if (several.failed)
@@ -422,8 +422,8 @@ outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filte
 bool
 outbox_stream_info_widen(const char *text, size_t len, const char *subjects, OutboxBuffer *request)
 {
-	OutboxJson config;
-	OutboxJson old;
+	OutboxJson	config;
+	OutboxJson	old;
 
 	outbox_json_begin(&config, text, len);
 	config = member(config, "config");

@@ -51,7 +51,7 @@ typedef struct OutboxStreamExtent
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
 	int64_t consumers;
-	int64_t delivered; /* by all consumers of a replay's target; INT64_MAX: unknown */
+	int64_t		delivered;		/* by all consumers of a replay's target; INT64_MAX: unknown */
 	char created[40];
 	char first_time[40];
 	char last_time[40];

@@ -151,7 +151,7 @@ test_overwriting(void)
 static int64_t
 deliveries(int total, const char *config, OutboxSubjectList *filters)
 {
-	char text[512];
+	char		text[512];
 
 	snprintf(text, sizeof(text), "{\"total\":%d,\"consumers\":[{\"config\":{\"filter_subject\":\"a.*\"},\"delivered\":{\"consumer_seq\":3}},"
 			 "{\"config\":{%s},\"delivered\":{\"consumer_seq\":4}}]}", total, config);

@@ -15,9 +15,9 @@ enum
 {
 	CLI_DONE = 0,
 	CLI_USAGE = 1,
-	CLI_SOURCE = 2, /* the events can't be read */
-	CLI_TARGET = 3, /* NATS can't be reached */
-	CLI_REFUSED = 4, /* a message was refused */
+	CLI_SOURCE = 2,				/* the events can't be read */
+	CLI_TARGET = 3,				/* NATS can't be reached */
+	CLI_REFUSED = 4,			/* a message was refused */
 	CLI_INTERRUPTED = 130
 };
 
@@ -31,22 +31,22 @@ typedef struct CliOptions
 	const char *from_clickhouse;
 	const char *from_database;
 
-	const char *database; /* of an archive or a table with several */
-	const char *routes_from; /* the database that has the routes and settings; NULL: they are unknown */
-	bool table_has_streams; /* the ClickHouse table's column "stream" is read */
+	const char *database;		/* of an archive or a table with several */
+	const char *routes_from;	/* the database that has the routes and settings; NULL: they are unknown */
+	bool		table_has_streams;	/* the ClickHouse table's column "stream" is read */
 	OutboxReplayFilter filter;
-	const char *subject_template; /* NULL: the database's, or the default */
-	const char *source; /* ce-source; NULL: as well */
-	const char *envelope; /* NULL: as well */
+	const char *subject_template;	/* NULL: the database's, or the default */
+	const char *source;			/* ce-source; NULL: as well */
+	const char *envelope;		/* NULL: as well */
 	const char *subject_prefix;
 
-	BrokerConfig broker; /* url NULL: a dry run */
-	bool dry_run;
-	bool quiet;
-	int64_t rate;
-	char batch_id[37];
-	int64_t behind; /* continue after this position */
-	const char *stored; /* what the streams have acknowledged up to there; NULL: unknown */
+	BrokerConfig broker;		/* url NULL: a dry run */
+	bool		dry_run;
+	bool		quiet;
+	int64_t		rate;
+	char		batch_id[37];
+	int64_t		behind;			/* continue after this position */
+	const char *stored;			/* what the streams have acknowledged up to there; NULL: unknown */
 } CliOptions;
 
 /* cli_options.c: false: the command has an exit code already. */
@@ -69,7 +69,7 @@ extern OutboxKnownRanges cli_database_ranges(CliDatabase *database);
 extern void cli_database_forget(CliDatabase *database);
 
 /* cli_guess.c: asks a ClickHouse table for its only database, and whether it records streams. Returns an exit code. */
-extern int cli_ask_table(CliOptions *options);
+extern int	cli_ask_table(CliOptions *options);
 
 /* Lets --topic stand for event types if it matches those and no subject. */
 extern void cli_choose_topic(CliOptions *options, const OutboxEnvelope *envelope);
@@ -82,7 +82,7 @@ extern OutboxEnvelope cli_envelope;
 extern bool cli_make_envelope(CliOptions *options);
 
 /* cli_play.c: sends the events; returns the exit code. total: -1: not counted. */
-extern int cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t total);
+extern int	cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t total);
 extern volatile int cli_interrupted;
 extern bool cli_go_on(void *arg);
 extern CliDatabase *cli_database; /* of --from-database or --routes-from, once it is connected */
@@ -95,4 +95,4 @@ extern OutboxReplaySource *cli_open(const CliOptions *options, const OutboxEnvel
 extern bool cli_has_terminal(void);
 extern void cli_show_progress(const char *verb, int64_t done, int64_t total, int64_t since_us, bool last);
 
-#endif /* OUTBOX_CLI_H */
+#endif							/* OUTBOX_CLI_H */

@@ -21,10 +21,10 @@
 
 struct CliDatabase
 {
-	PGconn *connection;
-	bool has_payloads; /* the role may read outbox.sent_payloads */
-	PGresult *blocks; /* counted once, so that a source that is opened again is held against the same numbers */
-	PGresult *routes; /* holds the texts of the routes */
+	PGconn	   *connection;
+	bool		has_payloads;	/* the role may read outbox.sent_payloads */
+	PGresult   *blocks;			/* counted once, so that a source that is opened again is held against the same numbers */
+	PGresult   *routes;			/* holds the texts of the routes */
 };
 
 typedef struct DatabaseSource
@@ -33,19 +33,19 @@ typedef struct DatabaseSource
 	CliDatabase *database;
 	const OutboxReplayFilter *filter;
 	const OutboxEnvelope *envelope;
-	int64_t behind;
-	int block; /* the next one to read */
-	PGresult *batch;
-	int at;
-	int count;
-	unsigned char *payload; /* of the row handed out last */
+	int64_t		behind;
+	int			block;			/* the next one to read */
+	PGresult   *batch;
+	int			at;
+	int			count;
+	unsigned char *payload;		/* of the row handed out last */
 } DatabaseSource;
 
 /* A message of libpq's as one line. */
 static void
 take_message(const char *what, const char *message, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
-	char *end;
+	char	   *end;
 
 	snprintf(error, OUTBOX_SOURCE_TEXT_SIZE, "%s: %s", what, message);
 	end = error + strlen(error);
@@ -107,7 +107,7 @@ static const char routes_query[] =
 bool
 cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
-	PGresult *result = PQexec(database->connection, has_routes_query);
+	PGresult   *result = PQexec(database->connection, has_routes_query);
 
 	if (PQntuples(result) > 0)
 	{
@@ -147,15 +147,15 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 #define TO_TIME "(to_timestamp($4::bigint / 1000000) + ($4::bigint % 1000000) * interval '1 microsecond')"
 
 /* The parameters are those of run_filtered(). */
-#define WANTED                                                                                 \
+#define WANTED \
 	" WHERE position >= $1::bigint AND position <= $2::bigint AND publish_state = 'published'" \
-	" AND last_error IS DISTINCT FROM 'erased'"                                                \
-	" AND created_at >= " FROM_TIME " AND created_at <= " TO_TIME                              \
+	" AND last_error IS DISTINCT FROM 'erased'" \
+	" AND created_at >= " FROM_TIME " AND created_at <= " TO_TIME \
 	" AND ($5::text IS NULL OR event_type = $5) AND ($6::text IS NULL OR aggregate_type = $6) AND ($7::text IS NULL OR aggregate_id = $7)"
 
 /* Columns as read_row() takes them. $8 says that a text is wanted in UTF-8, as the structured envelope has it. */
-#define READ_QUERY(kind, bytes, join)                                                                                      \
-	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, " kind ", coalesce("                    \
+#define READ_QUERY(kind, bytes, join) \
+	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, " kind ", coalesce(" \
 	"convert_to(payload_text, CASE WHEN $8 THEN 'UTF8' ELSE getdatabaseencoding() END), " bytes "), headers::text, " TIMES \
 	", content_type, dataschema, aggregate_version FROM outbox.events" join WANTED " ORDER BY position"
 
@@ -173,9 +173,9 @@ static const char removed_query[] = "SELECT outbox.removed_between($1, $2, " FRO
 OutboxKnownRanges
 cli_database_ranges(CliDatabase *database)
 {
-	PGresult *result = PQexec(database->connection, "SELECT generation, events, first_position, last_position, " MICROSECONDS("oldest") ", " MICROSECONDS("coalesce(newest, at)") " FROM outbox.purges ORDER BY 1");
+	PGresult   *result = PQexec(database->connection, "SELECT generation, events, first_position, last_position, " MICROSECONDS("oldest") ", " MICROSECONDS("coalesce(newest, at)") " FROM outbox.purges ORDER BY 1");
 	OutboxSpan *spans = calloc((size_t) PQntuples(result) + 1, sizeof(OutboxSpan));
-	int count = spans != NULL ? PQntuples(result) : 0;
+	int			count = spans != NULL ? PQntuples(result) : 0;
 
 	for (int i = 0; i < count; i++)
 		spans[i] = (OutboxSpan) {number_at(result, i, 0), number_at(result, i, 1), number_at(result, i, 2), number_at(result, i, 3),
@@ -198,10 +198,10 @@ within_years(int64_t time)
 static PGresult *
 run_filtered(DatabaseSource *source, const char *query, int parameters, int64_t first, int64_t last)
 {
-	char numbers[4][24];
+	char		numbers[4][24];
 	const char *values[] = {numbers[0], numbers[1], numbers[2], numbers[3], source->filter->event_type,
 							source->filter->aggregate_type, source->filter->aggregate_id, source->envelope->mode == OUTBOX_ENVELOPE_STRUCTURED ? "t" : "f"};
-	PGresult *result;
+	PGresult   *result;
 
 	snprintf(numbers[0], sizeof(numbers[0]), "%lld", (long long) first);
 	snprintf(numbers[1], sizeof(numbers[1]), "%lld", (long long) last);
@@ -242,8 +242,8 @@ read_batch(DatabaseSource *source)
 static bool
 check_start(DatabaseSource *source, int64_t first)
 {
-	PGresult *result;
-	bool good;
+	PGresult   *result;
+	bool		good;
 
 	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege(to_regproc('outbox.removed_between'), 'EXECUTE')") == NULL)
 	{
@@ -263,7 +263,7 @@ static bool
 count_blocks(DatabaseSource *source)
 {
 	const OutboxReplayFilter *filter = source->filter;
-	int64_t first = source->behind < filter->from_position ? filter->from_position : source->behind + (source->behind < INT64_MAX);
+	int64_t		first = source->behind < filter->from_position ? filter->from_position : source->behind + (source->behind < INT64_MAX);
 
 	source->database->blocks = run_filtered(source, blocks_query, 7, first, filter->to_position);
 	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege(to_regclass('outbox.sent_payloads'), 'SELECT')") != NULL;
@@ -289,7 +289,7 @@ static bool
 read_row(DatabaseSource *source, OutboxRow *row)
 {
 	const char *version = text_at(source, 13);
-	size_t len;
+	size_t		len;
 
 	memset(row, 0, sizeof(*row));
 	row->position = strtoll(value_at(source, 0), NULL, 10);

@@ -183,7 +183,7 @@ is_subject(const char *text, bool wildcards)
 {
 	for (;;)
 	{
-		size_t len = strcspn(text, ".");
+		size_t		len = strcspn(text, ".");
 
 		if (len == 0 || memchr(text, ' ', len) != NULL)
 			return false;
@@ -256,7 +256,7 @@ check(const CliOptions *options)
 static void
 make_batch_id(char *text)
 {
-	uint8_t uuid[16];
+	uint8_t		uuid[16];
 
 	if (getrandom(uuid, sizeof(uuid), 0) != sizeof(uuid))
 		memset(uuid, 0, sizeof(uuid));

@@ -16,7 +16,7 @@ static const CliOptions *play_options;
 static OutboxReplaySource *
 open_source(OutboxRun *run, int64_t after)
 {
-	char error[OUTBOX_SOURCE_TEXT_SIZE];
+	char		error[OUTBOX_SOURCE_TEXT_SIZE];
 	OutboxReplaySource *source = cli_open(play_options, run->envelope, after, error);
 
 	if (source == NULL)
@@ -29,7 +29,7 @@ static void
 wait_for_brokers(const OutboxRun *run, const Broker *new_broker, int64_t wait_us)
 {
 	struct pollfd waits[2 + OUTBOX_MAX_ROUTED_STREAMS];
-	int count = 0;
+	int			count = 0;
 
 	for (; count < run->player.broker_count; count++)
 		waits[count] = (struct pollfd) {.fd = broker_fd(run->player.brokers[count]), .events = POLLIN};
@@ -44,7 +44,7 @@ static bool
 check_connection(OutboxRun *run, Broker *const *broker, BrokerStatus *status)
 {
 	static int64_t down_since_us[1 + OUTBOX_MAX_ROUTED_STREAMS];
-	int64_t *since_us = &down_since_us[broker - run->player.brokers];
+	int64_t    *since_us = &down_since_us[broker - run->player.brokers];
 
 	broker_get_status(*broker, status);
 	if (status->state == BROKER_ONLINE)
@@ -87,7 +87,7 @@ report(const OutboxRun *run, int64_t since_us)
 	const OutboxPlayer *player = &run->player;
 	const CliOptions *options = play_options;
 	const char *stored = player->done > 0 ? outbox_run_stored(run) : options->stored;
-	int64_t repeated = outbox_player_repeated(player, run->ahead);
+	int64_t		repeated = outbox_player_repeated(player, run->ahead);
 
 	if (!options->quiet)
 		printf("batch %s: %lld events, up to position %lld, in %.1f s%s\n", options->batch_id, (long long) player->done,
@@ -119,7 +119,7 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 		[OUTBOX_RUN_REFUSED] = CLI_REFUSED,
 	};
 	static OutboxRun run;
-	int64_t since_us = cli_now_us();
+	int64_t		since_us = cli_now_us();
 
 	play_options = options;
 	run = (OutboxRun) {.owner = &owner, .envelope = envelope, .target_stream = options->broker.stream, .expected = total};
@@ -128,7 +128,7 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 		(void) outbox_run_recall(&run, options->stored);
 	while (run.state == OUTBOX_RUN_RUNNING)
 	{
-		int64_t wait_us;
+		int64_t		wait_us;
 		BrokerStatus status;
 
 		run.cancelled = cli_interrupted;

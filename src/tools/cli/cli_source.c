@@ -57,7 +57,7 @@ use_settings(const ArchiveManifest *manifest)
 static bool
 ask_database(CliOptions *options)
 {
-	char error[OUTBOX_SOURCE_TEXT_SIZE] = "the database of --routes-from does not have the extension";
+	char		error[OUTBOX_SOURCE_TEXT_SIZE] = "the database of --routes-from does not have the extension";
 
 	cli_database = cli_database_connect(options->routes_from, error);
 	if (cli_database == NULL || !cli_database_routes(cli_database, &cli_envelope.routes, error) ||

@@ -27,8 +27,8 @@ interrupt(int signal_number)
 static void
 print_count(const char *name, const OutboxReplayCount *count)
 {
-	char first[64] = "";
-	char last[64] = "";
+	char		first[64] = "";
+	char		last[64] = "";
 
 	if (count->events > 0)
 	{
@@ -69,12 +69,12 @@ check_text(const OutboxEnvelope *envelope, const OutboxRow *row)
 static int
 survey(const CliOptions *options, const OutboxEnvelope *envelope, OutboxReplaySurvey *result)
 {
-	char error[OUTBOX_SOURCE_TEXT_SIZE];
+	char		error[OUTBOX_SOURCE_TEXT_SIZE];
 	OutboxReplaySource *source = cli_open(options, envelope, options->behind, error);
 	OutboxSourceResult got = OUTBOX_SOURCE_FAILED;
-	int64_t since_us = cli_now_us();
-	OutboxRow row;
-	bool misdirected = false;
+	int64_t		since_us = cli_now_us();
+	OutboxRow	row;
+	bool		misdirected = false;
 
 	if (source == NULL)
 	{
@@ -117,7 +117,7 @@ static int
 dry_run(const CliOptions *options, const OutboxEnvelope *envelope)
 {
 	OutboxReplaySurvey counts = {{0}};
-	int exit_code = survey(options, envelope, &counts);
+	int			exit_code = survey(options, envelope, &counts);
 
 	if (exit_code == CLI_DONE)
 	{
@@ -136,12 +136,12 @@ static int
 replay(const CliOptions *options, const OutboxEnvelope *envelope)
 {
 	OutboxReplaySurvey counts = {{0}};
-	int64_t total = -1;
+	int64_t		total = -1;
 
 	/* An archive is read to its end first, so that a fork or a gap is found before anything is sent. A bar needs to know its end. */
 	if (options->from_database == NULL || (!options->quiet && cli_has_terminal()))
 	{
-		int exit_code = survey(options, envelope, &counts);
+		int			exit_code = survey(options, envelope, &counts);
 
 		total = counts.all.events;
 		outbox_replay_survey_free(&counts);
@@ -157,8 +157,8 @@ int
 main(int argc, char **argv)
 {
 	struct sigaction action = {.sa_handler = interrupt};
-	int exit_code;
-	CliOptions options = {
+	int			exit_code;
+	CliOptions	options = {
 		.filter = {.from_time = INT64_MIN, .to_time = INT64_MAX, .from_position = 0, .to_position = INT64_MAX},
 		.broker = {
 			.client_name = "outbox-replay",
