@@ -128,6 +128,8 @@ typedef struct BrokerStream
 	bool		takes_schedules;
 	OutboxSubjectList subjects; /* that no other stream takes */
 	const OutboxSequences *own; /* of broker_look(); NULL before that */
+	const char *wider;			/* of broker_widen(), until it was tried */
+	OutboxSubjectList wanted;	/* the filters of a replay's target with interest retention; empty if they are unknown */
 } BrokerStream;
 
 /* What the API has said of a stream. */

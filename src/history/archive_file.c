@@ -109,15 +109,15 @@ find_suffix(const char *name, ArchiveCompression *compression)
 	return NULL;
 }
 
-/* "-" and the digits of a position. */
+/* Reads a position of so many digits, which follows a certain character. */
 static bool
-parse_position(const char *text, int64_t *position)
+parse_position(const char *text, char before, ptrdiff_t digits, int64_t *position)
 {
 	int64_t		value = 0;
 
-	if (text[0] != '-')
+	if (text[0] != before || digits < 1)
 		return false;
-	for (int i = 1; i <= POSITION_DIGITS; i++)
+	for (ptrdiff_t i = 1; i <= digits; i++)
 	{
 		if (text[i] < '0' || text[i] > '9' || value > (INT64_MAX - (text[i] - '0')) / 10)
 			return false;
@@ -134,8 +134,8 @@ outbox_archive_parse_name(const char *name, int64_t *first_position, int64_t *la
 	const char *suffix = find_suffix(name, compression);
 
 	return suffix != NULL && strncmp(name, "outbox-", 7) == 0 && suffix - name >= 2 * (POSITION_DIGITS + 1) + 7 &&
-		parse_position(suffix - 2 * (POSITION_DIGITS + 1), first_position) &&
-		parse_position(suffix - (POSITION_DIGITS + 1), last_position);
+		parse_position(suffix - 2 * (POSITION_DIGITS + 1), '-', POSITION_DIGITS, first_position) &&
+		parse_position(suffix - (POSITION_DIGITS + 1), '-', POSITION_DIGITS, last_position);
 }
 
 bool
@@ -392,11 +392,10 @@ outbox_archive_next(ArchiveReader *reader, const char **line, size_t *length, Ar
 	}
 }
 
-void
-outbox_archive_progress(const ArchiveReader *reader, int64_t *done, int64_t *total)
+int64_t
+outbox_archive_size(const ArchiveReader *reader)
 {
-	*done = reader->raw_read;
-	*total = reader->file_size;
+	return reader->file_size;
 }
 
 void
@@ -415,21 +414,8 @@ outbox_archive_sha256(ArchiveReader *reader, char sha256[ARCHIVE_SHA256_SIZE])
 bool
 outbox_archive_line_position(const char *line, size_t length, int64_t *position)
 {
-	static const char begin[] = "{\"position\":";
-	size_t		at = sizeof(begin) - 1;
-	int64_t		value = 0;
-	size_t		digits;
+	static const char key[] = "{\"position\"";
+	const char *comma = memchr(line, ',', length);
 
-	if (length < at || memcmp(line, begin, at) != 0)
-		return false;
-	for (digits = 0; at < length && line[at] >= '0' && line[at] <= '9'; at++, digits++)
-	{
-		if (value > (INT64_MAX - (line[at] - '0')) / 10)
-			return false;
-		value = value * 10 + (line[at] - '0');
-	}
-	if (digits == 0 || at == length || line[at] != ',')
-		return false;
-	*position = value;
-	return true;
+	return comma != NULL && strncmp(line, key, strlen(key)) == 0 && parse_position(line + strlen(key), ':', comma - line - (ptrdiff_t) sizeof(key), position);
 }

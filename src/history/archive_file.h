@@ -50,7 +50,7 @@ typedef enum ArchiveCompression
 /* What the manifest says of its file. Texts are UTF-8. */
 typedef struct ArchiveManifest
 {
-	int			format_version;
+	int64_t		format_version;
 	char		file[ARCHIVE_NAME_SIZE]; /* without directory */
 	char		database[ARCHIVE_NAME_SIZE];
 	char		system_identifier[ARCHIVE_TIME_SIZE]; /* of the PostgreSQL cluster */
@@ -94,8 +94,7 @@ extern ArchiveReader *outbox_archive_open(const char *path, ArchiveError *error)
 /* The next line, without its newline; followed by a NUL, and valid until the next call. */
 extern ArchiveRead outbox_archive_next(ArchiveReader *reader, const char **line, size_t *length, ArchiveError *error);
 
-/* So far, for a progress bar: bytes read of the file, out of so many. */
-extern void outbox_archive_progress(const ArchiveReader *reader, int64_t *done, int64_t *total);
+extern int64_t outbox_archive_size(const ArchiveReader *reader);
 
 /* Of all bytes of the file, after ARCHIVE_END. */
 extern void outbox_archive_sha256(ArchiveReader *reader, char sha256[ARCHIVE_SHA256_SIZE]);

@@ -324,18 +324,32 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 
 /* Whether a file with another database's name is from before this one was renamed or restored. */
 static bool
-had_other_name(const ArchiveSource *source, const ArchiveManifest *manifest)
+is_recorded(const ArchiveSource *source, const OutboxSpan *span)
 {
-	OutboxSpan	span = span_of(manifest).own;
-
 	for (int i = 0; i < source->wish.known.count; i++)
 	{
 		const OutboxSpan *known = &source->wish.known.spans[i];
 
-		if (known->range == span.range && known->last_position == span.last_position && known->first_time == span.first_time)
+		if (known->range == span->range && known->last_position == span->last_position && known->first_time == span->first_time)
 			return true;
 	}
 	return false;
+}
+
+/* Whether this database is a copy of the one that wrote a file. A copy has all keys of its original; older files have only a name. */
+static bool
+is_of_original(const char *lineage, const ArchiveManifest *manifest)
+{
+	char		word[ARCHIVE_NAME_SIZE];
+	int			length;
+
+	outbox_archive_prefix(manifest->database, word);
+	for (const char *rest = manifest->id_keys; sscanf(rest, "%191s%n", word, &length) == 1; rest += length)
+	{
+		if (strstr(lineage, word) == NULL)
+			return false;
+	}
+	return strstr(lineage, word) != NULL;
 }
 
 /* One of the names in the directory. prefix: of the database's files; while it is "" it becomes that of the first one. */
@@ -362,8 +376,14 @@ take_name(ArchiveSource *source, const char *name, char *prefix)
 		if (source->wish.database == NULL)
 			return outbox_source_fail(&source->base, "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
 									  prefix, (int) (stem - tail), name);
-		if (!outbox_archive_manifest_read(path, &manifest, &error) || !had_other_name(source, &manifest))
+		if (source->wish.lineage == NULL || !outbox_archive_manifest_read(path, &manifest, &error))
 			return true;
+		span = span_of(&manifest).own;
+		if (!is_recorded(source, &span) && (!is_of_original(source->wish.lineage, &manifest) || span.first_time > source->wish.armed_at))
+			return true;
+		if (!is_recorded(source, &span) && span.last_time > source->wish.made_at)
+			return !outbox_replay_wants(source->wish.filter, source->behind, &span) ||
+				outbox_source_fail(&source->base, OUTBOX_DOUBTFUL_EVENTS, manifest.database, (long long) span.first_position);
 	}
 	source->has_files |= is_file;
 	if (is_file)

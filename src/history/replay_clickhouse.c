@@ -33,6 +33,7 @@ typedef struct ClickhouseSource
 	OutboxArchiveWish wish;
 	OutboxClickhouse server;
 	OutboxBuffer whose;			/* the condition for the database's rows, under each name that it has had */
+	OutboxBuffer later;			/* for what its original has archived since; empty if it had no other name */
 	OutboxBuffer wanted;		/* the conditions of the filter */
 	int64_t		last;			/* position handed out, or passed over */
 	char		last_id[37];	/* the next page begins after this event of that position */
@@ -55,7 +56,7 @@ fetch_number(ClickhouseSource *source, const char *aggregate, long long first, l
 {
 	const char *row;
 
-	if (source->whose.no_memory || source->wanted.no_memory)
+	if (source->whose.no_memory || source->later.no_memory || source->wanted.no_memory)
 		return outbox_source_fail(&source->base, "out of memory");
 	row = outbox_clickhouse_select(&source->server, "%s FROM %s WHERE (%s) AND position >= %lld AND position <= %lld", aggregate,
 								   source->server.table, source->whose.data, first, last);
@@ -76,9 +77,38 @@ add_name(ClickhouseSource *source, const OutboxSpan *span, long long from)
 	outbox_encode_time(span->first_time, text);
 	name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
 									source->server.table, (long long) span->first_position, (long long) span->last_position, text);
+	if (name == NULL || name[0] == '\0' || strcmp(name, source->wish.database) == 0)
+		return name != NULL || complain(source);
 	snprintf(text, sizeof(text), " OR position >= %lld AND position <= %lld AND database = ", from, (long long) span->last_position);
 	outbox_clickhouse_put_value(&source->whose, text, name);
-	return name != NULL || complain(source);
+	snprintf(text, sizeof(text), " OR position > %lld AND database = ", (long long) span->last_position);
+	outbox_clickhouse_put_value(&source->later, text, name);
+	return true;
+}
+
+/* Adds the rows that a copy inherits without a record of them, and fails if it wants doubtful ones. */
+static bool
+add_inherited(ClickhouseSource *source)
+{
+	const char *row;
+	char		time[64];
+
+	if (source->later.length == 0)
+		return true;
+	outbox_encode_time(source->wish.made_at, time);
+	outbox_buffer_put_text(&source->whose, " OR (0");
+	outbox_buffer_put_text(&source->whose, source->later.data);
+	outbox_clickhouse_put_value(&source->whose, ") AND created_at <= ", time);
+	if (source->whose.no_memory)
+		return outbox_source_fail(&source->base, "out of memory");
+	outbox_encode_time(source->wish.armed_at < YEAR_10000_US ? source->wish.armed_at : YEAR_10000_US - 1, time);
+	row = outbox_clickhouse_select(&source->server,
+								   "min(position), any(database) FROM %s WHERE (0%s) AND NOT (%s) AND created_at <= '%s' AND position > %lld AND position <= %lld AND %s",
+								   source->server.table, source->later.data, source->whose.data, time, (long long) source->last,
+								   (long long) source->wish.filter->to_position, source->wanted.data);
+	if (row == NULL)
+		return complain(source);
+	return row[0] == '0' || outbox_source_fail(&source->base, OUTBOX_DOUBTFUL_EVENTS, row + strspn(row, "0123456789\t"), strtoll(row, NULL, 10));
 }
 
 /* Finds the database's first position, also from before it was renamed or restored. */
@@ -108,17 +138,16 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 	OutboxReplaySource *base = &source->base;
 	int64_t		oldest = 0;
 
-	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) ||
-		!fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time))
+	if (!find_oldest(source, &oldest) || !fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position))
 		return false;
+	base->first_position = source->wish.known.count == 0 ? oldest : 0;
 	for (int i = 0; i < source->wish.known.count; i++)
 	{
 		const OutboxSpan *span = &source->wish.known.spans[i];
 		int64_t		found = 0;
 
 		if (span->events == 0 || !outbox_replay_wants(filter, behind, span) ||
-			(span->first_position < oldest && !outbox_replay_has_start(filter, behind)) ||
-			(span->elsewhere && span->last_position > base->last_position && !outbox_replay_has_end(filter)))
+			(span->first_position < oldest && !outbox_replay_has_start(filter, behind)))
 			continue;
 		if (!fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found))
 			return false;
@@ -126,11 +155,12 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 		if (found < span->events &&
 			!(add_name(source, span, span->first_position) && fetch_number(source, "uniqExact(position)", span->first_position, span->last_position, &found)))
 			return false;
-		if (found < span->events)
+		if (found < span->events && !(span->elsewhere && span->last_position > base->last_position && !outbox_replay_has_end(filter)))
 			return outbox_source_fail(base, "ClickHouse has only %lld of the %lld events of range %lld, at positions %lld to %lld", (long long) found,
 									  (long long) span->events, (long long) span->range, (long long) span->first_position, (long long) span->last_position);
 	}
-	return true;
+	return add_inherited(source) && fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) &&
+		fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time);
 }
 
 /* ------------------------------------------------------------------- events */
@@ -220,6 +250,7 @@ close_source(OutboxReplaySource *base)
 
 	outbox_clickhouse_close(&source->server);
 	free(source->whose.data);
+	free(source->later.data);
 	free(source->wanted.data);
 	free(source->line.headers.data);
 	free(source);

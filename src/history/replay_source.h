@@ -38,6 +38,7 @@ typedef struct OutboxReplaySource
 	 */
 	void (*refused)(struct OutboxReplaySource *source, int64_t position, const char *text);
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	int64_t		first_position; /* in ClickHouse, if nothing is known of the ranges before it */
 	int64_t		last_position;	/* of all that an archive has of the database, wanted or not */
 	int64_t		last_time;
 } OutboxReplaySource;

@@ -133,6 +133,12 @@ typedef enum BrokerLook
  */
 extern BrokerLook broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent);
 
+/* Tries to give these subjects to a stream that a replay has created. Call it as broker_look(), until it returns true. */
+extern bool broker_widen(Broker *broker, const char *subjects, uint64_t *ticket);
+
+/* Whether a replay's target is known to drop a message of this subject, because no consumer has an interest in it. */
+extern bool broker_is_unwanted(const Broker *broker, const char *subject);
+
 /* When the stream that was last seen was created; 0: unknown. */
 extern int64_t broker_stream_created_ns(const Broker *broker);
 

@@ -145,6 +145,23 @@ broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, Outbox
 	return broker->sight == BROKER_SIGHT_SEEN || broker->sight == BROKER_SIGHT_ABSENT ? BROKER_LOOK_DONE : BROKER_LOOK_HIDDEN;
 }
 
+bool
+broker_widen(Broker *broker, const char *subjects, uint64_t *ticket)
+{
+	OutboxStreamExtent extent;
+
+	broker->stream.wider = *ticket == 0 ? subjects : NULL;
+	return broker_look(broker, NULL, ticket, &extent) != BROKER_LOOK_PENDING;
+}
+
+bool
+broker_is_unwanted(const Broker *broker, const char *subject)
+{
+	const BrokerStream *stream = &broker->stream;
+
+	return stream->facts.interest_retention && !stream->extent.takes_any_subject && stream->wanted.length > 0 && !outbox_subject_list_covers(&stream->wanted, subject);
+}
+
 /* Forgets the attempt under way and the connection that was to follow. */
 void
 broker_life_abandon(Broker *broker)

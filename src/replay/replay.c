@@ -62,33 +62,6 @@ static Replay replay;
 
 /* ----------------------------------------------------------------- progress */
 
-/* Returns a line for each stream, for a later run; NULL if this one has added nothing. The text lives until the next call. */
-static const char *
-write_stored(const OutboxRun *run)
-{
-	static char text[lengthof(run->streams) * (BROKER_TEXT_SIZE + 72)];
-	int			length = 0;
-
-	for (int i = 0; i < run->player.broker_count; i++)
-		length += sprintf(text + length, "%lld %lld %lld %.255s\n", (long long) run->player.stored[i].events,
-						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].created_ns, run->streams[i]);
-	return run->player.done > 0 ? text : NULL;
-}
-
-static void
-recall_stored(OutboxRun *run, char *text)
-{
-	for (char *line; (line = strsep(&text, "\n")) != NULL;)
-	{
-		OutboxStored stored = {.events = strtoll(line, &line, 10)};
-
-		stored.first_sequence = strtoll(line, &line, 10);
-		stored.created_ns = strtoll(line, &line, 10);
-		if (stored.events > 0 && stored.first_sequence > 0 && line[0] == ' ')
-			outbox_run_recall(run, line + 1, stored);
-	}
-}
-
 /* The text lives until the next call. */
 static void
 get_figures(OutboxReplayFigures *figures)
@@ -110,7 +83,7 @@ get_figures(OutboxReplayFigures *figures)
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),
 		.reached = player->reached,
 		.time_reached = player->reached_time == 0 ? 0 : player->reached_time - outbox_unix_us(0),
-		.stored = write_stored(&replay.run),
+		.stored = player->done > 0 ? outbox_run_stored(&replay.run) : NULL,
 		.error = text[0] == '\0' ? NULL : text,
 	};
 }
@@ -355,8 +328,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		tell(run);
 	}
 	outbox_run_begin(run, job->rate, job->reached);
-	if (job->reached > 0)
-		recall_stored(run, job->stored);
+	if (job->reached > 0 && job->stored != NULL)
+		(void) outbox_run_recall(run, job->stored);
 	if (!run_to_end(replay.worker, run))
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)

@@ -30,6 +30,9 @@
 /* Rows that a transaction looks at, whether they match or not: some milliseconds. */
 #define BATCH 2000
 
+/* Beside live traffic, a verify takes so many: an event may wait for the processor until a batch ends. */
+#define GENTLE_BATCH 128
+
 /* To begin the scans again costs about as much as to read so many rows. */
 #define WORTH_A_LEAP 100
 
@@ -275,7 +278,7 @@ outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
  * left empty, unless the structured envelope may have to encode it, which changes its size.
  */
 bool
-outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *event, void *arg), void *arg)
+outbox_replay_log_visit(OutboxReplaySource *base, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg)
 {
 	LogSource  *source = (LogSource *) base;
 	MemoryContext caller = CurrentMemoryContext;
@@ -283,6 +286,7 @@ outbox_replay_log_visit(OutboxReplaySource *base, void (*visit)(OutboxLogVisit *
 
 	source->only_counts = true;
 	begin(source);
+	source->budget = gentle ? GENTLE_BATCH : BATCH;
 	outbox_ledger_bucket_keep_streams(source->ledger, source->scan_memory);
 	while (advance(source))
 	{

@@ -39,7 +39,7 @@ typedef struct OutboxLogVisit
 	bool		outside;		/* an outside relay has published it */
 } OutboxLogVisit;
 
-extern bool outbox_replay_log_visit(OutboxReplaySource *source, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
+extern bool outbox_replay_log_visit(OutboxReplaySource *source, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
 extern void outbox_replay_log_skip(OutboxReplaySource *source, int64 position);
 
 /* replay_sql.c */
@@ -55,8 +55,7 @@ extern bool outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDataba
 extern bool outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at);
 
 /* replay_row.c */
-typedef struct OutboxRowShape OutboxRowShape;
-extern OutboxRowShape *outbox_row_shape(TupleDesc desc);
-extern void outbox_row_read(const OutboxRowShape *shape, HeapTuple tuple, TupleDesc desc, OutboxRow *row);
+extern const char *outbox_row_check(TupleDesc desc);
+extern void outbox_row_read(HeapTuple tuple, TupleDesc desc, OutboxRow *row);
 
 #endif /* OUTBOX_REPLAY_SOURCES_H */

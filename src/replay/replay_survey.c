@@ -111,9 +111,7 @@ payload_size(const OutboxReplayJob *job, const char *query)
 
 	if (strcmp(job->source, "log") == 0)
 		return "octet_length(payload)";
-	if (SPI_execute(probe, true, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not look at the query of a replay");
-	(void) outbox_row_shape(SPI_tuptable->tupdesc);
+	outbox_spi_read(probe, 0, NULL, NULL);
 	initStringInfo(&size);
 	appendStringInfoString(&size, "coalesce(NULL");
 	for (int i = 0; i < lengthof(columns); i++)
@@ -127,35 +125,11 @@ payload_size(const OutboxReplayJob *job, const char *query)
 	return size.data;
 }
 
-static const char *
-time_column(const OutboxReplayJob *job)
-{
-	if (strcmp(job->source, "log") == 0 || SPI_fnumber(SPI_tuptable->tupdesc, "created_at") > 0)
-		return "created_at";
-	return "occurred_at";
-}
-
-/* Rows of a query, which has the function's columns, become its result. */
-static void
-return_rows(ReturnSetInfo *result)
-{
-	for (uint64 i = 0; i < SPI_processed; i++)
-	{
-		Datum		values[7];
-		bool		nulls[7];
-
-		for (int column = 0; column < lengthof(values); column++)
-			values[column] = SPI_getbinval(SPI_tuptable->vals[i], SPI_tuptable->tupdesc, column + 1, &nulls[column]);
-		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
-	}
-}
-
 static char *
 query_of(Datum row, Oid type)
 {
-	if (SPI_execute_with_args("SELECT outbox.replay_query($1)", 1, &type, &row, NULL, false, 0) != SPI_OK_SELECT || SPI_processed != 1)
-		elog(ERROR, "could not make the query of a replay");
-	return SPI_getvalue(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1);
+	outbox_spi_run("SELECT outbox.replay_query($1)", 1, &type, &row);
+	return outbox_spi_text(0, 1);
 }
 
 /* Counted by the database itself. */
@@ -163,15 +137,15 @@ static void
 survey_by_sql(ReturnSetInfo *result, const OutboxReplayJob *job, const char *query)
 {
 	const char *size = payload_size(job, query);
-	const char *time = time_column(job);
+	const char *time = outbox_replay_is_log(job) ? "created_at" : outbox_row_check(SPI_tuptable->tupdesc);
 	char	   *survey = psprintf("SELECT event_type::text, count(*), coalesce(sum(%1$s), 0)::bigint, min(position)::bigint, max(position)::bigint,"
 							" min(%2$s), max(%2$s) FROM (%3$s) r GROUP BY GROUPING SETS ((), (event_type))"
 							" ORDER BY grouping(event_type) DESC, event_type",
 							size, time, query);
 
-	if (SPI_execute(survey, false, 0) != SPI_OK_SELECT)
-		elog(ERROR, "could not count the events of a replay");
-	return_rows(result);
+	outbox_spi_run(survey, 0, NULL, NULL);
+	for (uint64 i = 0; i < SPI_processed; i++)
+		tuplestore_puttuple(result->setResult, SPI_tuptable->vals[i]);
 }
 
 static void

@@ -152,7 +152,6 @@ forget_others(const Job *job)
 {
 	Oid			types[] = {INT8OID, CHAROID, INT8OID};
 	Datum		values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), Int64GetDatum(job->id)};
-	List	   *files = NIL;
 
 	outbox_retire_must_begin(job->retention);
 	outbox_spi_run("SELECT o.destination, o.file, coalesce(o.sha256, '') FROM outbox.archives o JOIN outbox.archives a ON a.id = $3"
@@ -161,14 +160,9 @@ forget_others(const Job *job)
 				   lengthof(types), types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
 	{
-		for (int column = 1; column <= 3; column++)
-			files = lappend(files, outbox_spi_text(i, column));
-	}
-	for (int i = 0; i < list_length(files); i += 3)
-	{
-		const char *directory = list_nth(files, i);
-		const char *file = list_nth(files, i + 1);
-		const char *sha256 = list_nth(files, i + 2);
+		const char *directory = outbox_spi_text(i, 1);
+		const char *file = outbox_spi_text(i, 2);
+		const char *sha256 = outbox_spi_text(i, 3);
 		ArchiveManifest found;
 		ArchiveError error;
 
@@ -307,22 +301,16 @@ publish(Job *job, ArchiveWriter *writer)
 	outbox_retire_commit();
 }
 
-/* The file that is being written; what remains of it goes with the process, too. */
-static ArchiveWriter *current_writer = NULL;
-
+/* What remains of the file that is being written goes with an error, and with the process. */
 static void
-discard_current(int code, Datum arg)
+discard(int code, Datum writer)
 {
-	ArchiveWriter *writer = current_writer;
-
-	current_writer = NULL;
-	outbox_archive_discard(writer);
+	outbox_archive_discard((ArchiveWriter *) DatumGetPointer(writer));
 }
 
 static bool
 archive_to_file(Job *job)
 {
-	static bool	registered = false;
 	ArchiveWriter *writer;
 	ArchiveError error;
 	char		prefix[ARCHIVE_NAME_SIZE];
@@ -330,24 +318,17 @@ archive_to_file(Job *job)
 
 	outbox_archive_prefix(job->rows.database, prefix);
 	outbox_archive_sweep(job->destination, prefix);
-	if (!registered)
-		on_proc_exit(discard_current, (Datum) 0);
-	registered = true;
 	writer = outbox_archive_create(job->destination, prefix, outbox_archive_compression, pg_file_create_mode, &error);
 	if (writer == NULL)
 		outbox_archive_raise(&error);
-	current_writer = writer;
-	PG_TRY();
+	PG_ENSURE_ERROR_CLEANUP(discard, PointerGetDatum(writer));
 	{
 		done = write_rows(job, writer);
 		if (done && job->rows.events > 0)
 			publish(job, writer);
 	}
-	PG_FINALLY();
-	{
-		discard_current(0, (Datum) 0);
-	}
-	PG_END_TRY();
+	PG_END_ENSURE_ERROR_CLEANUP(discard, PointerGetDatum(writer));
+	outbox_archive_discard(writer);
 	return done;
 }
 

@@ -106,22 +106,13 @@ archive_time(TimestampTz time)
 
 /* -------------------------------------------------------------------- rows */
 
+/* Positions are asked for in their order, so the lower ones are dropped from the list. */
 static bool
-is_kept(const OutboxArchiveRows *rows, int64 position)
+is_kept(OutboxArchiveRows *rows, int64 position)
 {
-	int			low = 0;
-	int			high = rows->kept_count;
-
-	while (low < high)
-	{
-		int			middle = (low + high) / 2;
-
-		if (rows->kept[middle] < position)
-			low = middle + 1;
-		else
-			high = middle;
-	}
-	return low < rows->kept_count && rows->kept[low] == position;
+	for (; rows->kept_count > 0 && rows->kept[0] < position; rows->kept_count--)
+		rows->kept++;
+	return rows->kept_count > 0 && rows->kept[0] == position;
 }
 
 static int64

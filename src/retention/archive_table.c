@@ -86,9 +86,9 @@ check_engine(Table *table)
 		ereport(WARNING,
 				(errmsg("ClickHouse table \"%s\" can lose its newest rows in a power failure", server->table),
 				 errhint("Run in ClickHouse: ALTER TABLE %s MODIFY SETTING fsync_after_insert = 1, fsync_part_directory = 1", server->table)));
-	/* The quorum "auto" is a majority of the replicas, and came with version 22.9. */
+	/* The quorum "auto" is a majority of the replicas, and came with version 22.9. A table's own async_insert overrides ours. */
 	return outbox_clickhouse_set(server, "name = 'async_insert'", "0") &&
-		outbox_clickhouse_set(server, "name IN ('insert_distributed_sync', 'distributed_foreground_insert')", "1") &&
+		outbox_clickhouse_set(server, "name IN ('insert_distributed_sync', 'distributed_foreground_insert', 'wait_for_async_insert')", "1") &&
 		outbox_clickhouse_set(server, "name = 'insert_quorum' AND value = '0' AND version() > '23'", "auto");
 }
 

@@ -6,7 +6,7 @@
 #define OUTBOX_CLI_H
 
 #include "publish/broker.h"
-#include "history/replay_filter.h"
+#include "history/replay_gap.h"
 #include "history/replay_run.h"
 #include "tools/cli_common.h"
 
@@ -46,6 +46,7 @@ typedef struct CliOptions
 	int64_t		rate;
 	char		batch_id[37];
 	int64_t		behind;			/* continue after this position */
+	const char *stored;			/* what the streams have acknowledged up to there; NULL: unknown */
 } CliOptions;
 
 /* cli_options.c: false: the command has an exit code already. */
@@ -60,6 +61,9 @@ extern OutboxReplaySource *cli_database_open(CliDatabase *database, const Outbox
 
 /* Reads the routes, whose texts stay for the life of the process. If it returns false, the error says why. */
 extern bool cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[OUTBOX_SOURCE_TEXT_SIZE]);
+
+/* Returns the ranges that the database has removed, for the life of the process; none if the role may not read them. */
+extern OutboxKnownRanges cli_database_ranges(CliDatabase *database);
 
 /* Makes the next source that is opened count the events again, as another filter needs. NULL is allowed. */
 extern void cli_database_forget(CliDatabase *database);

@@ -65,6 +65,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 
 	if (play_options->subject_prefix == NULL && target->route != NULL && config.stream_config == NULL)
 		config.stream_config = target->route->stream_config;
+	config.for_replay = play_options->subject_prefix != NULL;
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
 	*broker = broker_create();
@@ -85,6 +86,7 @@ report(const OutboxRun *run, int64_t since_us)
 {
 	const OutboxPlayer *player = &run->player;
 	const CliOptions *options = play_options;
+	const char *stored = player->done > 0 ? outbox_run_stored(run) : options->stored;
 	int64_t		repeated = outbox_player_repeated(player, run->ahead);
 
 	if (!options->quiet)
@@ -100,8 +102,9 @@ report(const OutboxRun *run, int64_t since_us)
 		fprintf(stderr, "position %lld: ", (long long) player->trouble_position);
 	fprintf(stderr, "%s\n", run->text);
 	if ((player->tail > 0 || options->behind > 0) && strstr(run->text, OUTBOX_START_ANEW) == NULL)
-		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld; up to %d events are then sent again with the same Nats-Msg-Id\n",
-				options->batch_id, (long long) player->reached, outbox_player_ahead(player) + outbox_player_in_flight(player));
+		fprintf(stderr, "outbox-replay: to go on, add --batch-id %s --behind %lld%s%s; up to %d events are then sent again with the same Nats-Msg-Id\n",
+				options->batch_id, (long long) player->reached, stored != NULL ? " --stored " : "", stored != NULL ? stored : "",
+				outbox_player_ahead(player) + outbox_player_in_flight(player));
 }
 
 int
@@ -121,6 +124,8 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 	play_options = options;
 	run = (OutboxRun) {.owner = &owner, .envelope = envelope, .target_stream = options->broker.stream, .expected = total};
 	outbox_run_begin(&run, options->rate, options->behind);
+	if (options->stored != NULL && run.state == OUTBOX_RUN_RUNNING)
+		(void) outbox_run_recall(&run, options->stored);
 	while (run.state == OUTBOX_RUN_RUNNING)
 	{
 		int64_t		wait_us;
