@@ -129,6 +129,30 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 	return false;
 }
 
+/*
+ * A lagging replica still has what earlier erasures have deleted, and that can make up for the newest messages in the
+ * count. So an erasure asks the leader for the next message. A user who may not ask has only the count.
+ */
+static bool
+leader_has_no_more(BrokerScan *scan, int64_t up_to)
+{
+	const BrokerConfig *config = &scan->settings->config;
+	natsMsg *answer = NULL;
+	natsStatus status;
+	AckReply refusal;
+	char json[64];
+
+	if (scan->erasure == NULL || scan->result.facts.replicas <= 1 || scan->sequence >= up_to)
+		return true;
+	snprintf(json, sizeof(json), "{\"seq\":%lld,\"next_by_subj\":\">\"}", (long long) scan->sequence + 1);
+	status = broker_side_ask(&scan->side, "STREAM.MSG.GET.", config->stream, json, config->connect_timeout_ms, &answer);
+	if (!broker_side_read_refusal(&scan->side, answer, &refusal))
+		refusal = (AckReply) {.description = "a replica lacks the newest messages"};
+	natsMsg_Destroy(answer);
+	broker_side_describe(&scan->side, scan->result.text, "read to the end of", &refusal, "");
+	return status == NATS_NOT_PERMITTED || refusal.error_code == JSNoMessageFoundErr;
+}
+
 /* Reads as far as the last look has shown the stream to reach, and looks again. */
 static bool
 read_to_end(BrokerScan *scan)
@@ -153,7 +177,8 @@ read_to_end(BrokerScan *scan)
 			broker_scan_drop_consumer(scan);
 		if (pull == BROKER_PULL_NONE && !look(scan))
 			return false;
-		if (pull == BROKER_PULL_NONE && has_read_enough(scan, up_to) && (scan->caught_up || empty >= EMPTY_ANSWERS))
+		if (pull == BROKER_PULL_NONE && has_read_enough(scan, up_to) && (scan->caught_up || empty >= EMPTY_ANSWERS) &&
+			leader_has_no_more(scan, up_to))
 			return true;
 		/* A single replica can't lag, so the last messages that it counts but never delivers are damaged. */
 		if (empty >= EMPTY_ANSWERS && scan->result.facts.replicas <= 1)

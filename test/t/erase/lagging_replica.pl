@@ -16,18 +16,21 @@ my $nats = OutboxNats->start;
 
 $nats->tool('create', 'OUTBOX', 'outbox.>');
 $nats->tool('publish', 'outbox.other', $_) foreach 1 .. 4;
-$nats->write_config(config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "leader" }');
+$nats->write_config(
+	config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "info", "$JS.API.STREAM.MSG.GET.OUTBOX": "get" }');
 $nats->restart;
 
 my $leader = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
 my $received = '';
 
-print {$leader} "CONNECT {\"verbose\":false}\r\nSUB leader 1\r\n";
+print {$leader} "CONNECT {\"verbose\":false}\r\nSUB info 1\r\nSUB get 2\r\n";
 my $node = new_cluster('main', nats => $nats);
 
 sub answer
 {
-	my ($state) = @_;
+	my ($state, $next) = @_;
+	my $none = { code => 404, err_code => 10037, description => 'no message found' };
+	my $message = encode_json($next ? { message => { seq => $next } } : { error => $none });
 	my $json = encode_json({
 		config => { name => 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3 },
 		cluster => { name => 'c', leader => 'n1', replicas => [ { name => 'n2' } ] },
@@ -41,30 +44,55 @@ sub answer
 
 		print {$leader} "PONG\r\n" if $line =~ /^PING/;
 		printf {$leader} "PUB %s %d\r\n%s\r\n", $1, length($json), $json if $line =~ /^MSG \S+ 1 (\S+)/;
+		printf {$leader} "PUB %s %d\r\n%s\r\n", $1, length($message), $message if $line =~ /^MSG \S+ 2 (\S+)/;
 	}
 	return;
 }
 
-# The leader's stream ends at sequence 6. The replica has 1 to 4.
+# The leader's stream ends at sequence 6. The replica has 1 to 4. $next is the leader's first message after those.
 sub erase
 {
-	my ($first, $messages) = @_;
+	my ($first, $messages, $next) = @_;
 	my $sql = q{SELECT remaining, detail FROM outbox.erase('customer', 'ann') WHERE place = 'stream OUTBOX'};
 	my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', $sql ], '>', \my $result);
 
 	while ($call->pumpable)
 	{
-		answer({ first_seq => $first, last_seq => 6, messages => $messages });
+		answer({ first_seq => $first, last_seq => 6, messages => $messages }, $next);
 		$call->pump_nb;
 	}
 	$call->finish;
 	return $result;
 }
 
-like(erase(1, 6), qr/^\|.*counts 6 messages, but has delivered only 4$/, 'the replica lacks two messages: what remains is unknown');
-like(erase(3, 4), qr/^\|.*counts 4 messages, but has delivered only 2$/, 'two that the leader has removed do not make up for them');
+like(erase(1, 6, 5), qr/^\|.*counts 6 messages, but has delivered only 4$/,
+	'the replica lacks two messages: what remains is unknown');
+like(erase(3, 4, 5), qr/^\|.*counts 4 messages, but has delivered only 2$/,
+	'two that the leader has removed do not make up for them');
+like(erase(1, 4, 5), qr/^\|.*replica/, 'nor do two that earlier erasures have deleted');
 is(erase(1, 4), "0|\n", 'the last two were deleted: the stream is read');
 is(erase(3, 2), "0|\n", '... also if the first two are removed');
+
+# A real leader confirms the end of a stream whose last message is erased.
+my $databases = 0;
+
+foreach my $options ([], map { [ program => $_ ] } $ENV{NEWER_NATS_SERVER} || ())
+{
+	my @servers = OutboxNats->start_cluster(3, @$options);
+	my $db = 'shop' . ++$databases;
+	my $url = $servers[0]->url;
+
+	$node->safe_psql(
+		'postgres', qq{CREATE DATABASE $db; ALTER DATABASE $db SET outbox.nats_url = '$url';
+		ALTER DATABASE $db SET outbox.stream_config = '{"num_replicas": 3}'});
+	$node->safe_psql($db,
+		q{CREATE EXTENSION outbox; SELECT outbox.enqueue('customer', i, 'new', '{}') FROM generate_series(1, 3) i});
+	wait_published($node, $db) or die 'not published';
+	is($node->safe_psql($db, "SELECT * FROM outbox.erase('customer', '$_') WHERE place ~ 'stream'"),
+		'stream OUTBOX|1|0|', "a cluster erases message $_") foreach 3, 2, 1;
+	$node->safe_psql('postgres', "DROP DATABASE $db");
+	$_->stop foreach @servers;
+}
 
 check_no_crash($node);
 done_testing();
