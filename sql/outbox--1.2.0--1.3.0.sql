@@ -3426,14 +3426,10 @@ BEGIN ATOMIC
     FROM outbox.bridge_event b LEFT JOIN outbox.delivery d ON d.position = b.position;
 END;
 COMMENT ON FUNCTION outbox.bridge_outcomes() IS 'what has become of the events of outbox.bridge_event';
-CREATE FUNCTION outbox.bridge_drop(has_protocol_1 boolean) RETURNS void
+CREATE FUNCTION outbox.bridge_drop() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    -- Version 1.2.0 kept no list. Each event of its bridge has a given id, and a time or a refusal.
-    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position FROM outbox.log l
-    WHERE has_protocol_1 AND l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
-      AND (outbox.settled_at(l.position) IS NULL OR l.position IN (SELECT d.position FROM outbox.delivery d));
     IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
         PERFORM outbox.restart_workers();
         WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished'),
@@ -3666,6 +3662,13 @@ BEGIN
         FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
         WHERE own <> s.configuration
            OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
+        report := report || jsonb_build_object('unlisted', (
+            SELECT true FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+            WHERE l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+              AND coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL) LIMIT 1));
+    END IF;
     IF with_health THEN
         report := report || jsonb_build_object('finding', (
             SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
@@ -3712,6 +3715,7 @@ BEGIN
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
             'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
@@ -3727,7 +3731,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF NOT is_valid THEN
-        PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_drop();
         PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN

@@ -179,6 +179,13 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = format('only the earlier sidecar (%s) knows the routes, pauses and discards', latest.name),
             HINT = 'Start this version on its volume. To go on without it, call outbox.source_resend() on the source.';
+    -- UNLISTED: a volume of 1.2.0 may ask again if an answer was lost, but not after another sidecar has worked.
+    ELSIF request->'unlisted' IS NOT NULL AND latest.claim IS NOT NULL
+        AND (shown IN (latest.at, latest.follows)) IS NOT TRUE
+        AND (latest.name = request->>'name' AND latest.top = 0 AND latest.follows IS NULL) IS NOT TRUE THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'this sidecar has unfinished events from version 1.2.0 that another one may have published',
+            HINT = 'Start a sidecar with an empty directory. If you enqueued events on this one, enqueue them again.';
     ELSIF latest.top IS NULL AND latest.claim = 0 AND request @> '{"succeeds": true}' THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has only a part of the events to resend',
             HINT = 'After outbox.source_resend(), start a sidecar with an empty directory.';
@@ -214,11 +221,11 @@ BEGIN
     ELSE
         UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
-            'more', true, 'is_first', latest.claim IS NULL, 'marks', (SELECT s.marks FROM outbox.source_state s),
+            'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
             'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
-        -- RESERVE: unless the last sidecar has stopped cleanly, a restore may have taken back what it had reserved.
-        IF (NOT is_own OR shown IS NULL) AND (latest.claim > 0 OR NOT is_native) AND latest.top IS NOT NULL THEN
+        -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
+        IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN
             above := greatest(above, (request->>'clock')::bigint);
         END IF;
     END IF;

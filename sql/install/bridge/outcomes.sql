@@ -27,14 +27,10 @@ END;
 COMMENT ON FUNCTION outbox.bridge_outcomes() IS 'what has become of the events of outbox.bridge_event';
 
 -- Another sidecar may have published, discarded or erased them. The source gives again what is still unfinished.
-CREATE FUNCTION outbox.bridge_drop(has_protocol_1 boolean) RETURNS void
+CREATE FUNCTION outbox.bridge_drop() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
-    -- Version 1.2.0 kept no list. Each event of its bridge has a given id, and a time or a refusal.
-    INSERT INTO outbox.bridge_event SELECT 0, l.position, l.position FROM outbox.log l
-    WHERE has_protocol_1 AND l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
-      AND (outbox.settled_at(l.position) IS NULL OR l.position IN (SELECT d.position FROM outbox.delivery d));
     IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
         PERFORM outbox.restart_workers();
         WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished'),

@@ -58,6 +58,13 @@ BEGIN
         FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
         WHERE own <> s.configuration
            OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
+        report := report || jsonb_build_object('unlisted', (
+            SELECT true FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+            WHERE l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+              AND coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL) LIMIT 1));
+    END IF;
     IF with_health THEN
         report := report || jsonb_build_object('finding', (
             SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
@@ -115,6 +122,7 @@ BEGIN
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
             'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
@@ -130,7 +138,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF NOT is_valid THEN
-        PERFORM outbox.bridge_drop(request ? 'cursor' AND NOT answer @> '{"is_first": true}');
+        PERFORM outbox.bridge_drop();
         PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN

@@ -82,5 +82,24 @@ goes_on_and_dies();
 point_bridge($empty, source_conninfo($source));
 takes_over($empty, 'new and empty');
 
+# ------------------------------------- a new one, after a restore of the source
+
+# The backup is taken while no sidecar runs, so the restored source shows a clean stop.
+my $files = $source->data_dir;
+
+$_->stop foreach $sidecar, $source;
+system_or_bail('cp', '-a', $files, "$files.backup");
+$_->start foreach $source, $sidecar;
+source_sql($source, 'app', q{SELECT outbox.enqueue('order', a % 100, 'lost', '{}') FROM generate_series(1, 3000) a});
+all_finish('after the backup');
+$sidecar->safe_psql('postgres', 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+$source->stop;
+rename($files, "$files.old") and rename("$files.backup", $files) or die "rename: $!";
+$source->start;
+write_round($source);
+point_bridge($sidecar, source_conninfo($source));
+all_finish('after the restore');
+is_deeply([ check_order($nats, 'OUTBOX') ], [], 'after the restore: ce-sequence rises');
+
 check_no_crash($_) foreach $source, $sidecar;
 done_testing();

@@ -81,6 +81,42 @@ sub refuses_empty_sidecar
 	return like(owner("BEGIN; SELECT outbox.source_resend(); $ask; ROLLBACK"), qr/receipt/, 'until it is allowed');
 }
 
+# Of the new kit's answers, the sidecar can store only the second, as if it crashed at the others.
+sub lose_answers
+{
+	return sidecar(
+		q{CREATE SEQUENCE answers;
+		CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'the answer is lost'; END $$;
+		CREATE TRIGGER lose BEFORE UPDATE OF progress ON outbox.bridge_source FOR EACH ROW
+		WHEN (NEW.progress ? 'receipt' AND nextval('answers') <> 2) EXECUTE FUNCTION lose()});
+}
+
+# Copies the volume when it has a receipt, but has not read the events again. Returns the restarted sidecar.
+sub interrupt_update
+{
+	my ($sidecar, $copy) = @_;
+
+	sidecar_says('SELECT last_value > 2 FROM answers', 't') or die 'no answers: ' . $sidecar->log_text;
+	$sidecar->finish('TERM');
+	system_or_bail('cp', '-a', $data, $copy);
+	$sidecar = start_sidecar("$bin/outbox-sidecar");
+	sidecar('DROP FUNCTION lose CASCADE');
+	return $sidecar;
+}
+
+# Another sidecar has published the paused events of this copy.
+sub refuses_late_copy
+{
+	($data, my $query, my $before) = @_;
+	my $sidecar = start_sidecar("$bin/outbox-sidecar");
+
+	sidecar('DROP FUNCTION lose CASCADE');
+	sidecar_says(q{SELECT state = 'active' OR last_error ~ 'empty directory' FROM outbox.bridge_status}, 't');
+	like(sidecar_check($data), qr/^1 .*empty directory/s, 'a late copy with unfinished events is refused');
+	is(sidecar($query), $before, 'it keeps its log, with its own event');
+	return $sidecar;
+}
+
 sub dump_of_kit
 {
 	my ($name) = @_;
@@ -120,6 +156,10 @@ foreach my $order (@orders)
 	# Without its bridge, the release's sidecar cannot tell the source.
 	sidecar('SELECT outbox.unbridge()') if $order->[0] eq 'sidecar';
 	sidecar(q{SELECT outbox.erase('paused', '3')});
+	# In the log, this looks like an event of the source.
+	sidecar(q{SELECT outbox.enqueue('paused', '4', 'own', '1', event_id => gen_random_uuid(), occurred_at => now())});
+	lose_answers() if $order->[0] eq 'kit';
+	my $copy = "$data.copy";
 	my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
 	my $before = sidecar($query);
 
@@ -132,11 +172,13 @@ foreach my $order (@orders)
 		else
 		{
 			is($sidecar->finish('TERM'), 0, "$db: the release's sidecar stops");
+			system_or_bail('cp', '-a', $data, $copy) if $order->[0] eq 'kit';
 			write_events();
 			install_current($install);
 			refuses_empty_sidecar() if $order->[0] eq 'kit';
 			$sidecar = start_sidecar("$bin/outbox-sidecar");
 			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
+			$sidecar = interrupt_update($sidecar, "$copy.half") if $order->[0] eq 'kit';
 		}
 		if ($step eq $order->[0])
 		{
@@ -151,6 +193,7 @@ foreach my $order (@orders)
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
 	}
 
+	is(sidecar(q{SELECT count(*) FROM outbox.events WHERE event_type = 'own'}), 1, "$db: the sidecar's event stays");
 	ok(sidecar_says('SELECT saved FROM outbox.bridge_status', 't'), "$db: the volume hands over what it knows");
 	is(owner("SELECT count(*) FROM outbox.source_event WHERE event_id = '$erased' AND payload <> ''"), 0,
 		"$db: the source is erased");
@@ -166,6 +209,14 @@ foreach my $order (@orders)
 	is(source_sql($source, 'app', $accept, $db), 'f', "$db: the inbox remembers");
 	is(dump_of_kit($db), dump_of_kit('shop'), "$db: the kit and its privileges are those of a new one");
 	is($sidecar->finish('TERM'), 0, "$db: the sidecar stops");
+	if ($order->[0] eq 'kit')
+	{
+		refuses_late_copy("$copy.half", $query, $before)->finish('TERM');
+		$sidecar = refuses_late_copy($copy, $query, $before);
+		sidecar(q{SELECT outbox.discard('stale', event_id) FROM outbox.events WHERE publish_state = 'pending'});
+		ok(sidecar_says('SELECT state FROM outbox.bridge_status', 'active'), 'without such events it takes over');
+		$sidecar->finish('TERM');
+	}
 	$nats->stop;
 }
 
