@@ -4016,6 +4016,32 @@ DROP FUNCTION outbox.erase_stream;
 
 -- ---- sql/install/erase/erase.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_erase(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF num_nulls(aggregate_type, aggregate_id, dry_run) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'the arguments of outbox.erase() must not be null';
+    ELSIF octet_length(aggregate_type) NOT BETWEEN 1 AND 255 OR octet_length(aggregate_id) NOT BETWEEN 1 AND 512 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_type or aggregate_id is empty or too long',
+            DETAIL = 'A type has 1 to 255 bytes, and an id has 1 to 512.';
+    ELSIF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
+        RAISE feature_not_supported USING MESSAGE = 'outbox.erase() needs isolation level READ COMMITTED',
+            DETAIL = 'A background worker erases the data, and the call must see its commits.',
+            HINT = 'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.';
+    ELSIF pg_is_in_recovery() THEN
+        RAISE read_only_sql_transaction USING MESSAGE = 'outbox.erase() cannot run on a standby',
+            HINT = 'Call it on the primary, also for a dry run.';
+    ELSIF NOT dry_run AND current_setting('transaction_read_only')::boolean THEN
+        RAISE read_only_sql_transaction USING MESSAGE = 'cannot execute outbox.erase() in a read-only transaction';
+    END IF;
+    PERFORM outbox.require_armed();
+    IF EXISTS (SELECT FROM outbox.log_writers() w WHERE w.pid = pg_backend_pid()) THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.erase() cannot run in a transaction that has enqueued',
+            DETAIL = 'Uncommitted events cannot be erased.', HINT = 'Call it in a transaction of its own.';
+    END IF;
+    -- Every later replay converts the record's names, so that must be possible.
+    PERFORM convert_to(aggregate_type, 'UTF8'), convert_to(aggregate_id, 'UTF8');
+END $$;
 CREATE OR REPLACE FUNCTION outbox.erase_stream(
     step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -4047,7 +4073,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 CREATE OR REPLACE FUNCTION outbox.erase_elsewhere(step jsonb) RETURNS TABLE (place text, detail text)
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT k.place, concat('what was written before or during the call is not changed',
+    SELECT k.place, concat('events that are already archived are not erased',
                            '; it has positions ' || min(a.first_position) || ' to ' || max(a.last_position))
     FROM (VALUES ('f', 'archive files', 'outbox.archive_directory'), ('u', 'ClickHouse', 'outbox.archive_url'))
         k (kind, place, setting)
@@ -4078,7 +4104,7 @@ BEGIN
         'SELECT count(*) FROM outbox.erasures e
          WHERE e.aggregate_type = $1->>''type'' AND e.aggregate_id = $1->>''id'' AND NOT e.at_source',
         step, '30 s') THEN
-        step := step || '{"trouble": "it has not answered"}';
+        step := step || '{"trouble": "the source has not answered"}';
     END IF;
     step := step || (SELECT jsonb_build_object('position', e.position) FROM outbox.erasures e
                      WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id');
@@ -4163,15 +4189,15 @@ BEGIN
                CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail ELSE doubt END FROM (VALUES
             ('log', true, (done->'events')::bigint + (late->'events')::bigint,
              (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
-             'they were committed during the call' || again),
+             'some events were committed during the call' || again),
             ('unpublished events', true,
              CASE WHEN dry_run THEN before.open
                   ELSE (SELECT count(*) FROM outbox.delivery d
                         WHERE d.position = ANY (before.positions) AND d.state = 'x') END,
              coalesce((step->'unfinished')::bigint, 0),
-             'no relay had discarded them when the streams were read, so one may still send them' || again),
+             'no relay has discarded these events in time, so they may still be published' || again),
             ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
-             'they name no aggregate, are not proven to be this database''s, or were just parked; '
+             'some messages name no aggregate, are not proven to be this database''s, or were just parked; '
              || 'see outbox.parked_messages'),
             ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
              'a transaction that had enqueued before the call did not end in time' || again),

@@ -14,8 +14,8 @@ BEGIN
           AND CASE WHEN a.grantee <> 0 THEN pg_has_role(caller, a.grantee, 'USAGE') END)
     THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for function %s', function),
-            DETAIL = 'The kit''s functions are open to PUBLIC, as after a restore without privileges. That does not count.',
-            HINT = 'Repeat the calls of outbox.grant_producer() and its like, as the owner of the kit.';
+            DETAIL = 'The kit ignores grants to PUBLIC, which a restore without privileges leaves behind.',
+            HINT = 'As the owner of the kit, grant access again, for example with outbox.grant_producer().';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_caller(name) IS

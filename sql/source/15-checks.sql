@@ -29,11 +29,11 @@ BEGIN
           OR k ~ '^ce-(aggregatetype|aggregateversion|traceparent|tracestate)$'
             THEN 'is an attribute that outbox sets itself'
         WHEN k ~* '^ce-' AND k !~ '^ce-[a-z0-9]{1,20}$' THEN 'is not "ce-" and 1 to 20 lower-case letters and digits'
-        WHEN octet_length(k) NOT BETWEEN 1 AND 256 THEN 'does not have 1 to 256 bytes'
+        WHEN octet_length(k) NOT BETWEEN 1 AND 256 THEN 'must have 1 to 256 bytes'
         WHEN k ~ '[^A-Za-z0-9!#$%&''*+.^_`|~-]'
             THEN 'contains a character other than letters, digits and !#$%&''*+-.^_`|~'
         WHEN k ~* '^nats-' AND k NOT IN ('Nats-TTL', 'Nats-Schedule')
-            THEN 'starts with "Nats-", which is reserved for NATS, but for "Nats-TTL" and "Nats-Schedule"'
+            THEN 'starts with "Nats-", which is reserved, except for "Nats-TTL" and "Nats-Schedule"'
         WHEN lower(k) = 'content-type' THEN 'is reserved: the content type is an argument of its own' END;
 END $$;
 COMMENT ON FUNCTION outbox.source_key_complaint(text) IS 'why a text cannot be the key of a header; null if it can';
@@ -57,7 +57,7 @@ BEGIN
                               '^(([0-9]{1,9})h|)(([0-9]{1,9})m|)(([0-9]{1,9})s|)$');
         IF coalesce(parts[2]::bigint, 0) * 3600 + coalesce(parts[4]::bigint, 0) * 60 + coalesce(parts[6]::bigint, 0)
            NOT BETWEEN 1 AND 999999999 THEN
-            complaint := 'is no time to live: "never", or 1 to 999999999 seconds, written like "90" or "1h30m"';
+            complaint := 'must be "never", or 1 to 999999999 seconds, written like "90" or "1h30m"';
         END IF;
     ELSIF key = 'Nats-Schedule' AND v <> '@not_before' THEN
         complaint := 'is not "@not_before"';
@@ -109,13 +109,13 @@ BEGIN
         key := lower(h.key COLLATE "C");
         IF key = ANY (keys) THEN
             RAISE invalid_parameter_value USING MESSAGE = format('header key "%s" is given twice', h.key),
-                DETAIL = 'Keys that differ in case only are the same to many receivers.';
+                DETAIL = 'Many receivers ignore the case of header keys.';
         END IF;
         keys := keys || key;
     END LOOP;
     IF not_before IS NULL AND 'nats-schedule' = ANY (keys) THEN
         RAISE invalid_parameter_value USING MESSAGE = 'header "Nats-Schedule" needs not_before',
-            DETAIL = 'It lets the stream keep the event until then.';
+            DETAIL = 'The stream holds the event back until not_before.';
     END IF;
     -- Without the library, nothing has checked these settings when they were set.
     IF current_setting('outbox.traceparent', true) <> '' AND 'traceparent' <> ALL (keys) THEN
@@ -194,7 +194,7 @@ BEGIN
             DETAIL = 'It is written as an RFC 3339 time, which has years 1 to 9999.';
     ELSIF priority NOT BETWEEN -100 AND 100 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('priority %s is out of range', priority),
-            DETAIL = 'It is between -100 and 100; higher goes first.';
+            DETAIL = 'It must be between -100 and 100.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_options IS 'checks the optional arguments of an event, except its headers';
@@ -218,7 +218,7 @@ LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF on_conflict COLLATE "C" NOT IN ('error', 'return', '') THEN
         RAISE invalid_parameter_value USING MESSAGE = format('on_conflict must not be "%s"', on_conflict),
-            HINT = 'It is ''error'' (the default), or ''return'' to return the event_id and add nothing when it exists.';
+            HINT = 'Use ''error'' (the default), or ''return'' to skip an event whose event_id exists.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_on_conflict(text) IS 'fails unless on_conflict has a known value';

@@ -71,7 +71,7 @@ BEGIN
     ON CONFLICT ON CONSTRAINT source_event_event_id_key DO NOTHING;
     IF NOT FOUND AND on_conflict IS DISTINCT FROM 'return' THEN
         RAISE unique_violation USING MESSAGE = 'event_id "' || id || '" exists already',
-            HINT = 'To enqueue an event at most once under an id of yours, pass on_conflict => ''return''.';
+            HINT = 'To skip an event whose id exists, pass on_conflict => ''return''.';
     END IF;
     RETURN id;
 END $$ $function$, f.name, f.type, f.kind, f.bytes);
@@ -110,7 +110,7 @@ BEGIN
         ELSIF lengths[i] NOT IN (1, lengths[first]) THEN
             RAISE array_subscript_error USING MESSAGE = 'arrays differ in length',
                 DETAIL = format('"%s" has %s elements and "%s" has %s.', names[first], lengths[first], names[i], lengths[i]),
-                HINT = 'Give arrays of the same length, or of one element that holds for all events.';
+                HINT = 'Give arrays of the same length, or with one element that applies to all events.';
         END IF;
     END LOOP;
     total := coalesce(lengths[first], 1);

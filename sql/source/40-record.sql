@@ -100,8 +100,8 @@ BEGIN
     DELETE FROM outbox.source_receipt r WHERE r.id < (SELECT max(l.id) FROM outbox.source_receipt l);
     IF EXISTS (SELECT FROM outbox.source_receipt r
                WHERE r.claim > 0 AND clock_timestamp() - r.at BETWEEN '-30 s' AND '30 s') THEN
-        RAISE object_in_use USING MESSAGE = 'a sidecar reads this source',
-            DETAIL = 'It would send earlier events after those that it has published.',
+        RAISE object_in_use USING MESSAGE = 'cannot resend events while a sidecar reads this source',
+            DETAIL = 'That sidecar would publish old events after newer ones.',
             HINT = 'Stop all sidecars first.';
     END IF;
     UPDATE outbox.source_receipt SET top = NULL, restored = NULL, open = NULL, claim = 0;

@@ -178,7 +178,7 @@ BEGIN
     IF NOT is_own AND latest.claim IS NULL THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = format('only the earlier sidecar (%s) knows the routes, pauses and discards', latest.name),
-            HINT = 'Start this version on its volume. To go on without it, call outbox.source_resend() on the source.';
+            HINT = 'Start the new version on its volume. If that is lost, call outbox.source_resend() on the source.';
     -- UNLISTED: a volume of 1.2.0 may ask again if an answer was lost, but not after another sidecar has worked.
     ELSIF request->'unlisted' IS NOT NULL AND latest.claim IS NOT NULL
         AND (shown IN (latest.at, latest.follows)) IS NOT TRUE
@@ -277,7 +277,7 @@ BEGIN
                    ELSE 'Run the outbox-source.sql of the sidecar''s version on the source.' END;
     ELSIF EXISTS (SELECT FROM outbox.source_state s
                   WHERE s.id <> (request->>'source')::uuid AND s.configured_at IS NOT NULL) THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar has the configuration of another source',
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar belongs to another source',
             HINT = 'Correct the connection string, or start a sidecar with an empty directory.';
     ELSIF request->'aggregate' IS NOT NULL THEN
         said := (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM outbox.source_ids(request->'aggregate') i);

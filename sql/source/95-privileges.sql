@@ -29,8 +29,8 @@ BEGIN
             DETAIL = 'It was truncated, or restored without its data.', HINT = 'Run outbox-source.sql again.';
     ELSIF verb = 'revoke' AND role = (SELECT pg_get_userbyid(c.relowner) FROM pg_class c
                                       WHERE c.oid = 'outbox.privileges'::regclass) THEN
-        RAISE invalid_grant_operation USING MESSAGE = format('role "%s" owns the kit, and keeps its privileges', role),
-            DETAIL = 'The calls of all other roles run with them.';
+        RAISE invalid_grant_operation USING MESSAGE = format('cannot revoke from role "%s", which owns the kit', role),
+            DETAIL = 'The kit''s functions run with its owner''s privileges.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_grant(name, text) IS

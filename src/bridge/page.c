@@ -30,7 +30,7 @@ read_fixed(int row, OutboxSourceColumn column, void *to, int size)
 	if (value == NULL ? column == SOURCE_EVENT_ID : outbox_source_length(row, column) != size)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROTOCOL_VIOLATION),
-				 errmsg("column %d of the source's answer is not what the kit returns", column + 1),
+				 errmsg("column %d of the source's answer has an unexpected format", column + 1),
 				 errhint("Run outbox-source.sql on the source again.")));
 	if (value != NULL)
 		memcpy(to, value, size);
@@ -182,7 +182,7 @@ substitute_id(int row, OutboxNewEvent *event)
 	if (is_known)
 		return false;
 	if (event->refusal == NULL)
-		event->refusal = psprintf("event_id \"%s\" was used before, so this event has another one",
+		event->refusal = psprintf("event_id \"%s\" was used before, so this event was given a new id",
 								  DatumGetCString(DirectFunctionCall1(uuid_out, values[0])));
 	event->event_id = *DatumGetUUIDP(id);
 	return true;

@@ -89,7 +89,7 @@ outbox_check_conninfo(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("must be superuser to choose the source of a bridge"),
-				 errdetail("The connection uses the server's own files and identity.")));
+				 errdetail("The bridge connects as the server's operating system user, and can use that user's password file.")));
 	PG_RETURN_VOID();
 }
 
@@ -235,7 +235,7 @@ receive_page(void)
 			error = PQresultStatus(result) == PGRES_TUPLES_OK ? NULL : describe_error(result);
 		else if (PQnfields(result) != SOURCE_COLUMNS || row_count == lengthof(rows) ||
 				 PQgetisnull(result, 0, SOURCE_ANSWER) || bytes > MAX_RESULT_BYTES)
-			error = "the source's answer is too large, or has other columns than the kit returns";
+			error = "the source's answer is too large or has unexpected columns";
 		else
 		{
 			rows[row_count++] = result;

@@ -24,22 +24,24 @@ self=$(realpath -- "${BASH_SOURCE[0]}")
 
 usage() {
 	cat <<-'TEXT'
-		outbox-sidecar publishes the events of a database that has outbox-source.sql to NATS.
+		outbox-sidecar publishes the events of a managed PostgreSQL database to NATS.
+		Run outbox-source.sql in that database (the source) first.
 
 		Usage:
 		  outbox-sidecar --source URL --nats URL --data DIR [--keep TIME] [--config FILE]
 		  outbox-sidecar --data DIR --check
 
-		Options, and the environment variables that give their defaults:
-		  --source URL    OUTBOX_SOURCE   the database, as a URL or connection string of libpq
+		Options and their environment variables:
+		  --source URL    OUTBOX_SOURCE   the source's URL or libpq connection string
 		  --nats URL      OUTBOX_NATS     the NATS servers, separated by commas
-		  --data DIR      OUTBOX_DATA     the sidecar's directory, which is created if it is missing
+		  --data DIR      OUTBOX_DATA     the sidecar's data directory; created if missing
 		  --keep TIME     OUTBOX_KEEP     how long the source keeps events; default "3 days"
 		  --config FILE   OUTBOX_CONFIG   further settings, in the format of postgresql.conf
-		  --check                         print a running sidecar's health; fail if it is critical or starting
-		  --help, --version
+		  --check                         print a running sidecar's health; exit with 1 if it is not ready
+		  --help                          show this help
+		  --version                       show the version
 
-		To look inside: psql -h DIR -U postgres, or outbox-top -h DIR -U postgres.
+		To connect to a running sidecar, use "psql -h DIR -U postgres" or "outbox-top -h DIR -U postgres".
 	TEXT
 }
 
@@ -68,7 +70,7 @@ read_options() {
 				shift
 				;;
 			--*) refuse "unknown option ${name%%[[:space:]]*}" ;;
-			*) refuse 'an argument belongs to no option; put values with spaces in quotes' ;;
+			*) refuse 'found a value with no option before it; quote values that contain spaces' ;;
 		esac
 		shift
 	done
@@ -88,7 +90,7 @@ read_paths() {
 	absolute data "$OUTBOX_DATA"
 	# libpq splits a socket's path at commas, and PostgreSQL writes it into a file of lines.
 	[[ $data != *[,$'\n\r']* ]] || refuse 'the path of --data cannot contain a comma or a line break'
-	[ ${#data} -le 93 ] || refuse "the path of --data is too long for a socket: it has ${#data} bytes, and 93 fit"
+	[ ${#data} -le 93 ] || refuse "the path of --data is too long for a socket: it has ${#data} bytes, and the limit is 93"
 	[ -z "${OUTBOX_CONFIG:-}" ] || absolute config "$OUTBOX_CONFIG"
 	export OUTBOX_DATA=$data OUTBOX_CONFIG=$config
 }
@@ -108,7 +110,7 @@ percent_decode() {
 }
 
 refuse_key_password() {
-	[ "$1" != sslpassword ] || refuse '--source cannot contain sslpassword; put it into a service file of libpq'
+	[ "$1" != sslpassword ] || refuse '--source cannot contain sslpassword; put it into a libpq service file'
 }
 
 split_source_url() {
@@ -162,7 +164,7 @@ split_source_keywords() {
 		fi
 	done
 	[[ $rest != *[![:space:]]* && -n $conninfo ]] ||
-		refuse '--source is neither a URL (postgresql://user@host/database) nor a list of keyword=value'
+		refuse '--source must be a URL (postgresql://user@host/database) or a list of keyword=value pairs'
 }
 
 # Sets $password, and $conninfo to the rest.
@@ -174,7 +176,7 @@ split_source() {
 		postgresql://* | postgres://*) split_source_url "$1" ;;
 		*) split_source_keywords "$1" ;;
 	esac
-	[[ $password != *[$'\n\r']* ]] || refuse 'a password file cannot hold a line break; give this password in PGPASSWORD'
+	[[ $password != *[$'\n\r']* ]] || refuse 'the password in --source cannot contain a line break; set PGPASSWORD instead'
 }
 
 # Sets $nats_login, and $nats_urls to the rest.
@@ -196,7 +198,7 @@ split_nats() {
 	percent_decode user "${login%%:*}"
 	percent_decode nats_login "$login"
 	[[ $user != *:* && $nats_login != *[$'\n\r']* ]] ||
-		refuse 'a login file cannot hold a line break, or a colon in the user or token; see outbox.login_file'
+		refuse 'the login in --nats cannot contain a line break, and its user name or token cannot contain a colon'
 }
 
 # ------------------------------------------------------------ the directory
@@ -209,10 +211,10 @@ is_empty() { [ -z "$(find "$data" -mindepth 1 -maxdepth 1 ! -name lost+found -pr
 claim_directory() {
 	(umask 022 && mkdir -p -- "$data") || die "cannot create the directory $data"
 	[[ -r $data && -w $data && -x $data ]] || die "cannot use $data; run this as its owner, or as root"
-	is_ours || is_empty || die "$data has files, and is not a sidecar's directory; name a new or empty one"
+	is_ours || is_empty || die "$data is not empty and is not a sidecar's directory; choose a new or empty one"
 	if [ "$EUID" = 0 ] && [ -O "$data" ]; then
-		is_empty || die "$data belongs to root, and PostgreSQL does not run as root; give it to postgres with chown -R"
-		chown postgres: -- "$data" || die "give $data to the user that shall run the sidecar"
+		is_empty || die "$data belongs to root, and PostgreSQL does not run as root; change its owner with chown -R postgres"
+		chown postgres: -- "$data" || die "cannot make postgres the owner of $data; chown it to a user other than root"
 	fi
 }
 
@@ -238,8 +240,8 @@ name_user() {
 # PostgreSQL inherits the lock. After a kill of this script, the wait lets its server finish the shutdown.
 lock_directory() {
 	exec 9<"$data"
-	flock --wait 3 9 || die "another sidecar runs in $data"
-	chmod 700 -- "$data" || die "cannot close $data to other users; run this as its owner, or name a new directory in it"
+	flock --wait 3 9 || die "another sidecar is running in $data; give each sidecar its own directory"
+	chmod 700 -- "$data" || die "cannot make $data private; run this as its owner, or set --data to a new subdirectory"
 	# Kubernetes' fsGroup opens a volume to a group at each mount, and PostgreSQL refuses such a cluster.
 	[ ! -e "$data/cluster" ] || chmod 700 -- "$data/cluster"
 }
@@ -370,7 +372,7 @@ check_health() {
 	rows=$(env -i PGCONNECT_TIMEOUT=10 PGOPTIONS='-c statement_timeout=20s' "$bin/psql" -XAtwq -h "$data" -p 5432 -U postgres \
 		-c "SELECT 'starting: the source has not answered yet' FROM outbox.bridge_status WHERE state = 'starting'" \
 		-c "SELECT concat_ws(': ', verdict, reason, detail) || coalesce(E'\\n  ' || remedy, '') FROM outbox.health()") ||
-		die "no sidecar answers in $data"
+		die "no sidecar answers in $data; check --data, and run this as its owner or as root"
 	printf '%s\n' "$rows"
 	[[ $rows == ok* || $rows == warning* ]]
 }
