@@ -138,12 +138,8 @@ outbox_aggregate_lock_shmem_init(int tranche)
 	{
 		for (int i = 0; i < PARTITIONS; i++)
 			LWLockInitialize(&table->partitions[i], tranche);
-		for (int i = 0; i < STAMPS; i++)
-			pg_atomic_init_u64(&table->freed_at[i], 0);
-		pg_atomic_init_u64(&table->marks, 0);
 		SpinLockInit(&table->free_mutex);
 		table->free_first = NO_ENTRY;
-		table->untouched = 0;
 		table->entry_count = wanted_entries();
 		table->bucket_count = wanted_buckets();
 	}

@@ -31,8 +31,4 @@ typedef struct OutboxChildren
 	OutboxChild children[OUTBOX_CHILDREN];
 } OutboxChildren;
 
-/* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_children_shmem_size(void);
-extern void outbox_children_shmem_init(OutboxDatabase *database, void *memory);
-
 #endif /* OUTBOX_CHILDREN_H */

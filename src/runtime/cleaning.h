@@ -20,8 +20,4 @@ typedef struct OutboxCleaning
 	pg_atomic_uint64 clock_stored; /* the setting of the clock that is known to be stored, or 0: log/clock_record.c */
 } OutboxCleaning;
 
-/* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_cleaning_shmem_size(void);
-extern void outbox_cleaning_shmem_init(OutboxDatabase *database, void *memory);
-
 #endif /* OUTBOX_CLEANING_H */

@@ -67,8 +67,6 @@ typedef struct OutboxSubscriptions
 } OutboxSubscriptions;
 
 /* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_consumers_shmem_size(void);
-extern void outbox_consumers_shmem_init(OutboxDatabase *database, void *memory);
 extern void outbox_consumers_shmem_reset(OutboxDatabase *database);
 
 extern void outbox_shmem_wake_consumers(OutboxDatabase *database);

@@ -520,6 +520,4 @@ outbox_feed_shmem_init(OutboxShared *shared, void *memory)
 	feed->prepared_count = max_prepared_xacts;
 	feed->backends = (OutboxBackend *) ((char *) memory + MAXALIGN(sizeof(OutboxFeed)));
 	feed->prepared = (OutboxPrepared *) (feed->backends + feed->backend_count);
-	for (int i = 0; i < feed->backend_count; i++)
-		pg_atomic_init_u64(&feed->backends[i].bound, 0);
 }

@@ -59,8 +59,6 @@ extern int64 outbox_feed_lowest_prepared(OutboxDatabase *database, bool *any);
 extern void outbox_feed_restore_prepared(OutboxDatabase *database, FullTransactionId xid, int64 position);
 
 /* The ring as a part of shared memory, for shmem_setup.c. */
-extern Size outbox_feed_ring_shmem_size(void);
-extern void outbox_feed_ring_shmem_init(OutboxDatabase *database, void *memory);
 extern void outbox_feed_ring_shmem_reset(OutboxDatabase *database);
 
 /* The bounds and the prepared transactions as a part of shared memory, for shmem_setup.c. */

@@ -1,7 +1,8 @@
 /*
  * feed_private.h
- *	  The part of shared memory that feed.c owns: which positions open and prepared
- *	  transactions hold. Apart from feed.c, only the simulation looks into it.
+ *	  The parts of shared memory that feed.c and feed_ring.c own: which positions open
+ *	  and prepared transactions hold, and the ring. Apart from these files, only
+ *	  shmem_setup.c and the simulation look into them.
  *
  * prepared_lock guards the array of prepared transactions. Each backend writes
  * its own bound, and anyone reads it without a lock.
@@ -10,6 +11,10 @@
 #define OUTBOX_FEED_PRIVATE_H
 
 #include "runtime/feed.h"
+
+#include "storage/spin.h"
+
+#include "schedule/slots.h"
 
 /* Runs of positions that a transaction or a prepared transaction remembers. */
 #define OUTBOX_MAX_RUNS 16
@@ -38,5 +43,22 @@ typedef struct OutboxFeed
 	OutboxBackend *backends;
 	OutboxPrepared *prepared;
 } OutboxFeed;
+
+/* A relay's view of the ring of pushed ranges. */
+typedef struct OutboxFeedReader
+{
+	bool		attached;
+	uint32		tail;			/* next to read */
+	bool		overflow;		/* entries were overwritten before it had read them: */
+	OutboxRange	overflow_range;	/* they are in here */
+} OutboxFeedReader;
+
+typedef struct OutboxFeedRing
+{
+	slock_t		feed_mutex;
+	uint32		feed_head;		/* next to write */
+	OutboxFeedEntry feed[OUTBOX_FEED_SIZE];
+	OutboxFeedReader readers[OUTBOX_MAX_RELAYS];
+} OutboxFeedRing;
 
 #endif /* OUTBOX_FEED_PRIVATE_H */

@@ -11,29 +11,12 @@
  *
  * feed_mutex guards everything here; it is held for a few instructions.
  */
-#include "runtime/feed.h"
+#include "runtime/feed_private.h"
 
 #include "storage/spin.h"
 
 #include "runtime/settings.h"
 #include "schedule/slots.h"
-
-/* A relay's view of the ring of pushed ranges. */
-typedef struct OutboxFeedReader
-{
-	bool		attached;
-	uint32		tail;			/* next to read */
-	bool		overflow;		/* entries were overwritten before it had read them: */
-	OutboxRange	overflow_range;	/* they are in here */
-} OutboxFeedReader;
-
-typedef struct OutboxFeedRing
-{
-	slock_t		feed_mutex;
-	uint32		feed_head;		/* next to write */
-	OutboxFeedEntry feed[OUTBOX_FEED_SIZE];
-	OutboxFeedReader readers[OUTBOX_MAX_RELAYS];
-} OutboxFeedRing;
 
 /* A reader is a whole ring behind: what it would read next goes into its overflow range. */
 static void
@@ -142,19 +125,6 @@ outbox_feed_lowest_pushed(OutboxDatabase *database, int place)
 		lowest = Min(lowest, reader->overflow_range.lo);
 	SpinLockRelease(&database->ring->feed_mutex);
 	return lowest;
-}
-
-Size
-outbox_feed_ring_shmem_size(void)
-{
-	return sizeof(OutboxFeedRing);
-}
-
-void
-outbox_feed_ring_shmem_init(OutboxDatabase *database, void *memory)
-{
-	database->ring = memory;
-	SpinLockInit(&database->ring->feed_mutex);
 }
 
 void

@@ -17,13 +17,6 @@
 
 #include "runtime/feed.h"
 
-/* A place for a row that has just been committed: handover.c. */
-typedef struct OutboxHandover
-{
-	pg_atomic_uint64 position;
-	OutboxRowCopy row;
-} OutboxHandover;
-
 /* Rows of one transaction, at most. With more, reading costs each of them little. */
 #define MAX_ROWS 8
 
@@ -113,18 +106,4 @@ outbox_handover_take(OutboxDatabase *database, int64 position, OutboxRowCopy *co
 	copy_row(copy, &place->row);
 	pg_read_barrier();
 	return pg_atomic_read_u64(&place->position) == (uint64) position;
-}
-
-Size
-outbox_handover_shmem_size(void)
-{
-	return OUTBOX_HANDOVER_ROWS * sizeof(OutboxHandover);
-}
-
-void
-outbox_handover_shmem_init(OutboxDatabase *database, void *memory)
-{
-	database->handover = memory;
-	for (int i = 0; i < OUTBOX_HANDOVER_ROWS; i++)
-		pg_atomic_init_u64(&database->handover[i].position, 0);
 }

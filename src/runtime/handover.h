@@ -25,6 +25,13 @@ typedef struct OutboxRowCopy
 	uint64		data[OUTBOX_HANDOVER_BYTES / sizeof(uint64)];	/* a HeapTupleHeader and what follows it */
 } OutboxRowCopy;
 
+/* A place for a row that has just been committed: handover.c. */
+typedef struct OutboxHandover
+{
+	pg_atomic_uint64 position;
+	OutboxRowCopy row;
+} OutboxHandover;
+
 /* Enqueueing side. */
 extern void outbox_handover_begin(void);
 extern void outbox_handover_keep(int64 position, int home, HeapTuple row);
@@ -32,9 +39,5 @@ extern bool outbox_handover_push(OutboxDatabase *database, uint64 drawn, Timesta
 
 /* Relay side. */
 extern bool outbox_handover_take(OutboxDatabase *database, int64 position, OutboxRowCopy *copy);
-
-/* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_handover_shmem_size(void);
-extern void outbox_handover_shmem_init(OutboxDatabase *database, void *memory);
 
 #endif							/* OUTBOX_HANDOVER_H */

@@ -17,36 +17,6 @@
 #define OTHERS "(others)"
 
 void
-outbox_meter_init_counts(OutboxCounts *counts)
-{
-	for (int i = 0; i < OUTBOX_COUNTERS; i++)
-		pg_atomic_init_u64(&counts->counts[i], 0);
-	pg_atomic_init_u64(&counts->last_published, 0);
-}
-
-/* At server start. */
-void
-outbox_meter_init(OutboxMeters *meters)
-{
-	pg_atomic_init_u64(&meters->reset_at, 0);
-	pg_atomic_init_u32(&meters->group_count, 0);
-	for (int stage = 0; stage < OUTBOX_STAGES; stage++)
-	{
-		for (int i = 0; i < OUTBOX_BUCKETS; i++)
-			pg_atomic_init_u64(&meters->stages[stage].counts[i], 0);
-		pg_atomic_init_u64(&meters->stages[stage].sum, 0);
-		pg_atomic_init_u64(&meters->stages[stage].max, 0);
-	}
-	for (int kind = 0; kind < OUTBOX_FLOWS; kind++)
-	{
-		for (int i = 0; i < OUTBOX_MINUTES; i++)
-			pg_atomic_init_u64(&meters->minutes[kind][i], 0);
-	}
-	for (int i = 0; i < OUTBOX_GROUPS; i++)
-		outbox_meter_init_counts(&meters->groups[i].counts);
-}
-
-void
 outbox_meter_clear_counts(OutboxCounts *counts)
 {
 	for (int i = 0; i < OUTBOX_COUNTERS; i++)
@@ -54,7 +24,7 @@ outbox_meter_clear_counts(OutboxCounts *counts)
 	pg_atomic_write_u64(&counts->last_published, 0);
 }
 
-/* All to zero; groups keep their places, which relays remember. The caller holds status_lock, or nobody else is there. */
+/* All to zero; groups keep their places, which relays remember. The caller holds status_lock. */
 void
 outbox_meter_clear(OutboxMeters *meters)
 {
@@ -214,29 +184,4 @@ outbox_meter_error(OutboxMeters *meters, const char *source, int code, OutboxErr
 	entry->count++;
 	entry->last_at = now;
 	strlcpy(entry->last_error, text, sizeof(entry->last_error));
-}
-
-Size
-outbox_meter_shmem_size(void)
-{
-	return sizeof(OutboxMeters);
-}
-
-void
-outbox_meter_shmem_init(OutboxDatabase *database, void *memory)
-{
-	database->meters = memory;
-	for (int i = 0; i < OUTBOX_ERROR_CLASSES; i++)
-		pg_atomic_init_u64(&database->meters->class_errors[i], 0);
-	outbox_meter_init(database->meters);
-}
-
-void
-outbox_meter_shmem_reset(OutboxDatabase *database)
-{
-	for (int i = 0; i < OUTBOX_ERROR_CLASSES; i++)
-		pg_atomic_write_u64(&database->meters->class_errors[i], 0);
-	outbox_meter_clear(database->meters);
-	pg_atomic_write_u64(&database->meters->reset_at, 0);
-	pg_atomic_write_u32(&database->meters->group_count, 0);
 }

@@ -110,9 +110,7 @@ typedef struct OutboxMeters
 	pg_atomic_uint64 class_errors[OUTBOX_ERROR_CLASSES]; /* failures to publish since the server started */
 } OutboxMeters;
 
-extern void outbox_meter_init(OutboxMeters *meters);
 extern void outbox_meter_clear(OutboxMeters *meters);
-extern void outbox_meter_init_counts(OutboxCounts *counts);
 extern void outbox_meter_clear_counts(OutboxCounts *counts);
 extern void outbox_meter_time(OutboxMeters *meters, OutboxStage stage, int64 us, uint64 times);
 extern void outbox_meter_flow(OutboxMeters *meters, OutboxFlowKind kind, TimestampTz now, uint64 count);
@@ -134,10 +132,5 @@ outbox_meter_minute_of(TimestampTz when)
 {
 	return when / USECS_PER_MINUTE & ((INT64CONST(1) << (64 - OUTBOX_MINUTE_SHIFT)) - 1);
 }
-
-/* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_meter_shmem_size(void);
-extern void outbox_meter_shmem_init(OutboxDatabase *database, void *memory);
-extern void outbox_meter_shmem_reset(OutboxDatabase *database);
 
 #endif /* OUTBOX_METER_H */

@@ -16,65 +16,6 @@
 /* This process is a relay that has said when the next one is needed, so its own end calls none. */
 static bool has_set_due = false;
 
-static void
-init_place(OutboxPlace *place)
-{
-	pg_atomic_init_u32(&place->pid, 0);
-	pg_atomic_init_u32(&place->procno, 0);
-	pg_atomic_init_u32(&place->must_leave, 0);
-	pg_atomic_init_u32(&place->rests, 0);
-	pg_atomic_init_u64(&place->turn_began, 0);
-	pg_atomic_init_u64(&place->idle_since, 0);
-	pg_atomic_init_u64(&place->give_back, 0);
-	pg_atomic_init_u64(&place->published, 0);
-	pg_atomic_init_u64(&place->known_pending, 0);
-	pg_atomic_init_u64(&place->scheduled, 0);
-	pg_atomic_init_u32(&place->crowded, 0);
-	pg_atomic_init_u64(&place->unread_from, 0);
-	pg_atomic_init_u64(&place->read_up_to, 0);
-	pg_atomic_init_u64(&place->in_flight, 0);
-	pg_atomic_init_u64(&place->oldest_pending, 0);
-	pg_atomic_init_u64(&place->due_from, 0);
-	pg_atomic_init_u64(&place->late_since, 0);
-	outbox_meter_init_counts(&place->counts);
-	pg_atomic_init_u64(&place->open_from, 0);
-	pg_atomic_init_u64(&place->flush_seen, 0);
-}
-
-Size
-outbox_relays_shmem_size(void)
-{
-	return sizeof(OutboxRelays);
-}
-
-void
-outbox_relays_shmem_init(OutboxDatabase *database, void *memory)
-{
-	database->relays = memory;
-	pg_atomic_init_u64(&database->relays->sent_up_to, 0);
-	pg_atomic_init_u64(&database->relays->gap_floor, 0);
-	pg_atomic_init_u64(&database->relays->gap_after, 0);
-	pg_atomic_init_u64(&database->relays->gap_up_to, 0);
-	pg_atomic_init_u64(&database->relays->watermark, 0);
-	for (int i = 0; i < OUTBOX_SLOTS; i++)
-		pg_atomic_init_u64(&database->relays->audited[i], 0);
-	LWLockInitialize(&database->relays->slots_lock, outbox_shared->tranche);
-	outbox_slots_reset(&database->relays->slots);
-	pg_atomic_init_u32(&database->relays->requests, 0);
-	pg_atomic_init_u64(&database->relays->bridge_lease, 0);
-	pg_atomic_init_u32(&database->relays->requests_saved, 0);
-	pg_atomic_init_u64(&database->relays->flush_calls, 0);
-	pg_atomic_init_u32(&database->relays->careful, 0);
-	pg_atomic_init_u64(&database->relays->due_at, 0);
-	pg_atomic_init_u64(&database->relays->barred, 0);
-	pg_atomic_init_u64(&database->relays->reread_up_to, 0);
-	pg_atomic_init_u64(&database->relays->reread_done, 0);
-	for (int i = 0; i < OUTBOX_MAX_RELAYS; i++)
-		init_place(&database->relays->places[i]);
-	for (int i = 0; i < OUTBOX_CLAIMS; i++)
-		pg_atomic_init_u64(&database->relays->claimed[i], 0);
-}
-
 void
 outbox_relays_shmem_reset(OutboxDatabase *database)
 {

@@ -125,8 +125,6 @@ outbox_claim_position(uint64 claim)
 }
 
 /* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_relays_shmem_size(void);
-extern void outbox_relays_shmem_init(OutboxDatabase *database, void *memory);
 extern void outbox_relays_shmem_reset(OutboxDatabase *database);
 
 extern bool outbox_shmem_has_relays(OutboxDatabase *database);

@@ -8,24 +8,6 @@
 
 #include "runtime/compat.h"
 
-Size
-outbox_replayers_shmem_size(void)
-{
-	return sizeof(OutboxReplayers);
-}
-
-void
-outbox_replayers_shmem_init(OutboxDatabase *database, void *memory)
-{
-	database->replayers = memory;
-	pg_atomic_init_u32(&database->replayers->replay_calls, 0);
-	for (int i = 0; i < OUTBOX_MAX_REPLAYERS; i++)
-	{
-		pg_atomic_init_u32(&database->replayers->replayers[i].pid, 0);
-		pg_atomic_init_u32(&database->replayers->replayers[i].procno, 0);
-	}
-}
-
 /* There may be a replay to begin or to cancel. Safe in commit callbacks. */
 void
 outbox_shmem_wake_replayers(OutboxDatabase *database)

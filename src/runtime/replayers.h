@@ -28,10 +28,6 @@ typedef struct OutboxReplayers
 	OutboxReplayer replayers[OUTBOX_MAX_REPLAYERS];
 } OutboxReplayers;
 
-/* This part of shared memory, for shmem_setup.c. */
-extern Size outbox_replayers_shmem_size(void);
-extern void outbox_replayers_shmem_init(OutboxDatabase *database, void *memory);
-
 extern void outbox_shmem_wake_replayers(OutboxDatabase *database);
 
 #endif /* OUTBOX_REPLAYERS_H */

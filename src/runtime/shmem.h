@@ -70,9 +70,9 @@ typedef struct OutboxDatabase
 	struct OutboxFeedRing *ring; /* feed_ring.c */
 	struct OutboxHandover *handover; /* handover.c */
 	struct OutboxRelays *relays; /* relays.c */
-	struct OutboxChildren *children; /* children.c */
+	struct OutboxChildren *children; /* children.h */
 	struct OutboxMeters *meters; /* meter.c */
-	struct OutboxCleaning *cleaning; /* cleaning.c */
+	struct OutboxCleaning *cleaning; /* cleaning.h */
 	struct OutboxReplayers *replayers; /* replayers.c */
 	struct OutboxSubscriptions *consumers; /* consumers.c */
 } OutboxDatabase;

@@ -5,6 +5,9 @@
  * Everything is allocated at server start with a fixed size, because the
  * commit callbacks that use it must not allocate or attach anything. This is the
  * only file that knows all parts; what is in a part is known to its owner.
+ *
+ * All memory begins as zeros. That is a valid atomic variable unless PostgreSQL
+ * emulates atomics with locks, so only other first values and locks are set.
  */
 #include "runtime/shmem_setup.h"
 
@@ -26,7 +29,7 @@
 #include "runtime/invalid_settings.h"
 #include "runtime/consumers.h"
 #include "runtime/extension.h"
-#include "runtime/feed.h"
+#include "runtime/feed_private.h"
 #include "runtime/handover.h"
 #include "runtime/meter.h"
 #include "runtime/relays.h"
@@ -35,38 +38,25 @@
 #include "runtime/stream_status.h"
 #include "runtime/test_points.h"
 
-/* A part of a database's shared memory. */
-typedef struct Part
-{
-	Size		(*size) (void);
-	void		(*init) (OutboxDatabase *database, void *memory); /* at server start; the memory is zeroed */
-	void		(*reset) (OutboxDatabase *database); /* for the slot's next database; NULL: attaching sets what matters */
-} Part;
+#if defined(PG_HAVE_ATOMIC_U32_SIMULATION) || defined(PG_HAVE_ATOMIC_U64_SIMULATION)
+#error "outbox needs a PostgreSQL that was built with native atomic operations"
+#endif
 
-static const Part parts[] = {
-	{outbox_feed_ring_shmem_size, outbox_feed_ring_shmem_init, outbox_feed_ring_shmem_reset},
-	{outbox_handover_shmem_size, outbox_handover_shmem_init, NULL},
-	{outbox_relays_shmem_size, outbox_relays_shmem_init, outbox_relays_shmem_reset},
-	{outbox_children_shmem_size, outbox_children_shmem_init, NULL},
-	{outbox_meter_shmem_size, outbox_meter_shmem_init, outbox_meter_shmem_reset},
-	{outbox_cleaning_shmem_size, outbox_cleaning_shmem_init, NULL},
-	{outbox_replayers_shmem_size, outbox_replayers_shmem_init, NULL},
-	{outbox_consumers_shmem_size, outbox_consumers_shmem_init, outbox_consumers_shmem_reset},
-};
+/* What the pointers of an OutboxDatabase lead to. */
+typedef struct Parts
+{
+	OutboxFeedRing ring;
+	OutboxHandover handover[OUTBOX_HANDOVER_ROWS];
+	OutboxRelays relays;
+	OutboxChildren children;
+	OutboxMeters meters;
+	OutboxCleaning cleaning;
+	OutboxReplayers replayers;
+	OutboxSubscriptions consumers;
+} Parts;
 
 static shmem_request_hook_type previous_request_hook = NULL;
 static shmem_startup_hook_type previous_startup_hook = NULL;
-
-/* The size of all parts of one database. */
-static Size
-parts_size(void)
-{
-	Size		size = 0;
-
-	for (int i = 0; i < lengthof(parts); i++)
-		size = add_size(size, MAXALIGN(parts[i].size()));
-	return size;
-}
 
 static Size
 wanted_size(void)
@@ -80,7 +70,7 @@ shared_size(void)
 	Size		size = MAXALIGN(sizeof(OutboxShared));
 
 	size = add_size(size, mul_size(outbox_max_databases, MAXALIGN(sizeof(OutboxDatabase))));
-	size = add_size(size, mul_size(outbox_max_databases, parts_size()));
+	size = add_size(size, mul_size(outbox_max_databases, MAXALIGN(sizeof(Parts))));
 	size = add_size(size, wanted_size());
 	size = add_size(size, outbox_config_shmem_size());
 	size = add_size(size, outbox_stream_status_shmem_size());
@@ -102,25 +92,24 @@ request(void)
 }
 
 static void
-init_database(OutboxDatabase *database, char *memory, int tranche)
+init_database(OutboxDatabase *database, Parts *parts, int tranche)
 {
-	database->dboid = InvalidOid;
-	pg_atomic_init_u32(&database->ready_for, 0);
-	pg_atomic_init_u32(&database->stale, 0);
-	pg_atomic_init_u64(&database->max_assigned, 0);
-	pg_atomic_init_u64(&database->urgent_up_to, 0);
-	pg_atomic_init_u32(&database->origin_changes, 0);
-	pg_atomic_init_u32(&database->origin_checked, 0);
-	pg_atomic_init_u32(&database->is_sidecar, 0);
-	pg_atomic_init_u32(&database->leave_calls, 0);
-	for (int i = 0; i < OUTBOX_WORKER_KINDS; i++)
-		pg_atomic_init_u64(&database->waits_since[i], 0);
+	database->ring = &parts->ring;
+	database->handover = parts->handover;
+	database->relays = &parts->relays;
+	database->children = &parts->children;
+	database->meters = &parts->meters;
+	database->cleaning = &parts->cleaning;
+	database->replayers = &parts->replayers;
+	database->consumers = &parts->consumers;
+
 	LWLockInitialize(&database->status_lock, tranche);
-	for (int i = 0; i < lengthof(parts); i++)
-	{
-		parts[i].init(database, memory);
-		memory += MAXALIGN(parts[i].size());
-	}
+	LWLockInitialize(&parts->relays.slots_lock, tranche);
+	SpinLockInit(&parts->ring.feed_mutex);
+	outbox_slots_reset(&parts->relays.slots);
+	pg_atomic_init_u32(&parts->children.used_children, 1);
+	for (int i = 0; i < OUTBOX_CHILDREN; i++)
+		pg_atomic_init_u64(&parts->children.children[i].last, PG_INT64_MAX);
 }
 
 static void
@@ -136,26 +125,13 @@ init_shared(OutboxShared *shared)
 	shared->tranche = LWLockNewTrancheId();
 	LWLockInitialize(&shared->lock, shared->tranche);
 	shared->database_count = outbox_max_databases;
-	pg_atomic_init_u32(&shared->launcher_pid, 0);
-	pg_atomic_init_u32(&shared->launcher_procno, 0);
-	pg_atomic_init_u64(&shared->launcher_round_at, 0);
-	pg_atomic_init_u64(&shared->postmaster_loaded_at, 0);
-	pg_atomic_init_u32(&shared->settings_changes, 0);
-	pg_atomic_init_u32(&shared->reloads, 0);
-	pg_atomic_init_u64(&shared->asynchronous_before, 0);
-	pg_atomic_init_u64(&shared->disarming_before, 0);
-	pg_atomic_init_u64(&shared->borrower_until, 0);
-	for (int i = 0; i < OUTBOX_HINTS; i++)
-		pg_atomic_init_u32(&shared->database_hints[i], 0);
-	for (int i = 0; i < OUTBOX_REPORTS; i++)
-		pg_atomic_init_u32(&shared->reports[i], OUTBOX_REPORT_NONE);
 
 	shared->databases = (OutboxDatabase *) place;
 	place += mul_size(shared->database_count, MAXALIGN(sizeof(OutboxDatabase)));
 	for (int i = 0; i < shared->database_count; i++)
 	{
-		init_database(&shared->databases[i], place, shared->tranche);
-		place += parts_size();
+		init_database(&shared->databases[i], (Parts *) place, shared->tranche);
+		place += MAXALIGN(sizeof(Parts));
 	}
 	shared->wanted = (Oid *) place;
 	place += wanted_size();
@@ -206,11 +182,11 @@ reset_database(OutboxDatabase *database)
 	memset(database->awaited, 0, sizeof(database->awaited));
 	for (int i = 0; i < OUTBOX_WORKER_KINDS; i++)
 		pg_atomic_write_u64(&database->waits_since[i], 0);
-	for (int i = 0; i < lengthof(parts); i++)
-	{
-		if (parts[i].reset != NULL)
-			parts[i].reset(database);
-	}
+	/* In the other parts, attaching sets what matters. */
+	outbox_feed_ring_shmem_reset(database);
+	outbox_relays_shmem_reset(database);
+	outbox_consumers_shmem_reset(database);
+	memset(database->meters, 0, sizeof(OutboxMeters));
 }
 
 /* NULL: all slots belong to others. */

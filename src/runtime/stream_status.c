@@ -88,10 +88,6 @@ outbox_stream_status_take(OutboxDatabase *database, int place, const char *strea
 	{
 		*record = (OutboxStreamStatus) {.state = OUTBOX_RELAY_STARTING, .since = GetCurrentTimestamp()};
 		strlcpy(record->stream, stream, sizeof(record->stream));
-		pg_atomic_init_u64(&record->pending, 0);
-		pg_atomic_init_u64(&record->scheduled, 0);
-		pg_atomic_init_u64(&record->in_flight, 0);
-		pg_atomic_init_u64(&record->oldest_pending, 0);
 	}
 	LWLockRelease(&database->status_lock);
 	return record;

@@ -45,14 +45,6 @@ outbox_test_shmem_init(void)
 	bool		found;
 
 	points = ShmemInitStruct("outbox test points", outbox_test_shmem_size(), &found);
-	if (found)
-		return;
-	for (int i = 0; i < POINTS; i++)
-	{
-		points[i].name[0] = '\0';
-		pg_atomic_init_u32(&points[i].armed, 0);
-		pg_atomic_init_u32(&points[i].waiting, 0);
-	}
 }
 
 static TestPoint *

@@ -21,8 +21,8 @@ ALL_CFLAGS = -std=gnu11 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fno-pie -fno-strict-ali
 
 # The code under test: what every process of the server has, and the relay's.
 backend_sources = $(patsubst $(SRC)/%.c,%,$(wildcard $(SRC)/schedule/sched*.c)) \
-	control/operators enqueue/append log/catalog log/database log/log log/ring runtime/aggregate_lock runtime/children \
-	runtime/cleaning runtime/clock runtime/consumers runtime/feed runtime/feed_ring runtime/handover runtime/meter \
+	control/operators enqueue/append log/catalog log/database log/log log/ring runtime/aggregate_lock \
+	runtime/clock runtime/consumers runtime/feed runtime/feed_ring runtime/handover runtime/meter \
 	runtime/ownership runtime/relays runtime/replayers runtime/shmem runtime/shmem_setup runtime/stream_status runtime/wishes schedule/slots schedule/tracker \
 	wire/error_class
 relay_sources = $(backend_sources) \
