@@ -23,7 +23,7 @@ PG_FUNCTION_INFO_V1(outbox_error_counts);
 Datum
 outbox_tell_relays(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	/* outbox.discard() has stored the time. */
 	if (database != NULL)
@@ -46,7 +46,7 @@ Datum
 outbox_error_counts(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int class = OUTBOX_ERROR_UNKNOWN; class < OUTBOX_ERROR_CLASSES; class ++)

@@ -42,19 +42,12 @@ typedef struct Row
 
 static const char *const stage_names[OUTBOX_STAGES] = {"enqueue to commit", "commit to ack", "ack to settle"};
 
-/* The current database's shared memory; NULL: none. */
-static OutboxDatabase *
-own_database(void)
-{
-	return outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
-}
-
-/* The same, for a function that returns rows of it by put_row(). */
+/* Begins a result for put_row(), and returns the current database's shared memory, or NULL. */
 static OutboxDatabase *
 begin_rows(FunctionCallInfo fcinfo)
 {
 	InitMaterializedSRF(fcinfo, 0);
-	return own_database();
+	return outbox_shmem_find(MyDatabaseId);
 }
 
 static void
@@ -323,7 +316,7 @@ outbox_minute_counts(PG_FUNCTION_ARGS)
 Datum
 outbox_stats_reset_at(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = own_database();
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	TimestampTz	at = database == NULL ? 0 : pg_atomic_read_u64(&database->meters->reset_at);
 
 	if (at == 0)
@@ -335,7 +328,7 @@ outbox_stats_reset_at(PG_FUNCTION_ARGS)
 Datum
 outbox_reset_stats(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = own_database();
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	if (database == NULL)
 		PG_RETURN_VOID();

@@ -216,12 +216,7 @@ outbox_status(PG_FUNCTION_ARGS)
 	bool		own = false;
 
 	InitMaterializedSRF(fcinfo, 0);
-	if (outbox_shared == NULL)
-	{
-		put_nothing(result, "library not preloaded");
-		return (Datum) 0;
-	}
-	for (int i = 0; i < outbox_shared->database_count; i++)
+	for (int i = 0; outbox_shared != NULL && i < outbox_shared->database_count; i++)
 	{
 		OutboxDatabase *database = &outbox_shared->databases[i];
 
@@ -233,7 +228,7 @@ outbox_status(PG_FUNCTION_ARGS)
 		put_database(result, database, name);
 	}
 	if (!own)
-		put_nothing(result, "not running");
+		put_nothing(result, outbox_shared == NULL ? "library not preloaded" : "not running");
 	return (Datum) 0;
 }
 
@@ -270,7 +265,7 @@ put_streams(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxS
 Datum
 outbox_relay_streams(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
 
 	InitMaterializedSRF(fcinfo, 0);
@@ -314,7 +309,7 @@ put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStr
 Datum
 outbox_relay_waits(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
 
 	InitMaterializedSRF(fcinfo, 0);
@@ -327,7 +322,7 @@ Datum
 outbox_in_flight_positions(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, MAT_SRF_USE_EXPECTED_DESC);
 	for (int i = 0; database != NULL && i < OUTBOX_CLAIMS; i++)
@@ -355,7 +350,7 @@ Datum
 outbox_worker_waits(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int kind = 0; database != NULL && kind < OUTBOX_WORKER_KINDS; kind++)
@@ -376,7 +371,7 @@ Datum
 outbox_awaited_locks(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int kind = 0; database != NULL && kind < OUTBOX_WORKER_KINDS; kind++)

@@ -69,7 +69,7 @@ is_connected(OutboxRelayState state)
 static Datum
 list_streams(FunctionCallInfo fcinfo, void (*put)(ReturnSetInfo *result, const OutboxStreamStatus *status))
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
 
 	InitMaterializedSRF(fcinfo, 0);

@@ -296,7 +296,7 @@ outbox_require_armed(PG_FUNCTION_ARGS)
 Datum
 outbox_tell_armed(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	/* The next event checks the origin again, even in this transaction. Without shared memory, the invalidation says so. */
 	if (database != NULL)

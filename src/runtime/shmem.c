@@ -37,12 +37,14 @@ outbox_shmem_require(void)
 				 errhint("Add it to \"shared_preload_libraries\" and restart the server. See docs/failures.md, \"Library not preloaded\".")));
 }
 
-/* The slot of a database, or NULL when it has none. */
+/* The slot of a database, or NULL when it has none or the library is not preloaded. */
 OutboxDatabase *
 outbox_shmem_find(Oid dboid)
 {
 	OutboxDatabase *database;
 
+	if (outbox_shared == NULL)
+		return NULL;
 	LWLockAcquire(&outbox_shared->lock, LW_SHARED);
 	database = outbox_shmem_find_locked(dboid);
 	LWLockRelease(&outbox_shared->lock);
