@@ -42,36 +42,19 @@ PG_FUNCTION_INFO_V1(outbox_awaited_locks);
 
 static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay", "the bridge"};
 
-static const char *
-state_in_words(OutboxRelayState state)
-{
-	switch (state)
-	{
-		case OUTBOX_RELAY_STOPPED:
-			return "not running";
-		case OUTBOX_RELAY_STARTING:
-			return "starting";
-		case OUTBOX_RELAY_NOT_ARMED:
-			return "not armed";
-		case OUTBOX_RELAY_OTHER_VERSION:
-			return "version mismatch";
-		case OUTBOX_RELAY_INVALID_SETTING:
-			return "invalid setting";
-		case OUTBOX_RELAY_CONNECTING:
-			return "not connected";
-		case OUTBOX_RELAY_STREAM_TROUBLE:
-			return "stream unavailable";
-		case OUTBOX_RELAY_BROKER_TROUBLE:
-			return "broker unavailable";
-		case OUTBOX_RELAY_REFUSED:
-			return "refusing";
-		case OUTBOX_RELAY_PAUSED:
-			return "paused";
-		case OUTBOX_RELAY_ACTIVE:
-			return "active";
-	}
-	return "unknown";
-}
+static const char *const state_names[] = {
+	[OUTBOX_RELAY_STOPPED] = "not running",
+	[OUTBOX_RELAY_STARTING] = "starting",
+	[OUTBOX_RELAY_NOT_ARMED] = "not armed",
+	[OUTBOX_RELAY_OTHER_VERSION] = "version mismatch",
+	[OUTBOX_RELAY_INVALID_SETTING] = "invalid setting",
+	[OUTBOX_RELAY_CONNECTING] = "not connected",
+	[OUTBOX_RELAY_STREAM_TROUBLE] = "stream unavailable",
+	[OUTBOX_RELAY_BROKER_TROUBLE] = "broker unavailable",
+	[OUTBOX_RELAY_REFUSED] = "refusing",
+	[OUTBOX_RELAY_PAUSED] = "paused",
+	[OUTBOX_RELAY_ACTIVE] = "active",
+};
 
 /* The state of a database without a relay. One that only gave its worker back has left its last state. */
 static const char *
@@ -81,14 +64,14 @@ state_without_relay(OutboxDatabase *database, OutboxRelayState last)
 	int64		now = outbox_clock_now();
 
 	if (outbox_workers == 0)
-		return state_in_words(OUTBOX_RELAY_STOPPED);
+		return state_names[OUTBOX_RELAY_STOPPED];
 	if (outbox_shmem_is_barred(database))
-		return state_in_words(last);
+		return state_names[last];
 	if (due < now - OVERDUE_US || due == 0)
-		return state_in_words(OUTBOX_RELAY_STOPPED);
+		return state_names[OUTBOX_RELAY_STOPPED];
 	if (last == OUTBOX_RELAY_ACTIVE)
 		return due > now ? "idle" : "waiting";
-	return state_in_words(last);
+	return state_names[last];
 }
 
 /* The state that a place has last shown, of itself or of a stream, unless its relay has gone or hangs. */
@@ -97,7 +80,7 @@ current_state(OutboxDatabase *database, int number, int pid, int64 epoch, Outbox
 {
 	if (pid == 0)
 		return state_without_relay(database, shown);
-	return epoch == 0 || outbox_ownership_is_stuck(database, number) ? "lease expired" : state_in_words(shown);
+	return epoch == 0 || outbox_ownership_is_stuck(database, number) ? "lease expired" : state_names[shown];
 }
 
 static void
