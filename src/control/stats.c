@@ -30,16 +30,6 @@ PG_FUNCTION_INFO_V1(outbox_minute_counts);
 PG_FUNCTION_INFO_V1(outbox_stats_reset_at);
 PG_FUNCTION_INFO_V1(outbox_reset_stats);
 
-#define MAX_COLUMNS 12
-
-/* A row that is being made. */
-typedef struct Row
-{
-	Datum		values[MAX_COLUMNS];
-	bool		nulls[MAX_COLUMNS];
-	int			count;
-} Row;
-
 static const char *const stage_names[OUTBOX_STAGES] = {"enqueue to commit", "commit to ack", "ack to settle"};
 
 /* Begins a result for put_row(), and returns the current database's shared memory, or NULL. */
@@ -51,43 +41,11 @@ begin_rows(FunctionCallInfo fcinfo)
 }
 
 static void
-put(Row *row, Datum value, bool isnull)
-{
-	row->nulls[row->count] = isnull;
-	row->values[row->count++] = value;
-}
-
-static void
-put_text(Row *row, const char *text)
-{
-	put(row, outbox_text_datum(text), false);
-}
-
-static void
-put_int64(Row *row, int64 value)
-{
-	put(row, Int64GetDatum(value), false);
-}
-
-static void
-put_float(Row *row, double value, bool isnull)
-{
-	put(row, Float8GetDatum(value), isnull);
-}
-
-/* 0 is no time. */
-static void
-put_time(Row *row, TimestampTz time)
-{
-	put(row, TimestampTzGetDatum(time), time == 0);
-}
-
-static void
-put_row(FunctionCallInfo fcinfo, Row *row)
+put_row(FunctionCallInfo fcinfo, Datum *values, bool *nulls)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 
-	tuplestore_putvalues(result->setResult, result->setDesc, row->values, row->nulls);
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
 /* outbox.library_version(): of the loaded library, whatever the extension's. */
@@ -99,13 +57,16 @@ outbox_library_version(PG_FUNCTION_ARGS)
 
 /* --------------------------------------------------------------- counters */
 
-/* The counters up to this one, and when an event was published last. */
+/* Fills columns with the counters up to this one, and then with the time when an event was published last. */
 static void
-put_counts(Row *row, OutboxCounts *counts, int last)
+put_counts(Datum *values, bool *nulls, OutboxCounts *counts, int last)
 {
+	TimestampTz published = pg_atomic_read_u64(&counts->last_published);
+
 	for (int i = 0; i <= last; i++)
-		put_int64(row, pg_atomic_read_u64(&counts->counts[i]));
-	put_time(row, pg_atomic_read_u64(&counts->last_published));
+		values[i] = Int64GetDatum(pg_atomic_read_u64(&counts->counts[i]));
+	values[last + 1] = TimestampTzGetDatum(published);
+	nulls[last + 1] = published == 0;
 }
 
 /* outbox.relay_counters(): places that have a relay, or had one that has counted something. */
@@ -119,17 +80,16 @@ outbox_relay_counters(PG_FUNCTION_ARGS)
 		OutboxPlace *place = &database->relays->places[i];
 		int			pid = pg_atomic_read_u32(&place->pid);
 		bool		any = pid != 0;
-		Row			row = {.count = 0};
+		TimestampTz late_since = pg_atomic_read_u64(&place->late_since);
+		Datum		values[3 + OUTBOX_COUNTERS + 1] = {Int32GetDatum(i), Int32GetDatum(pid), TimestampTzGetDatum(late_since)};
+		bool		nulls[lengthof(values)] = {false, pid == 0, late_since == 0};
 
 		for (int c = 0; c < OUTBOX_COUNTERS; c++)
 			any = any || pg_atomic_read_u64(&place->counts.counts[c]) != 0;
 		if (!any)
 			continue;
-		put(&row, Int32GetDatum(i), false);
-		put(&row, Int32GetDatum(pid), pid == 0);
-		put_time(&row, pg_atomic_read_u64(&place->late_since));
-		put_counts(&row, &place->counts, OUTBOX_COUNT_CONNECTS);
-		put_row(fcinfo, &row);
+		put_counts(values + 3, nulls + 3, &place->counts, OUTBOX_COUNT_CONNECTS);
+		put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
@@ -145,13 +105,13 @@ outbox_group_counters(PG_FUNCTION_ARGS)
 	for (uint32 i = 0; i < count; i++)
 	{
 		OutboxGroup *group = &database->meters->groups[i];
-		Row			row = {.count = 0};
+		Datum		values[1 + OUTBOX_COUNTERS + 1] = {outbox_text_datum(group->name)};
+		bool		nulls[lengthof(values)] = {false};
 
 		if (group->kind != PG_GETARG_CHAR(0))
 			continue;
-		put_text(&row, group->name);
-		put_counts(&row, &group->counts, OUTBOX_COUNT_DEAD);
-		put_row(fcinfo, &row);
+		put_counts(values + 1, nulls + 1, &group->counts, OUTBOX_COUNT_DEAD);
+		put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
@@ -170,17 +130,19 @@ outbox_code_counters(PG_FUNCTION_ARGS)
 	LWLockRelease(&database->status_lock);
 	for (int i = 0; i < OUTBOX_ERROR_CODES; i++)
 	{
-		Row			row = {.count = 0};
+		const char *class = errors[i].class == OUTBOX_ERROR_NONE ? "duplicate" : outbox_error_class_name(errors[i].class);
+		Datum		values[] = {
+			CStringGetTextDatum(class),
+			outbox_text_datum(errors[i].source),
+			Int32GetDatum(errors[i].code),
+			Int64GetDatum(errors[i].count),
+			TimestampTzGetDatum(errors[i].last_at),
+			outbox_text_datum(errors[i].last_error),
+		};
+		bool		nulls[lengthof(values)] = {false};
 
-		if (errors[i].count == 0)
-			continue;
-		put_text(&row, errors[i].class == OUTBOX_ERROR_NONE ? "duplicate" : outbox_error_class_name(errors[i].class));
-		put_text(&row, errors[i].source);
-		put(&row, Int32GetDatum(errors[i].code), false);
-		put_int64(&row, errors[i].count);
-		put_time(&row, errors[i].last_at);
-		put_text(&row, errors[i].last_error);
-		put_row(fcinfo, &row);
+		if (errors[i].count > 0)
+			put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
@@ -225,16 +187,19 @@ outbox_latency_figures(PG_FUNCTION_ARGS)
 		OutboxHistogram *histogram = &database->meters->stages[stage];
 		uint64		total = copy_counts(histogram, counts);
 		int64		max = pg_atomic_read_u64(&histogram->max);
-		Row			row = {.count = 0};
+		bool		none = total == 0;
+		Datum		values[] = {
+			CStringGetTextDatum(stage_names[stage]),
+			Int64GetDatum(total),
+			Float8GetDatum(none ? 0 : pg_atomic_read_u64(&histogram->sum) / 1000.0 / total),
+			Float8GetDatum(percentile(counts, total, 0.5, max)),
+			Float8GetDatum(percentile(counts, total, 0.95, max)),
+			Float8GetDatum(percentile(counts, total, 0.99, max)),
+			Float8GetDatum(max / 1000.0),
+		};
+		bool		nulls[lengthof(values)] = {false, false, none, none, none, none, none};
 
-		put_text(&row, stage_names[stage]);
-		put_int64(&row, total);
-		put_float(&row, total == 0 ? 0 : pg_atomic_read_u64(&histogram->sum) / 1000.0 / total, total == 0);
-		put_float(&row, percentile(counts, total, 0.5, max), total == 0);
-		put_float(&row, percentile(counts, total, 0.95, max), total == 0);
-		put_float(&row, percentile(counts, total, 0.99, max), total == 0);
-		put_float(&row, max / 1000.0, total == 0);
-		put_row(fcinfo, &row);
+		put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
@@ -243,14 +208,6 @@ outbox_latency_figures(PG_FUNCTION_ARGS)
 #define FIRST_POWER 7
 #define LAST_POWER 29
 #define POWERS (LAST_POWER - FIRST_POWER + 1)
-
-static void
-put_array(Row *row, Datum *values, Oid type)
-{
-	ArrayType  *array = construct_array(values, POWERS, type, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE);
-
-	put(row, PointerGetDatum(array), false);
-}
 
 /* outbox.latency_buckets(): the same as cumulative histograms, in seconds. */
 Datum
@@ -267,7 +224,8 @@ outbox_latency_buckets(PG_FUNCTION_ARGS)
 		Datum		below[POWERS];
 		uint64		sum = 0;
 		int			bucket = 0;
-		Row			row = {.count = 0};
+		Datum		values[5] = {CStringGetTextDatum(stage_names[stage])};
+		bool		nulls[lengthof(values)] = {false};
 
 		for (int i = 0; i < POWERS; i++)
 		{
@@ -278,12 +236,11 @@ outbox_latency_buckets(PG_FUNCTION_ARGS)
 			ends[i] = Float8GetDatum(end / 1e6);
 			below[i] = Int64GetDatum(sum);
 		}
-		put_text(&row, stage_names[stage]);
-		put_array(&row, ends, FLOAT8OID);
-		put_array(&row, below, INT8OID);
-		put_float(&row, pg_atomic_read_u64(&histogram->sum) / 1e6, false);
-		put_int64(&row, total);
-		put_row(fcinfo, &row);
+		values[1] = PointerGetDatum(construct_array(ends, POWERS, FLOAT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
+		values[2] = PointerGetDatum(construct_array(below, POWERS, INT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
+		values[3] = Float8GetDatum(pg_atomic_read_u64(&histogram->sum) / 1e6);
+		values[4] = Int64GetDatum(total);
+		put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
@@ -300,12 +257,12 @@ outbox_minute_counts(PG_FUNCTION_ARGS)
 
 	for (; database != NULL && minute <= now; minute += USECS_PER_MINUTE)
 	{
-		Row			row = {.count = 0};
+		Datum		values[1 + OUTBOX_FLOWS] = {TimestampTzGetDatum(minute)};
+		bool		nulls[lengthof(values)] = {false};
 
-		put_time(&row, minute);
 		for (int kind = 0; kind < OUTBOX_FLOWS; kind++)
-			put_int64(&row, outbox_meter_minute(database->meters, kind, outbox_meter_minute_of(minute)));
-		put_row(fcinfo, &row);
+			values[1 + kind] = Int64GetDatum(outbox_meter_minute(database->meters, kind, outbox_meter_minute_of(minute)));
+		put_row(fcinfo, values, nulls);
 	}
 	return (Datum) 0;
 }
