@@ -88,12 +88,6 @@ typedef struct Identity
 	char		note[OUTBOX_TEXT_SIZE]; /* which says why */
 } Identity;
 
-static int
-my_major(void)
-{
-	return PG_VERSION_NUM / 10000;
-}
-
 static void
 read_row(Identity *identity, HeapTuple tuple, TupleDesc desc)
 {
@@ -110,7 +104,7 @@ read_row(Identity *identity, HeapTuple tuple, TupleDesc desc)
 		if (!isnull)
 			text_to_cstring_buffer(DatumGetTextPP(note), identity->note, sizeof(identity->note));
 	}
-	else if (database == MyDatabaseId && (same_system || major < my_major()))
+	else if (database == MyDatabaseId && (same_system || major < PG_MAJORVERSION_NUM))
 	{
 		identity->own++;
 		identity->upgraded |= !same_system;
@@ -217,9 +211,9 @@ static bool
 fits(char *reason)
 {
 	char	   *installed = installed_version();
-	bool		older = outbox_version_compare(installed, outbox_version()) < 0;
+	bool		older = strverscmp(installed, outbox_version()) < 0;
 
-	if (outbox_version_knows(installed))
+	if (strcmp(installed, outbox_version()) == 0)
 		return true;
 	snprintf(reason, OUTBOX_TEXT_SIZE, "the library is of version %s, the SQL objects are of version %s: %s", outbox_version(),
 			 installed, older ? "ALTER EXTENSION outbox UPDATE" : "install that version of the library and restart the server");

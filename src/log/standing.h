@@ -46,7 +46,5 @@ extern void outbox_standing_xact_callback(XactEvent event, void *arg);
 
 /* version.c */
 extern const char *outbox_version(void);
-extern bool outbox_version_knows(const char *installed);
-extern int outbox_version_compare(const char *left, const char *right);
 
 #endif /* OUTBOX_STANDING_H */

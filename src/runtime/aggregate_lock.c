@@ -29,6 +29,7 @@
 #include "access/xact.h"
 #include "miscadmin.h"
 #include "port/atomics.h"
+#include "port/pg_bitutils.h"
 #include "storage/lwlock.h"
 #include "storage/procarray.h"
 #include "storage/shmem.h"
@@ -104,11 +105,7 @@ static bool queues_first = false;
 static uint32
 wanted_buckets(void)
 {
-	uint32		count = 1024;
-
-	while (count < (uint32) outbox_max_open_aggregates && count < (1U << 30))
-		count <<= 1;
-	return count;
+	return pg_nextpower2_32(Max(outbox_max_open_aggregates, 1024));
 }
 
 static uint32
