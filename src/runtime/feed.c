@@ -110,28 +110,18 @@ remember(int64 position)
 	run_count++;
 }
 
-/* Lifts a number, if it isn't higher already. */
-static void
-raise_to(pg_atomic_uint64 *number, uint64 value)
-{
-	uint64		old = pg_atomic_read_u64(number);
-
-	while (old < value && !pg_atomic_compare_exchange_u64(number, &old, value))
-		;
-}
-
 /* Lifts max_assigned to position, if it isn't higher already. */
 void
 outbox_feed_raise_max_assigned(OutboxDatabase *database, int64 position)
 {
-	raise_to(&database->max_assigned, (uint64) position);
+	outbox_atomic_raise(&database->max_assigned, position);
 }
 
 /* An event up to this position may have a priority above 0, so relays must look for it. */
 void
 outbox_feed_note_urgent(OutboxDatabase *database, int64 position)
 {
-	raise_to(&database->urgent_up_to, (uint64) position);
+	outbox_atomic_raise(&database->urgent_up_to, position);
 }
 
 /* The current transaction has drawn this position, after outbox_feed_announce(). */
@@ -175,14 +165,14 @@ void
 outbox_feed_note_asynchronous(void)
 {
 	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
-		raise_to(&outbox_shared->asynchronous_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
+		outbox_atomic_raise(&outbox_shared->asynchronous_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
 }
 
 /* Before the commit of a transaction that may disarm a database can be seen: until it is over, relays take nothing without a snapshot. */
 void
 outbox_feed_note_disarming(void)
 {
-	raise_to(&outbox_shared->disarming_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
+	outbox_atomic_raise(&outbox_shared->disarming_before, U64FromFullTransactionId(ReadNextFullTransactionId()));
 }
 
 static void

@@ -77,12 +77,10 @@ outbox_meter_time(OutboxMeters *meters, OutboxStage stage, int64 us, uint64 time
 {
 	OutboxHistogram *histogram = &meters->stages[stage];
 	uint64		value = Max(us, 0);
-	uint64		max = pg_atomic_read_u64(&histogram->max);
 
 	pg_atomic_fetch_add_u64(&histogram->counts[bucket_of(value)], times);
 	pg_atomic_fetch_add_u64(&histogram->sum, value * times);
-	while (max < value && !pg_atomic_compare_exchange_u64(&histogram->max, &max, value))
-		;
+	outbox_atomic_raise(&histogram->max, value);
 }
 
 /* --------------------------------------------------------------- throughput */

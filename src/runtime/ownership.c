@@ -241,19 +241,13 @@ outbox_ownership_say_watermark(const OutboxMember *member, int64 watermark, int6
 void
 outbox_ownership_note_watermark(OutboxDatabase *database, int64 watermark)
 {
-	uint64		old = pg_atomic_read_u64(&database->relays->watermark);
-
-	while ((int64) old < watermark && !pg_atomic_compare_exchange_u64(&database->relays->watermark, &old, (uint64) watermark))
-		;
+	outbox_atomic_raise(&database->relays->watermark, watermark);
 }
 
 void
 outbox_ownership_note_sent(OutboxDatabase *database, int64 position)
 {
-	uint64		old = pg_atomic_read_u64(&database->relays->sent_up_to);
-
-	while ((int64) old < position && !pg_atomic_compare_exchange_u64(&database->relays->sent_up_to, &old, (uint64) position))
-		;
+	outbox_atomic_raise(&database->relays->sent_up_to, position);
 }
 
 /* ---------------------------------------------------------------- takeover */

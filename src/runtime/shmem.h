@@ -115,6 +115,16 @@ typedef struct OutboxShared
 	struct OutboxStreamTable *streams; /* stream_status.c */
 } OutboxShared;
 
+/* Lifts a number, if it isn't higher already. */
+static inline void
+outbox_atomic_raise(pg_atomic_uint64 *number, int64 value)
+{
+	uint64		old = pg_atomic_read_u64(number);
+
+	while ((int64) old < value && !pg_atomic_compare_exchange_u64(number, &old, (uint64) value))
+		;
+}
+
 /* shmem.c; NULL when the library isn't in shared_preload_libraries. */
 extern OutboxShared *outbox_shared;
 extern void outbox_shmem_require(void);
