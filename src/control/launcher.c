@@ -99,7 +99,6 @@ typedef struct Database
 
 static Database *databases = NULL;
 static int database_count = 0;
-static int database_space = 0;
 
 /* ------------------------------------------------------------- databases */
 
@@ -124,14 +123,7 @@ see_database(Oid dboid, bool served)
 		return;
 	if (database == NULL)
 	{
-		if (database_count == database_space)
-		{
-			database_space = Max(16, database_space * 2);
-			if (databases == NULL)
-				databases = MemoryContextAlloc(TopMemoryContext, database_space * sizeof(Database));
-			else
-				databases = repalloc(databases, database_space * sizeof(Database));
-		}
+		databases = repalloc(databases, (database_count + 1) * sizeof(Database));
 		database = &databases[database_count++];
 		memset(database, 0, sizeof(Database));
 		database->dboid = dboid;
@@ -677,6 +669,7 @@ OutboxLauncherMain(Datum main_arg)
 	pg_atomic_write_u32(&outbox_shared->launcher_pid, MyProcPid);
 	before_shmem_exit(leave, (Datum) 0);
 	outbox_config_note_load(false);
+	databases = MemoryContextAlloc(TopMemoryContext, sizeof(Database));
 
 	for (;;)
 	{

@@ -32,39 +32,28 @@
 static uint64 *keys = NULL;
 static int key_count = 0;
 
-static void
-add_key(int *room, uint64 key)
-{
-	if (key_count == *room)
-	{
-		*room *= 2;
-		keys = repalloc(keys, *room * sizeof(uint64));
-	}
-	keys[key_count++] = key;
-}
-
 /* Whatever the transaction's snapshot is: the ids are of now. */
 static void
 read_keys(const OutboxCatalog *catalog)
 {
-	int			room = 8;
 	Relation	table = table_open(catalog->id_key, AccessShareLock);
 	SysScanDesc	scan = systable_beginscan(table, InvalidOid, false, NULL, 0, NULL);
 	HeapTuple	tuple;
 	bool		isnull;
 
 	if (keys == NULL)
-		keys = MemoryContextAlloc(TopMemoryContext, room * sizeof(uint64));
-	else
-		keys = repalloc(keys, room * sizeof(uint64));
+		keys = MemoryContextAlloc(TopMemoryContext, sizeof(uint64));
 	key_count = 0;
 	while ((tuple = systable_getnext(scan)) != NULL)
-		add_key(&room, (uint64) DatumGetInt64(heap_getattr(tuple, ID_KEY_KEY, RelationGetDescr(table), &isnull)));
+	{
+		keys = repalloc(keys, (key_count + 1) * sizeof(uint64));
+		keys[key_count++] = (uint64) DatumGetInt64(heap_getattr(tuple, ID_KEY_KEY, RelationGetDescr(table), &isnull));
+	}
 	systable_endscan(scan);
 	table_close(table, AccessShareLock);
 	/* Somebody has emptied the table. */
 	if (key_count == 0)
-		add_key(&room, 0);
+		keys[key_count++] = 0;
 }
 
 /* How many there are, at least one. The cache follows the catalog's, which a new row invalidates. */
