@@ -337,23 +337,6 @@ send_away_one(const Census *census)
 	outbox_shmem_wake_relays(census->shared);
 }
 
-static int
-count_looking(void)
-{
-	int			looking = 0;
-
-	for (int i = 0; i < database_count; i++)
-	{
-		for (int p = 0; p < OUTBOX_SERVER_RELAYS; p++)
-		{
-			const Place *place = &databases[i].places[p];
-
-			looking += place->relay.handle != NULL && place->looks && report_of(place) == OUTBOX_REPORT_NONE;
-		}
-	}
-	return looking;
-}
-
 /* What the relays of all databases need. */
 typedef struct Needs
 {
@@ -376,12 +359,18 @@ may_publish(const Database *database, const Census *census)
 static Needs
 count_needs(void)
 {
-	Needs		needs = {.looking = count_looking()};
+	Needs		needs = {0};
 
 	for (int i = 0; i < database_count; i++)
 	{
 		Census		census;
 
+		for (int p = 0; p < OUTBOX_SERVER_RELAYS; p++)
+		{
+			const Place *place = &databases[i].places[p];
+
+			needs.looking += place->relay.handle != NULL && place->looks && report_of(place) == OUTBOX_REPORT_NONE;
+		}
 		if (!databases[i].served || databases[i].absent)
 			continue;
 		count_relays(&databases[i], &census);

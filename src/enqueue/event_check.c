@@ -195,19 +195,6 @@ append_header(StringInfo out, const char *key, const char *value)
 	escape_json(out, value);
 }
 
-static void
-refuse_same_key(char **keys, int count, const char *key)
-{
-	for (int i = 0; i < count; i++)
-	{
-		if (outbox_encode_same_header_key(keys[i], key))
-			ereport(ERROR,
-					(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
-					 errmsg("header key \"%s\" is given twice", key),
-					 errdetail("Keys that differ in case only are the same to many receivers.")));
-	}
-}
-
 static bool
 has_key(char **keys, int count, const char *key)
 {
@@ -271,7 +258,11 @@ check_headers(const OutboxNewEvent *event)
 						 errdetail("The limit is %d.", MAX_HEADERS)));
 			value = pnstrdup(item.val.string.val, item.val.string.len);
 			check_header(key, value);
-			refuse_same_key(keys, count, key);
+			if (has_key(keys, count, key))
+				ereport(ERROR,
+						(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+						 errmsg("header key \"%s\" is given twice", key),
+						 errdetail("Keys that differ in case only are the same to many receivers.")));
 			keys[count++] = key;
 			append_header(&out, key, value);
 		}

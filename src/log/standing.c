@@ -133,22 +133,15 @@ read_identity(Identity *identity, Snapshot snapshot)
 	table_close(relation, AccessShareLock);
 }
 
-static bool
-is_armed(const Identity *identity)
-{
-	return identity->own == 1 && !OidIsValid(identity->other) && !identity->marked;
-}
-
-/* A subordinate clause. */
-static void
-say_why(const Identity *identity, char *reason)
+/* Returns a subordinate clause, or NULL if the database is armed. */
+static const char *
+why_not_armed(const Identity *identity)
 {
 	if (identity->marked)
-		strlcpy(reason, identity->note, OUTBOX_TEXT_SIZE);
-	else if (OidIsValid(identity->other) || identity->own > 1)
-		strlcpy(reason, "this database is a copy of another one, or was restored from a dump", OUTBOX_TEXT_SIZE);
-	else
-		strlcpy(reason, "no record shows that this database is the original", OUTBOX_TEXT_SIZE);
+		return identity->note;
+	if (OidIsValid(identity->other) || identity->own > 1)
+		return "this database is a copy of another one, or was restored from a dump";
+	return identity->own == 0 ? "no record shows that this database is the original" : NULL;
 }
 
 bool
@@ -157,9 +150,9 @@ outbox_standing_is_armed(void)
 	Identity	identity;
 
 	read_identity(&identity, GetActiveSnapshot());
-	if (is_armed(&identity) && outbox_standing_in_doubt())
+	if (why_not_armed(&identity) == NULL && outbox_standing_in_doubt())
 		armed_before = U64FromFullTransactionId(outbox_full_xid(GetActiveSnapshot()->xmin));
-	return is_armed(&identity);
+	return why_not_armed(&identity) == NULL;
 }
 
 bool
@@ -174,7 +167,7 @@ outbox_standing_renew(void)
 	Identity	identity;
 
 	read_identity(&identity, GetActiveSnapshot());
-	if (!is_armed(&identity) || !identity.upgraded)
+	if (why_not_armed(&identity) != NULL || !identity.upgraded)
 		return;
 	outbox_spi_connect();
 	outbox_spi_run("SELECT outbox.identify()", 0, NULL, NULL);
@@ -231,9 +224,9 @@ outbox_standing(char *reason)
 	if (!fits(reason))
 		return OUTBOX_STANDING_OTHER_VERSION;
 	read_identity(&identity, GetActiveSnapshot());
-	if (is_armed(&identity))
+	if (why_not_armed(&identity) == NULL)
 		return OUTBOX_STANDING_GOOD;
-	say_why(&identity, reason);
+	strlcpy(reason, why_not_armed(&identity), OUTBOX_TEXT_SIZE);
 	return OUTBOX_STANDING_NOT_ARMED;
 }
 
@@ -269,13 +262,11 @@ Datum
 outbox_not_armed_because(PG_FUNCTION_ARGS)
 {
 	Identity	identity;
-	char		reason[OUTBOX_TEXT_SIZE];
 
 	read_identity(&identity, GetActiveSnapshot());
-	if (is_armed(&identity))
+	if (why_not_armed(&identity) == NULL)
 		PG_RETURN_NULL();
-	say_why(&identity, reason);
-	PG_RETURN_TEXT_P(cstring_to_text(reason));
+	PG_RETURN_TEXT_P(cstring_to_text(why_not_armed(&identity)));
 }
 
 /* outbox.require_armed() */
