@@ -59,39 +59,31 @@ add_process(StringInfo list, const char *name, pg_atomic_uint32 *pid, int signal
 	appendStringInfo(list, "%s%s %d", list->len > 0 ? ", " : "", name, (int) process);
 }
 
-/* The processes that are still there. Relays go by themselves, the others may be stopped anywhere. */
-static void
-tell_processes(OutboxDatabase *database, StringInfo list)
-{
-	resetStringInfo(list);
-	for (int i = 0; i < OUTBOX_SERVER_RELAYS; i++)
-		add_process(list, "relay", &database->relays->places[i].pid, 0);
-	add_process(list, "cleaner", &database->cleaning->cleaner_pid, SIGTERM);
-	add_process(list, "bridge", &database->consumers->bridge_pid, SIGTERM);
-	for (int i = 0; i < OUTBOX_MAX_REPLAYERS; i++)
-		add_process(list, "replay", &database->replayers->replayers[i].pid, SIGTERM);
-	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
-		add_process(list, "consumer", &database->consumers->subscriptions[i].pid, SIGTERM);
-}
-
-/* Asks a database's processes to go, without waiting for it; lists them. */
-static void
-dismiss(OutboxDatabase *database, StringInfo list)
-{
-	pg_atomic_fetch_add_u32(&database->leave_calls, 1);
-	outbox_shmem_wake_relays(database);
-	tell_processes(database, list);
-}
-
-/* The launcher: it isn't served any more. */
-void
-outbox_give_way_dismiss(OutboxDatabase *database)
+/* Returns a palloc'd list of the processes that are still there. Relays go by themselves, the others may be stopped anywhere. */
+static char *
+tell_processes(OutboxDatabase *database)
 {
 	StringInfoData list;
 
 	initStringInfo(&list);
-	dismiss(database, &list);
-	pfree(list.data);
+	for (int i = 0; i < OUTBOX_SERVER_RELAYS; i++)
+		add_process(&list, "relay", &database->relays->places[i].pid, 0);
+	add_process(&list, "cleaner", &database->cleaning->cleaner_pid, SIGTERM);
+	add_process(&list, "bridge", &database->consumers->bridge_pid, SIGTERM);
+	for (int i = 0; i < OUTBOX_MAX_REPLAYERS; i++)
+		add_process(&list, "replay", &database->replayers->replayers[i].pid, SIGTERM);
+	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
+		add_process(&list, "consumer", &database->consumers->subscriptions[i].pid, SIGTERM);
+	return list.data;
+}
+
+/* Asks a database's processes to go, without waiting for it. Returns a palloc'd list of them. */
+char *
+outbox_give_way_dismiss(OutboxDatabase *database)
+{
+	pg_atomic_fetch_add_u32(&database->leave_calls, 1);
+	outbox_shmem_wake_relays(database);
+	return tell_processes(database);
 }
 
 /* Asks a database's processes to go, and waits until they have. */
@@ -99,26 +91,25 @@ static void
 send_away(Oid dboid)
 {
 	OutboxDatabase *database;
-	StringInfoData list;
+	char	   *list;
 
 	outbox_give_way_set(dboid);
 	keeps_out = true;
 	database = outbox_shmem_find(dboid);
 	if (database == NULL)
 		return;
-	initStringInfo(&list);
-	dismiss(database, &list);
-	for (int ms = 0; ms < WAIT_FOR_LEAVE_MS && list.len > 0; ms += 10)
+	list = outbox_give_way_dismiss(database);
+	for (int ms = 0; ms < WAIT_FOR_LEAVE_MS && list[0] != '\0'; ms += 10)
 	{
 		CHECK_FOR_INTERRUPTS();
 		pg_usleep(10 * 1000);
-		tell_processes(database, &list);
+		list = tell_processes(database);
 	}
-	if (list.len == 0)
+	if (list[0] == '\0')
 		return;
 	ereport(WARNING,
 			(errmsg("processes of the extension \"%s\" don't leave the database", OUTBOX_EXTENSION),
-			 errdetail("These processes are still running: %s.", list.data),
+			 errdetail("These processes are still running: %s.", list),
 			 errhint("They may be stopped or stuck. With \"outbox.workers = 0\" no new relay starts.")));
 }
 

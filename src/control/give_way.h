@@ -13,7 +13,7 @@
 
 #include "runtime/shmem.h"
 
-extern void outbox_give_way_dismiss(OutboxDatabase *database);
+extern char *outbox_give_way_dismiss(OutboxDatabase *database);
 extern bool outbox_give_way_before(Node *statement, bool top_level);
 extern void outbox_give_way_end(void);
 extern void outbox_give_way_until_commit(void);

@@ -130,7 +130,7 @@ see_database(Oid dboid, bool served)
 	}
 	shared = database->served && !served ? outbox_shmem_find(dboid) : NULL;
 	if (shared != NULL)
-		outbox_give_way_dismiss(shared);
+		pfree(outbox_give_way_dismiss(shared));
 	database->exists = true;
 	database->served = served;
 }

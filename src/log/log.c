@@ -17,16 +17,12 @@
 
 PG_FUNCTION_INFO_V1(outbox_aggregate_hash);
 
-static uint64
-hash_text(const char *text, int len, uint64 seed)
-{
-	return hash_bytes_extended((const unsigned char *) text, len, seed);
-}
-
 uint64
 outbox_log_aggregate_hash(const char *type, int type_len, const char *id, int id_len)
 {
-	return hash_text(id, id_len, hash_text(type, type_len, HASH_SEED_AGGREGATE)) & LOG_HASH_MASK;
+	uint64		of_type = hash_bytes_extended((const unsigned char *) type, type_len, HASH_SEED_AGGREGATE);
+
+	return hash_bytes_extended((const unsigned char *) id, id_len, of_type) & LOG_HASH_MASK;
 }
 
 /* The key under which an event_id of the caller's is locked. */

@@ -138,7 +138,7 @@ lock_child(OutboxDatabase *database, const OutboxCatalog *catalog, int child, bo
 {
 	if (ConditionalLockRelationOid(catalog->log[child], AccessShareLock))
 		return true;
-	if (!wait && outbox_ring_is_retiring(database, child))
+	if (!wait && (int) pg_atomic_read_u32(&database->children->retiring) == child + 1)
 		return false;
 	LockRelationOid(catalog->log[child], AccessShareLock);
 	return true;
@@ -195,10 +195,4 @@ outbox_ring_find(OutboxDatabase *database, const OutboxCatalog *catalog, int64 p
 		table_close(log, AccessShareLock);
 	}
 	return home;
-}
-
-bool
-outbox_ring_is_retiring(OutboxDatabase *database, int child)
-{
-	return database != NULL && (int) pg_atomic_read_u32(&database->children->retiring) == child + 1;
 }

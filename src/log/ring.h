@@ -57,7 +57,4 @@ extern int outbox_ring_find(OutboxDatabase *database, const OutboxCatalog *catal
 /* Children that hold, or may be about to hold, an event. database NULL: all. */
 extern uint32 outbox_ring_used(OutboxDatabase *database);
 
-/* Whether a child can't be looked into because it is just being emptied: what stays of it is in another one already. */
-extern bool outbox_ring_is_retiring(OutboxDatabase *database, int child);
-
 #endif							/* OUTBOX_RING_H */

@@ -54,19 +54,6 @@ has_triggers(OutboxWriter *writer)
 	return false;
 }
 
-static void
-check_plain(OutboxWriter *writer)
-{
-	Relation relation = writer->relation;
-
-	if (has_triggers(writer) || relation->rd_rel->relrowsecurity)
-		ereport(ERROR,
-				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-				 errmsg("table \"%s\" has triggers or row-level security", RelationGetRelationName(relation)),
-				 errdetail("Events are inserted directly, so neither would take effect."),
-				 errhint("Remove them from the tables of schema \"outbox\".")));
-}
-
 /* Opens a table for inserts in the current transaction; everything is palloc'd in the current context. */
 void
 outbox_writer_open(OutboxWriter *writer, Oid relid)
@@ -74,7 +61,12 @@ outbox_writer_open(OutboxWriter *writer, Oid relid)
 	memset(writer, 0, offsetof(OutboxWriter, slots));
 	writer->context = CurrentMemoryContext;
 	writer->relation = table_open(relid, RowExclusiveLock);
-	check_plain(writer);
+	if (has_triggers(writer) || writer->relation->rd_rel->relrowsecurity)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("table \"%s\" has triggers or row-level security", RelationGetRelationName(writer->relation)),
+				 errdetail("Events are inserted directly, so neither would take effect."),
+				 errhint("Remove them from the tables of schema \"outbox\".")));
 	writer->estate = CreateExecutorState();
 	/* All that InitResultRelInfo() would add is a copy of the triggers. */
 	writer->result = makeNode(ResultRelInfo);

@@ -15,14 +15,16 @@
 #define MEMORY_US INT64CONST(2000000)
 
 /* Pending events that can't go, whose time hasn't come or which are blocked, are no traffic, however many. */
-static void
-look(OutboxLiveWatch *watch, OutboxDatabase *database, int64 now)
+OutboxLiveTraffic
+outbox_live_traffic(OutboxLiveWatch *watch, OutboxDatabase *database, int64_t now)
 {
 	static const char *const names[] = {"idle", "active", "busy"};
 	uint64		published = 0;
 	uint64		in_flight = 0;
 	OutboxLiveTraffic before = watch->traffic;
 
+	if (now < watch->look_at)
+		return watch->traffic;
 	for (int i = 0; i < OUTBOX_MAX_RELAYS; i++)
 	{
 		OutboxPlace *place = &database->relays->places[i];
@@ -42,15 +44,6 @@ look(OutboxLiveWatch *watch, OutboxDatabase *database, int64 now)
 		watch->traffic = now < watch->until ? OUTBOX_LIVE_ACTIVE : OUTBOX_LIVE_IDLE;
 	if (watch->traffic != before)
 		ereport(DEBUG1, (errmsg_internal("live traffic is %s now, was %s", names[watch->traffic], names[before])));
-}
-
-OutboxLiveTraffic
-outbox_live_traffic(OutboxLiveWatch *watch, OutboxDatabase *database, int64_t now)
-{
-	if (now >= watch->look_at)
-	{
-		look(watch, database, now);
-		watch->look_at = now + LOOK_US;
-	}
+	watch->look_at = now + LOOK_US;
 	return watch->traffic;
 }
