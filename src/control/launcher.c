@@ -99,7 +99,6 @@ typedef struct Database
 
 static Database *databases = NULL;
 static int database_count = 0;
-static int database_space = 0;
 
 /* ------------------------------------------------------------- databases */
 
@@ -124,21 +123,14 @@ see_database(Oid dboid, bool served)
 		return;
 	if (database == NULL)
 	{
-		if (database_count == database_space)
-		{
-			database_space = Max(16, database_space * 2);
-			if (databases == NULL)
-				databases = MemoryContextAlloc(TopMemoryContext, database_space * sizeof(Database));
-			else
-				databases = repalloc(databases, database_space * sizeof(Database));
-		}
+		databases = repalloc(databases, (database_count + 1) * sizeof(Database));
 		database = &databases[database_count++];
 		memset(database, 0, sizeof(Database));
 		database->dboid = dboid;
 	}
 	shared = database->served && !served ? outbox_shmem_find(dboid) : NULL;
 	if (shared != NULL)
-		outbox_give_way_dismiss(shared);
+		pfree(outbox_give_way_dismiss(shared));
 	database->exists = true;
 	database->served = served;
 }
@@ -345,23 +337,6 @@ send_away_one(const Census *census)
 	outbox_shmem_wake_relays(census->shared);
 }
 
-static int
-count_looking(void)
-{
-	int			looking = 0;
-
-	for (int i = 0; i < database_count; i++)
-	{
-		for (int p = 0; p < OUTBOX_SERVER_RELAYS; p++)
-		{
-			const Place *place = &databases[i].places[p];
-
-			looking += place->relay.handle != NULL && place->looks && report_of(place) == OUTBOX_REPORT_NONE;
-		}
-	}
-	return looking;
-}
-
 /* What the relays of all databases need. */
 typedef struct Needs
 {
@@ -384,12 +359,18 @@ may_publish(const Database *database, const Census *census)
 static Needs
 count_needs(void)
 {
-	Needs		needs = {.looking = count_looking()};
+	Needs		needs = {0};
 
 	for (int i = 0; i < database_count; i++)
 	{
 		Census		census;
 
+		for (int p = 0; p < OUTBOX_SERVER_RELAYS; p++)
+		{
+			const Place *place = &databases[i].places[p];
+
+			needs.looking += place->relay.handle != NULL && place->looks && report_of(place) == OUTBOX_REPORT_NONE;
+		}
 		if (!databases[i].served || databases[i].absent)
 			continue;
 		count_relays(&databases[i], &census);
@@ -677,6 +658,7 @@ OutboxLauncherMain(Datum main_arg)
 	pg_atomic_write_u32(&outbox_shared->launcher_pid, MyProcPid);
 	before_shmem_exit(leave, (Datum) 0);
 	outbox_config_note_load(false);
+	databases = MemoryContextAlloc(TopMemoryContext, sizeof(Database));
 
 	for (;;)
 	{

@@ -42,36 +42,19 @@ PG_FUNCTION_INFO_V1(outbox_awaited_locks);
 
 static const char *const kinds[OUTBOX_WORKER_KINDS] = {"a relay", "retention", "the reading of subscriptions", "a subscription", "a replay", "the bridge"};
 
-static const char *
-state_in_words(OutboxRelayState state)
-{
-	switch (state)
-	{
-		case OUTBOX_RELAY_STOPPED:
-			return "not running";
-		case OUTBOX_RELAY_STARTING:
-			return "starting";
-		case OUTBOX_RELAY_NOT_ARMED:
-			return "not armed";
-		case OUTBOX_RELAY_OTHER_VERSION:
-			return "version mismatch";
-		case OUTBOX_RELAY_INVALID_SETTING:
-			return "invalid setting";
-		case OUTBOX_RELAY_CONNECTING:
-			return "not connected";
-		case OUTBOX_RELAY_STREAM_TROUBLE:
-			return "stream unavailable";
-		case OUTBOX_RELAY_BROKER_TROUBLE:
-			return "broker unavailable";
-		case OUTBOX_RELAY_REFUSED:
-			return "refusing";
-		case OUTBOX_RELAY_PAUSED:
-			return "paused";
-		case OUTBOX_RELAY_ACTIVE:
-			return "active";
-	}
-	return "unknown";
-}
+static const char *const state_names[] = {
+	[OUTBOX_RELAY_STOPPED] = "not running",
+	[OUTBOX_RELAY_STARTING] = "starting",
+	[OUTBOX_RELAY_NOT_ARMED] = "not armed",
+	[OUTBOX_RELAY_OTHER_VERSION] = "version mismatch",
+	[OUTBOX_RELAY_INVALID_SETTING] = "invalid setting",
+	[OUTBOX_RELAY_CONNECTING] = "not connected",
+	[OUTBOX_RELAY_STREAM_TROUBLE] = "stream unavailable",
+	[OUTBOX_RELAY_BROKER_TROUBLE] = "broker unavailable",
+	[OUTBOX_RELAY_REFUSED] = "refusing",
+	[OUTBOX_RELAY_PAUSED] = "paused",
+	[OUTBOX_RELAY_ACTIVE] = "active",
+};
 
 /* The state of a database without a relay. One that only gave its worker back has left its last state. */
 static const char *
@@ -81,14 +64,14 @@ state_without_relay(OutboxDatabase *database, OutboxRelayState last)
 	int64		now = outbox_clock_now();
 
 	if (outbox_workers == 0)
-		return state_in_words(OUTBOX_RELAY_STOPPED);
+		return state_names[OUTBOX_RELAY_STOPPED];
 	if (outbox_shmem_is_barred(database))
-		return state_in_words(last);
+		return state_names[last];
 	if (due < now - OVERDUE_US || due == 0)
-		return state_in_words(OUTBOX_RELAY_STOPPED);
+		return state_names[OUTBOX_RELAY_STOPPED];
 	if (last == OUTBOX_RELAY_ACTIVE)
 		return due > now ? "idle" : "waiting";
-	return state_in_words(last);
+	return state_names[last];
 }
 
 /* The state that a place has last shown, of itself or of a stream, unless its relay has gone or hangs. */
@@ -97,7 +80,7 @@ current_state(OutboxDatabase *database, int number, int pid, int64 epoch, Outbox
 {
 	if (pid == 0)
 		return state_without_relay(database, shown);
-	return epoch == 0 || outbox_ownership_is_stuck(database, number) ? "lease expired" : state_in_words(shown);
+	return epoch == 0 || outbox_ownership_is_stuck(database, number) ? "lease expired" : state_names[shown];
 }
 
 static void
@@ -216,12 +199,7 @@ outbox_status(PG_FUNCTION_ARGS)
 	bool		own = false;
 
 	InitMaterializedSRF(fcinfo, 0);
-	if (outbox_shared == NULL)
-	{
-		put_nothing(result, "library not preloaded");
-		return (Datum) 0;
-	}
-	for (int i = 0; i < outbox_shared->database_count; i++)
+	for (int i = 0; outbox_shared != NULL && i < outbox_shared->database_count; i++)
 	{
 		OutboxDatabase *database = &outbox_shared->databases[i];
 
@@ -233,7 +211,7 @@ outbox_status(PG_FUNCTION_ARGS)
 		put_database(result, database, name);
 	}
 	if (!own)
-		put_nothing(result, "not running");
+		put_nothing(result, outbox_shared == NULL ? "library not preloaded" : "not running");
 	return (Datum) 0;
 }
 
@@ -270,7 +248,7 @@ put_streams(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxS
 Datum
 outbox_relay_streams(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
 
 	InitMaterializedSRF(fcinfo, 0);
@@ -314,7 +292,7 @@ put_waits(ReturnSetInfo *result, OutboxDatabase *database, int number, OutboxStr
 Datum
 outbox_relay_waits(PG_FUNCTION_ARGS)
 {
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 	OutboxStreamList *list = palloc(sizeof(OutboxStreamList));
 
 	InitMaterializedSRF(fcinfo, 0);
@@ -327,7 +305,7 @@ Datum
 outbox_in_flight_positions(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, MAT_SRF_USE_EXPECTED_DESC);
 	for (int i = 0; database != NULL && i < OUTBOX_CLAIMS; i++)
@@ -355,7 +333,7 @@ Datum
 outbox_worker_waits(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int kind = 0; database != NULL && kind < OUTBOX_WORKER_KINDS; kind++)
@@ -376,7 +354,7 @@ Datum
 outbox_awaited_locks(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+	OutboxDatabase *database = outbox_shmem_find(MyDatabaseId);
 
 	InitMaterializedSRF(fcinfo, 0);
 	for (int kind = 0; database != NULL && kind < OUTBOX_WORKER_KINDS; kind++)

@@ -70,9 +70,9 @@ typedef struct OutboxDatabase
 	struct OutboxFeedRing *ring; /* feed_ring.c */
 	struct OutboxHandover *handover; /* handover.c */
 	struct OutboxRelays *relays; /* relays.c */
-	struct OutboxChildren *children; /* children.c */
+	struct OutboxChildren *children; /* children.h */
 	struct OutboxMeters *meters; /* meter.c */
-	struct OutboxCleaning *cleaning; /* cleaning.c */
+	struct OutboxCleaning *cleaning; /* cleaning.h */
 	struct OutboxReplayers *replayers; /* replayers.c */
 	struct OutboxSubscriptions *consumers; /* consumers.c */
 } OutboxDatabase;
@@ -114,6 +114,16 @@ typedef struct OutboxShared
 	struct OutboxFeed *feed;	/* feed.c */
 	struct OutboxStreamTable *streams; /* stream_status.c */
 } OutboxShared;
+
+/* Lifts a number, if it isn't higher already. */
+static inline void
+outbox_atomic_raise(pg_atomic_uint64 *number, int64 value)
+{
+	uint64		old = pg_atomic_read_u64(number);
+
+	while ((int64) old < value && !pg_atomic_compare_exchange_u64(number, &old, (uint64) value))
+		;
+}
 
 /* shmem.c; NULL when the library isn't in shared_preload_libraries. */
 extern OutboxShared *outbox_shared;
