@@ -19,7 +19,7 @@ endef
 define plain_rules
 $(call plain_objects,$(1),$(2),$(PLAIN_FOLDERS)): $(2)/%.o: $(1)/%.c Makefile
 	@mkdir -p $$(@D)
-	$(3) -I$(1) -MMD -MP -c -o $$@ $$<
+	$(3) -D_GNU_SOURCE -I$(1) -MMD -MP -c -o $$@ $$<
 $$(foreach folder,$(PLAIN_FOLDERS),$$(eval $$(call plain_archive_rule,$(1),$(2),$$(folder))))
 -include $(patsubst %.o,%.d,$(call plain_objects,$(1),$(2),$(PLAIN_FOLDERS)))
 endef

@@ -6,10 +6,6 @@
  *
  * A file's name is as private as its contents, so errors name the setting.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* strerror_r returning the text */
-#endif
-
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>

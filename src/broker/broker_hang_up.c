@@ -9,10 +9,6 @@
  *
  * The library's check for stale connections closes from a timer, so it must be turned off.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <fcntl.h>
 #include <netdb.h>
 #include <stdlib.h>

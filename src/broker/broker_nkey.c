@@ -7,10 +7,6 @@
  * An NKey is base32 without padding: one or two bytes that say what it is, 32
  * bytes of an ed25519 key, a CRC of both.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* memrchr */
-#endif
-
 #include <stdlib.h>
 #include <string.h>
 

@@ -6,10 +6,6 @@
  * Credentials never stay in an address that the library, a status or a log may
  * show. A URL without credentials takes those of the first URL that has some.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* memrchr, asprintf */
-#endif
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -6,10 +6,6 @@
  * to drive the socket, and the link's driver would be the one that waits. A
  * question may cost the connection, so the next question opens another one.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* strcasestr */
-#endif
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

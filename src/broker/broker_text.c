@@ -7,10 +7,6 @@
  * because it ends up in log lines and tables of any encoding, and without the
  * credentials a URL may contain.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* memrchr, clocks of condition variables, eventfd */
-#endif
-
 #include <errno.h>
 #include <signal.h>
 #include <stdarg.h>

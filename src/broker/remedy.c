@@ -6,10 +6,6 @@
  * Nothing is decided by them (error_class.c does that, by codes); a server that
  * says it in another way only gets a more general hint.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* strcasestr */
-#endif
-
 #include "broker/remedy.h"
 
 #include <stddef.h>

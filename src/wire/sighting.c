@@ -6,10 +6,6 @@
  * add_message_id() in envelope.c for its forms. A stream that releases a scheduled
  * message drops that header, but names the schedule's subject, which ends in the id.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* memmem */
-#endif
-
 #include "wire/sighting.h"
 
 #include <string.h>

@@ -5,10 +5,6 @@
  * PostgreSQL's parsers are not used, because the commands have no server, and
  * must understand a stream's configuration in the same way as the relay.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* strcasestr */
-#endif
-
 #include "wire/units.h"
 
 #include <stdio.h>

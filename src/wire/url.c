@@ -9,10 +9,6 @@
  * into a query of ours, the table's name, is letters, digits and underscores. Pure
  * logic; it must know neither PostgreSQL nor NATS.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE /* memrchr, memmem */
-#endif
-
 #include "wire/url.h"
 
 #include <stddef.h>
