@@ -239,7 +239,7 @@ is_ce_plain(unsigned char c)
 int
 outbox_encode_ce_value(const char *in, char *out, size_t out_size)
 {
-	Sink		sink;
+	Sink		sink = {.out = out, .size = out_size};
 	size_t		plain = 0;
 
 	/* Mostly that is all of it. */
@@ -248,7 +248,6 @@ outbox_encode_ce_value(const char *in, char *out, size_t out_size)
 		out[plain] = in[plain];
 		plain++;
 	}
-	sink_open(&sink, out, out_size);
 	sink.length = plain;
 	for (in += plain; *in != '\0'; in++)
 	{

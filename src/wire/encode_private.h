@@ -1,6 +1,6 @@
 /*
  * encode_private.h
- *	  What the files encode_*.c share.
+ *	  What the files encode_*.c and attributes.c share.
  *
  * Pure logic over caller's buffers; it must know neither PostgreSQL nor NATS,
  * allocates nothing, keeps no state and ignores the locale, so that any
@@ -23,8 +23,7 @@ typedef struct Sink
 {
 	char	   *out;
 	size_t		size;
-	size_t		length;
-	bool		full;
+	size_t		length;			/* counts the bytes that did not fit, too */
 } Sink;
 
 /* A limit from encode.h inside a phrase. */
@@ -32,22 +31,12 @@ typedef struct Sink
 #define LIMIT_DIGITS(digits) #digits
 
 static inline void
-sink_open(Sink *sink, char *out, size_t out_size)
-{
-	sink->out = out;
-	sink->size = out_size;
-	sink->length = 0;
-	sink->full = out_size == 0;
-}
-
-static inline void
 sink_put(Sink *sink, char c)
 {
-	/* one byte stays free for the terminating NUL */
-	if (sink->full || sink->length + 1 >= sink->size)
-		sink->full = true;
-	else
-		sink->out[sink->length++] = c;
+	size_t		at = sink->length++;
+
+	if (at < sink->size)
+		sink->out[at] = c;
 }
 
 static inline void
@@ -71,7 +60,7 @@ sink_put_percent(Sink *sink, unsigned char byte)
 static inline int
 sink_close(Sink *sink)
 {
-	if (sink->full)
+	if (sink->length >= sink->size)
 	{
 		if (sink->size > 0)
 			sink->out[0] = '\0';

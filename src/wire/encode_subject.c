@@ -46,9 +46,8 @@ put_value(Sink *sink, const char *in, bool is_path)
 int
 outbox_encode_token(const char *in, char *out, size_t out_size)
 {
-	Sink		sink;
+	Sink		sink = {.out = out, .size = out_size};
 
-	sink_open(&sink, out, out_size);
 	put_value(&sink, in, false);
 	return sink_close(&sink);
 }
@@ -195,9 +194,8 @@ outbox_encode_subject(const char *template, const char *aggregate_type, const ch
 		[PLACEHOLDER_EVENT_TYPE] = event_type,
 		[PLACEHOLDER_EVENT_PATH] = event_type,
 	};
-	Sink		sink;
+	Sink		sink = {.out = out, .size = out_size};
 
-	sink_open(&sink, out, out_size);
 	for (const char *token = template; token != NULL; token = next_token(token))
 	{
 		size_t		length = token_length(token);
@@ -216,21 +214,11 @@ outbox_encode_subject(const char *template, const char *aggregate_type, const ch
 int
 outbox_encode_stream_subjects(const char *template, char *out, size_t out_size)
 {
-	Sink		sink;
+	Sink		sink = {.out = out, .size = out_size};
+	size_t		literal = strcspn(template, "{");
 
-	sink_open(&sink, out, out_size);
-	for (const char *token = template; token != NULL; token = next_token(token))
-	{
-		size_t		length = token_length(token);
-
-		if (token != template)
-			sink_put(&sink, '.');
-		if (find_placeholder(token, length) != PLACEHOLDER_COUNT)
-		{
-			sink_put(&sink, '>');
-			break;
-		}
-		sink_put_bytes(&sink, token, length);
-	}
+	sink_put_bytes(&sink, template, literal);
+	if (template[literal] == '{')
+		sink_put(&sink, '>');
 	return sink_close(&sink);
 }

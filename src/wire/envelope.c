@@ -26,7 +26,7 @@
 /* The year 2262, in which nats-server's nanoseconds overflow. It would deliver a later message at once. */
 #define END_OF_SCHEDULES_US INT64_C(9214646400000000)
 
-/* Collects what goes into the block; strings by their offset, as the buffer moves. */
+/* Collects what goes into the block; strings by their offset, as the buffer moves. The subject is at 0. */
 typedef struct Builder
 {
 	const OutboxEnvelope *envelope;
@@ -37,10 +37,8 @@ typedef struct Builder
 	const char *error;			/* NULL: none so far */
 	size_t		guard_at;
 	size_t		guard_len;
-	bool		has_ttl;
-	size_t		ttl;
-	bool		has_schedule;
-	size_t		schedule;
+	size_t		ttl;			/* 0: none */
+	size_t		schedule;		/* 0: none */
 	size_t		schedule_subject;
 } Builder;
 
@@ -141,17 +139,15 @@ static void
 add_message_id(Builder *builder, const OutboxRow *row, const char *id)
 {
 	char		text[128];
+	const char *value = text;
 
 	if (builder->envelope->replay_id != NULL)
 		snprintf(text, sizeof(text), "%s:%s", builder->envelope->replay_id, id);
 	else if (row->after_reset)
 		snprintf(text, sizeof(text), "%lld:%s", (long long) row->position, id);
 	else
-	{
-		add_header(builder, "Nats-Msg-Id", id);
-		return;
-	}
-	add_header(builder, "Nats-Msg-Id", text);
+		value = id;
+	add_header(builder, "Nats-Msg-Id", value);
 }
 
 static void
@@ -213,7 +209,6 @@ add_schedule(Builder *builder, const OutboxRow *row)
 {
 	char		text[40];
 
-	builder->has_schedule = true;
 	builder->schedule = builder->strings.length;
 	outbox_buffer_put_text(&builder->strings, "@at ");
 	outbox_encode_time(row->not_before, text);
@@ -248,8 +243,8 @@ add_user_header(Builder *builder, const OutboxRow *row, const char *key, const c
 	}
 	if (strcmp(key, OUTBOX_TTL_HEADER) == 0)
 	{
-		builder->has_ttl = builder->envelope->replay_id == NULL;
-		builder->ttl = add_string(builder, value);
+		if (builder->envelope->replay_id == NULL)
+			builder->ttl = add_string(builder, value);
 		return;
 	}
 	if (strcmp(key, OUTBOX_SCHEDULE_HEADER) == 0)
@@ -329,17 +324,16 @@ outbox_envelope_subject(const OutboxEnvelope *envelope, const OutboxRow *row, ch
 	return out;
 }
 
-static size_t
+static void
 add_subject(Builder *builder, const OutboxRow *row)
 {
 	char		buffer[OUTBOX_SUBJECT_BUFFER];
 	const char *subject = outbox_envelope_subject(builder->envelope, row, buffer);
-	size_t		offset = builder->strings.length;
 
 	if (subject == NULL)
 	{
 		builder->error = "subject is too long";
-		return 0;
+		return;
 	}
 	if (builder->envelope->subject_prefix != NULL)
 	{
@@ -347,7 +341,6 @@ add_subject(Builder *builder, const OutboxRow *row)
 		outbox_buffer_put(&builder->strings, ".", 1);
 	}
 	(void) add_string(builder, subject);
-	return offset;
 }
 
 bool
@@ -376,7 +369,7 @@ outbox_envelope_source(const char *database, char *out, size_t size)
 
 /* Lays the block out: head, headers, strings, body. NULL: out of memory. */
 static char *
-assemble(const Builder *builder, size_t head, size_t subject, const char *body, int body_len, BrokerMessage *message, size_t *size)
+assemble(const Builder *builder, size_t head, const char *body, int body_len, BrokerMessage *message, size_t *size)
 {
 	char	   *block;
 	char	   *strings;
@@ -391,14 +384,14 @@ assemble(const Builder *builder, size_t head, size_t subject, const char *body, 
 	memcpy(strings, builder->strings.data, builder->strings.length);
 	memcpy(strings + builder->strings.length, body, (size_t) body_len);
 
-	message->subject = strings + subject;
+	message->subject = strings;
 	message->headers = block + head;
 	message->headers_len = (int) builder->headers.length;
 	message->guard_at = (int) builder->guard_at;
 	message->guard_len = (int) builder->guard_len;
-	message->ttl = builder->has_ttl ? strings + builder->ttl : NULL;
-	message->schedule = builder->has_schedule ? strings + builder->schedule : NULL;
-	message->schedule_subject = builder->has_schedule ? strings + builder->schedule_subject : NULL;
+	message->ttl = builder->ttl != 0 ? strings + builder->ttl : NULL;
+	message->schedule = builder->schedule != 0 ? strings + builder->schedule : NULL;
+	message->schedule_subject = builder->schedule != 0 ? strings + builder->schedule_subject : NULL;
 	message->data = strings + builder->strings.length;
 	message->data_len = body_len;
 	return block;
@@ -416,18 +409,17 @@ outbox_envelope_make(const OutboxEnvelope *envelope, OutboxRow *row, size_t head
 					 const char **error)
 {
 	static Builder builder;
-	size_t		subject;
 	char	   *block = NULL;
 
 	builder.envelope = envelope;
-	builder.has_ttl = false;
-	builder.has_schedule = false;
+	builder.ttl = 0;
+	builder.schedule = 0;
 	builder.error = NULL;
 	empty(&builder.headers);
 	empty(&builder.strings);
 	empty(&builder.body);
 	empty(&builder.joined);
-	subject = add_subject(&builder, row);
+	add_subject(&builder, row);
 	add_own_headers(&builder, row);
 	add_user_headers(&builder, row);
 	if (envelope->mode == OUTBOX_ENVELOPE_STRUCTURED)
@@ -435,8 +427,8 @@ outbox_envelope_make(const OutboxEnvelope *envelope, OutboxRow *row, size_t head
 
 	if (builder.error == NULL && !builder.headers.no_memory && !builder.strings.no_memory && !builder.body.no_memory && !builder.joined.no_memory)
 		block = envelope->mode == OUTBOX_ENVELOPE_STRUCTURED ?
-			assemble(&builder, head, subject, builder.body.data, (int) builder.body.length, message, size) :
-			assemble(&builder, head, subject, row->payload, row->payload_len, message, size);
+			assemble(&builder, head, builder.body.data, (int) builder.body.length, message, size) :
+			assemble(&builder, head, row->payload, row->payload_len, message, size);
 	*error = builder.error != NULL ? builder.error : block == NULL ? "out of memory" :
 																	 NULL;
 	return block;

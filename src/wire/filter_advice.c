@@ -12,12 +12,6 @@
 
 #define PATH "{event_path}"
 
-typedef struct Advice
-{
-	char	   *text;
-	size_t		length;
-} Advice;
-
 static int
 count_tokens(const char *text)
 {
@@ -48,15 +42,16 @@ starts_with_tokens(const char *text, const char *tokens)
 }
 
 static void
-put(Advice *advice, const char *text, size_t length)
+put(char *advice, const char *text, size_t length)
 {
-	advice->length += (size_t) snprintf(advice->text + advice->length, OUTBOX_SUBJECT_BUFFER - advice->length, "%s%.*s",
-										advice->length > 0 ? "." : "", (int) length, text);
+	size_t		used = strlen(advice);
+
+	snprintf(advice + used, OUTBOX_SUBJECT_BUFFER - used, "%s%.*s", used > 0 ? "." : "", (int) length, text);
 }
 
 /* A wildcard cannot stand for a part of a token, so it takes the whole one. */
 static void
-put_value(Advice *advice, const char *placeholder, const char *share, size_t length)
+put_value(char *advice, const char *placeholder, const char *share, size_t length)
 {
 	char		value[OUTBOX_MAX_SUBJECT + 1];
 	char		encoded[3 * OUTBOX_MAX_SUBJECT + 1];
@@ -81,7 +76,7 @@ put_value(Advice *advice, const char *placeholder, const char *share, size_t len
 
 /* Returns false if the share contradicts a literal token of the template. */
 static bool
-put_share(Advice *advice, const char *token, const char *share, size_t length)
+put_share(char *advice, const char *token, const char *share, size_t length)
 {
 	if (strcmp(token, PATH) == 0)
 	{
@@ -114,11 +109,11 @@ outbox_filter_advice(const char *template, const char *filter, const char *aggre
 {
 	const char *widest = find_widest(template);
 	const char *rest = filter;
-	Advice		out = {advice, 0};
 
 	/* With this limit, every buffer is large enough. */
 	if (strlen(filter) > OUTBOX_MAX_SUBJECT)
 		return false;
+	advice[0] = '\0';
 	for (const char *at = template;; at += length_of(at, 1) + 1)
 	{
 		char		token[OUTBOX_MAX_TEMPLATE + 1];
@@ -132,7 +127,7 @@ outbox_filter_advice(const char *template, const char *filter, const char *aggre
 			length = strlen(aggregate_id);
 		else if (at == widest)
 			length = length_of(rest, count_tokens(rest) - count_tokens(at) + 1);
-		if (!put_share(&out, token, rest, length))
+		if (!put_share(advice, token, rest, length))
 			return false;
 		if (rest[length] == '\0')
 			return (is_last || strcmp(rest, ">") == 0) && strcmp(advice, filter) != 0;
