@@ -163,7 +163,7 @@ outbox_event_header_complaint(const char *key, const char *value)
 	const char *complaint = outbox_encode_check_header_value(outbox_event_utf8(value));
 
 	if (complaint == NULL && strcmp(key, OUTBOX_TTL_HEADER) == 0)
-		complaint = outbox_encode_check_ttl(value);
+		complaint = outbox_encode_read_ttl(value, &(int64_t) {0});
 	if (complaint == NULL && strcmp(key, OUTBOX_SCHEDULE_HEADER) == 0 && strcmp(value, OUTBOX_SCHEDULE_VALUE) != 0)
 		complaint = "is not \"" OUTBOX_SCHEDULE_VALUE "\"";
 	if (complaint == NULL && outbox_encode_same_header_key(key, "traceparent"))

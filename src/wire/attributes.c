@@ -11,33 +11,18 @@
 
 #include <string.h>
 
-#include "wire/encode.h"
+#include "wire/encode_private.h"
 #include "wire/json.h"
 
-static bool
-is_lower(char c)
-{
-	return c >= 'a' && c <= 'z';
-}
-
-static bool
-is_digit(char c)
-{
-	return c >= '0' && c <= '9';
-}
-
-static char
-lower(char c)
-{
-	return c >= 'A' && c <= 'Z' ? (char) (c - 'A' + 'a') : c;
-}
+#define LOWER "abcdefghijklmnopqrstuvwxyz"
+#define HEX DIGITS "abcdef"
 
 /* -------------------------------------------------------------- CloudEvents */
 
 bool
 outbox_attribute_has_prefix(const char *key)
 {
-	return lower(key[0]) == 'c' && lower(key[1]) == 'e' && key[2] == '-';
+	return starts_with_nocase(key, OUTBOX_ATTRIBUTE_PREFIX);
 }
 
 /* Those that CloudEvents defines, and those that the relay sets. */
@@ -67,11 +52,8 @@ outbox_attribute_check_key(const char *key)
 	length = strlen(name);
 	if (length == 0 || length > OUTBOX_MAX_ATTRIBUTE_NAME)
 		return "has no attribute name of 1 to 20 characters behind \"ce-\"";
-	for (size_t i = 0; i < length; i++)
-	{
-		if (!is_lower(name[i]) && !is_digit(name[i]))
-			return "contains a character other than lower-case letters and digits behind \"ce-\"";
-	}
+	if (strspn(name, LOWER DIGITS) < length)
+		return "contains a character other than lower-case letters and digits behind \"ce-\"";
 	if (is_own_attribute(name))
 		return "is an attribute that outbox sets itself";
 	if (strcmp(name, "traceparent") == 0 || strcmp(name, "tracestate") == 0)
@@ -88,29 +70,10 @@ outbox_attribute_is_json(const char *content_type)
 
 	if (slash == NULL || end - slash < 5)
 		return false;
-	for (int i = 0; i < 4; i++)
-	{
-		if (lower(end[i - 4]) != "json"[i])
-			return false;
-	}
-	return end[-5] == '/' || end[-5] == '+';
+	return starts_with_nocase(end - 5, "/json") || starts_with_nocase(end - 5, "+json");
 }
 
 /* ------------------------------------------------------------ trace context */
-
-/* So many lower-case hexadecimal digits; *zero: all of them are 0. */
-static bool
-hex_field(const char *text, int digits, bool *zero)
-{
-	*zero = true;
-	for (int i = 0; i < digits; i++)
-	{
-		if (outbox_decode_hex_digit(text[i]) < 0 || lower(text[i]) != text[i])
-			return false;
-		*zero = *zero && text[i] == '0';
-	}
-	return true;
-}
 
 /* Printable ASCII without blanks. */
 static bool
@@ -125,34 +88,23 @@ is_visible(const char *text)
 const char *
 outbox_attribute_check_traceparent(const char *value)
 {
-	bool		no_trace;
-	bool		no_parent;
-	bool		ignored;
-
-	if (!hex_field(value, 2, &ignored) || value[2] != '-' || !hex_field(value + 3, 32, &no_trace) || value[35] != '-' ||
-		!hex_field(value + 36, 16, &no_parent) || value[52] != '-' || !hex_field(value + 53, 2, &ignored))
+	if (strspn(value, HEX) != 2 || value[2] != '-' || strspn(value + 3, HEX) != 32 || value[35] != '-' ||
+		strspn(value + 36, HEX) != 16 || value[52] != '-' || strspn(value + 53, HEX) < 2)
 		return "isn't a W3C traceparent: 2, 32, 16 and 2 lower-case hexadecimal digits, joined by \"-\"";
 	if (strncmp(value, "ff", 2) == 0)
 		return "has the traceparent version \"ff\", which is invalid";
 	if (value[55] != '\0' && (strncmp(value, "00", 2) == 0 || value[55] != '-' || !is_visible(value + 55)))
 		return "goes on behind the flags of the traceparent";
-	if (no_trace || no_parent)
+	if (strspn(value + 3, "0") == 32 || strspn(value + 36, "0") == 16)
 		return "has a trace id or parent id of zeros only";
 	return NULL;
 }
 
-/* A part of a key of a tracestate member: the first character, then these. */
+/* A part of a key of a tracestate member: it begins with one of the characters in first. */
 static bool
-is_state_name(const char *name, size_t length, size_t max, bool digit_first)
+is_state_name(const char *name, size_t length, size_t max, const char *first)
 {
-	if (length == 0 || length > max || !(is_lower(name[0]) || (digit_first && is_digit(name[0]))))
-		return false;
-	for (size_t i = 1; i < length; i++)
-	{
-		if (!is_lower(name[i]) && !is_digit(name[i]) && strchr("_-*/", name[i]) == NULL)
-			return false;
-	}
-	return true;
+	return length > 0 && length <= max && strchr(first, name[0]) != NULL && strspn(name, LOWER DIGITS "_-*/") >= length;
 }
 
 /* name, or tenant@system */
@@ -162,9 +114,9 @@ is_state_key(const char *key, size_t length)
 	const char *at = memchr(key, '@', length);
 
 	if (at == NULL)
-		return is_state_name(key, length, 256, false);
-	return is_state_name(key, (size_t) (at - key), 241, true) &&
-		is_state_name(at + 1, length - (size_t) (at - key) - 1, 14, false);
+		return is_state_name(key, length, 256, LOWER);
+	return is_state_name(key, (size_t) (at - key), 241, LOWER DIGITS) &&
+		is_state_name(at + 1, length - (size_t) (at - key) - 1, 14, LOWER);
 }
 
 static bool

@@ -63,10 +63,10 @@ extern const char *outbox_encode_check_subject(const char *subject);
 extern const char *outbox_encode_check_header_key(const char *key);
 extern const char *outbox_encode_check_header_value(const char *value);
 
-/* A value of Nats-TTL: "never", seconds, or a duration of hours, minutes, seconds like 1h30m; at least a second, at most some 30 years. */
-extern const char *outbox_encode_check_ttl(const char *value);
-
-/* Does the same check, and gives the seconds of a valid value. "never" is INT64_MAX. */
+/*
+ * Checks a value of Nats-TTL: "never", seconds, or a duration of hours, minutes, seconds like 1h30m; at least a second,
+ * at most some 30 years. It gives the seconds of a valid value, and INT64_MAX for "never".
+ */
 extern const char *outbox_encode_read_ttl(const char *value, int64_t *ttl_seconds);
 
 /* The one value of Nats-Schedule that an event can have; the server's own syntax has others. */

@@ -2,25 +2,9 @@
  * encode_header.c
  *	  Checks the keys and values of headers, and encodes those of CloudEvents.
  */
+#include <stdlib.h>
+
 #include "wire/encode_private.h"
-
-static char
-ascii_lower(char c)
-{
-	return c >= 'A' && c <= 'Z' ? (char) (c - 'A' + 'a') : c;
-}
-
-/* Whether text starts with prefix, which is in lower case, letter case ignored. */
-static bool
-starts_with_nocase(const char *text, const char *prefix)
-{
-	for (; *prefix != '\0'; text++, prefix++)
-	{
-		if (ascii_lower(*text) != *prefix)
-			return false;
-	}
-	return true;
-}
 
 /*
  * The length of the UTF-8 sequence at s, or 0 if there is none: the well-formed
@@ -81,12 +65,7 @@ is_header_key_char(unsigned char c)
 bool
 outbox_encode_same_header_key(const char *one, const char *other)
 {
-	while (*one != '\0' && ascii_lower(*one) == ascii_lower(*other))
-	{
-		one++;
-		other++;
-	}
-	return ascii_lower(*one) == ascii_lower(*other);
+	return starts_with_nocase(one, other) && one[strlen(other)] == '\0';
 }
 
 const char *
@@ -160,22 +139,6 @@ outbox_encode_check_header_value(const char *value)
 	return NULL;
 }
 
-/* A number of at most nine digits, or -1; *text moves behind it. */
-static int64_t
-take_count(const char **text)
-{
-	int64_t		count = 0;
-	int			digits = 0;
-
-	for (; **text >= '0' && **text <= '9'; (*text)++, digits++)
-	{
-		if (digits == 9)
-			return -1;
-		count = count * 10 + (**text - '0');
-	}
-	return digits == 0 ? -1 : count;
-}
-
 /*
  * The server takes "never", a number of seconds, or what Go's
  * time.ParseDuration() takes, of at least a second
@@ -197,10 +160,12 @@ outbox_encode_read_ttl(const char *value, int64_t *ttl_seconds)
 		return NULL;
 	do
 	{
-		int64_t		count = take_count(&at);
+		size_t		digits = strspn(at, DIGITS);
+		int64_t		count = strtoll(at, NULL, 10);
 
-		if (count < 0)
+		if (digits == 0 || digits > 9)
 			return wrong;
+		at += digits;
 		/* Without a unit: seconds, and nothing else. */
 		if (*at == '\0' && unit == 0)
 			total = count;
@@ -218,14 +183,6 @@ outbox_encode_read_ttl(const char *value, int64_t *ttl_seconds)
 		return "is less than a second";
 	*ttl_seconds = total;
 	return total > OUTBOX_MAX_TTL ? "is more than 999999999 seconds" : NULL;
-}
-
-const char *
-outbox_encode_check_ttl(const char *value)
-{
-	int64_t		seconds;
-
-	return outbox_encode_read_ttl(value, &seconds);
 }
 
 /* What a CloudEvents header holds as it is, by the NATS and HTTP bindings. */

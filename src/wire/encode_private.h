@@ -18,6 +18,8 @@
 
 #include "wire/encode.h"
 
+#define DIGITS "0123456789"
+
 /* Output that never overruns: the first byte that doesn't fit fails the whole. */
 typedef struct Sink
 {
@@ -75,6 +77,23 @@ static inline bool
 is_ascii_alnum(unsigned char c)
 {
 	return (c >= 'A' && c <= 'Z') || (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9');
+}
+
+static inline char
+ascii_lower(char c)
+{
+	return c >= 'A' && c <= 'Z' ? (char) (c - 'A' + 'a') : c;
+}
+
+static inline bool
+starts_with_nocase(const char *text, const char *prefix)
+{
+	for (; *prefix != '\0'; text++, prefix++)
+	{
+		if (ascii_lower(*text) != ascii_lower(*prefix))
+			return false;
+	}
+	return true;
 }
 
 static inline bool

@@ -7,8 +7,6 @@
 #include <stddef.h>
 #include <string.h>
 
-#include "wire/subject.h"
-
 bool
 outbox_pause_matches(const char *pattern, const char *subject)
 {

@@ -28,22 +28,16 @@ has_semicolon(const char *address, size_t length)
 static bool
 is_server_url(const char *text, size_t length)
 {
-	static const char *const schemes[] = {"nats://", "tls://"};
-	bool		has_scheme = false;
+	size_t		scheme = strcspn(text, ":") + strlen("://");
 
-	for (size_t i = 0; i < sizeof(schemes) / sizeof(schemes[0]); i++)
-	{
-		size_t		scheme_length = strlen(schemes[i]);
-
-		if (length > scheme_length && memcmp(text, schemes[i], scheme_length) == 0)
-			has_scheme = !has_semicolon(text + scheme_length, length - scheme_length);
-	}
+	if (strncmp(text, "nats://", 7) != 0 && strncmp(text, "tls://", 6) != 0)
+		return false;
 	for (size_t i = 0; i < length; i++)
 	{
 		if ((unsigned char) text[i] <= ' ' || text[i] == 0x7f)
 			return false;
 	}
-	return has_scheme;
+	return length > scheme && !has_semicolon(text + scheme, length - scheme);
 }
 
 bool

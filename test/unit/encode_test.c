@@ -424,6 +424,14 @@ test_header_key(void)
 	check_repeated("check_header_key", outbox_encode_check_header_key, "k", OUTBOX_MAX_HEADER_KEY + 1, "longer than 256");
 }
 
+static const char *
+check_ttl(const char *value)
+{
+	int64_t		seconds;
+
+	return outbox_encode_read_ttl(value, &seconds);
+}
+
 static void
 test_ttl(void)
 {
@@ -437,7 +445,7 @@ test_ttl(void)
 		{"1m1h", "is no time"}, {"1s1s", "is no time"}, {"1s ", "is no time"}, {"1hs", "is no time"}, {"9223372036854775807", "is no time"},
 	};
 
-	CHECK_VERDICTS(outbox_encode_check_ttl, verdicts);
+	CHECK_VERDICTS(check_ttl, verdicts);
 }
 
 static void
