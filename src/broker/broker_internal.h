@@ -103,7 +103,7 @@ typedef struct BrokerSettings
 {
 	atomic_int	holders;
 	BrokerConfig config;
-	BrokerServer *servers;
+	BrokerServer servers[BROKER_MAX_SERVERS];
 	int			server_count;
 	const BrokerLogin *first_login; /* for those that have none; may be NULL */
 	char *api; /* what subjects of JetStream's API begin with, in place of "$JS.API" */

@@ -72,31 +72,21 @@ static bool
 check_settings(const BrokerConfig *config, char *error)
 {
 	if (config->credentials_file[0] != '\0' && config->nkey_seed_file[0] != '\0')
-	{
 		broker_text(error, "outbox.credentials_file and outbox.nkey_seed_file exclude each other");
-		return false;
-	}
-	if (config->inbox_prefix[0] != '\0' &&
-		(strlen(config->inbox_prefix) > BROKER_MAX_INBOX_PREFIX || !broker_subject_valid(config->inbox_prefix)))
-	{
+	else if (config->inbox_prefix[0] != '\0' &&
+			 (strlen(config->inbox_prefix) > BROKER_MAX_INBOX_PREFIX || !broker_subject_valid(config->inbox_prefix)))
 		broker_text(error, "outbox.inbox_prefix is not a subject of 1 to %d bytes without wildcards", BROKER_MAX_INBOX_PREFIX);
-		return false;
-	}
 #if NATS_VERSION_NUMBER < 0x030900
-	if (config->tls_handshake_first)
-	{
+	else if (config->tls_handshake_first)
 		broker_text(error, "outbox.tls_handshake_first needs libnats 3.9 or newer, but outbox was built with " NATS_VERSION_STRING);
-		return false;
-	}
 #endif
-	if ((config->tls_cert_file[0] == '\0') != (config->tls_key_file[0] == '\0'))
-	{
+	else if ((config->tls_cert_file[0] == '\0') != (config->tls_key_file[0] == '\0'))
 		broker_text(error, "outbox.tls_cert_file and outbox.tls_key_file must be set together");
-		return false;
-	}
-	return check_pem(config->tls_ca_file, "outbox.tls_ca_file", false, error) &&
-		check_pem(config->tls_cert_file, "outbox.tls_cert_file", false, error) &&
-		check_pem(config->tls_key_file, "outbox.tls_key_file", true, error);
+	else
+		return check_pem(config->tls_ca_file, "outbox.tls_ca_file", false, error) &&
+			check_pem(config->tls_cert_file, "outbox.tls_cert_file", false, error) &&
+			check_pem(config->tls_key_file, "outbox.tls_key_file", true, error);
+	return false;
 }
 
 /*

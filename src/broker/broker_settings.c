@@ -91,38 +91,24 @@ read_servers(BrokerSettings *settings)
 	const char *url = settings->config.url;
 	size_t		len;
 
-	settings->servers = calloc(BROKER_MAX_SERVERS, sizeof(BrokerServer));
-	if (settings->servers == NULL)
-		return false;
 	while (settings->server_count < BROKER_MAX_SERVERS)
 	{
+		BrokerServer *server = &settings->servers[settings->server_count];
+
 		url += strspn(url, ", \t");
 		len = strcspn(url, ", \t");
 		if (len == 0)
 			break;
-		if (!read_url(&settings->servers[settings->server_count++], url, len))
+		settings->server_count++;
+		if (!read_url(server, url, len))
 			return false;
+		if (settings->first_login == NULL && broker_login_given(&server->login))
+			settings->first_login = &server->login;
 		if (strncmp(url, "tls://", 6) == 0)
 			settings->tls_wanted = true;
 		url += len;
 	}
 	return true;
-}
-
-/* Who has no credentials of his own is let in with the first ones given. */
-static void
-share_credentials(BrokerSettings *settings)
-{
-	for (int i = 0; i < settings->server_count; i++)
-	{
-		const BrokerServer *server = &settings->servers[i];
-
-		if (broker_login_given(&server->login))
-		{
-			settings->first_login = &server->login;
-			return;
-		}
-	}
 }
 
 /* A prefix may end with a dot, as other clients allow. */
@@ -140,21 +126,6 @@ name_api(BrokerSettings *settings)
 	return settings->api != NULL;
 }
 
-static void
-settings_free(BrokerSettings *settings)
-{
-	for (size_t i = 0; i < STRING_COUNT; i++)
-		free(*copy_at(settings, strings[i]));
-	free(settings->api);
-	for (int i = 0; i < settings->server_count; i++)
-	{
-		free(settings->servers[i].url);
-		broker_login_wipe(&settings->servers[i].login);
-	}
-	free(settings->servers);
-	free(settings);
-}
-
 BrokerSettings *
 broker_settings_create(const BrokerConfig *config)
 {
@@ -169,10 +140,9 @@ broker_settings_create(const BrokerConfig *config)
 		ok &= (*copy_at(settings, strings[i]) = strdup(string_at(config, strings[i]))) != NULL;
 	if (!ok || !name_api(settings) || !read_servers(settings))
 	{
-		settings_free(settings);
+		broker_settings_release(settings);
 		return NULL;
 	}
-	share_credentials(settings);
 	return settings;
 }
 
@@ -186,8 +156,17 @@ broker_settings_hold(BrokerSettings *settings)
 void
 broker_settings_release(BrokerSettings *settings)
 {
-	if (settings != NULL && atomic_fetch_sub(&settings->holders, 1) == 1)
-		settings_free(settings);
+	if (settings == NULL || atomic_fetch_sub(&settings->holders, 1) > 1)
+		return;
+	for (size_t i = 0; i < STRING_COUNT; i++)
+		free(*copy_at(settings, strings[i]));
+	free(settings->api);
+	for (int i = 0; i < settings->server_count; i++)
+	{
+		free(settings->servers[i].url);
+		broker_login_wipe(&settings->servers[i].login);
+	}
+	free(settings);
 }
 
 bool
