@@ -159,17 +159,9 @@ broker_post_release(BrokerPost *post)
 bool
 broker_post_wait(BrokerPost *post, int grace_ms)
 {
-	struct timespec until;
+	int64_t		until_us = broker_now_us() + (int64_t) grace_ms * 1000;
+	struct timespec until = {.tv_sec = until_us / 1000000, .tv_nsec = until_us % 1000000 * 1000};
 	bool		alone;
-
-	clock_gettime(CLOCK_MONOTONIC, &until);
-	until.tv_sec += grace_ms / 1000;
-	until.tv_nsec += (long) (grace_ms % 1000) * 1000000;
-	if (until.tv_nsec >= 1000000000)
-	{
-		until.tv_sec++;
-		until.tv_nsec -= 1000000000;
-	}
 
 	pthread_mutex_lock(&post->lock);
 	while (post->holders > 1 &&

@@ -8,12 +8,13 @@
  */
 #include "broker/complaint.h"
 
+#include <stdio.h>
 #include <string.h>
 
 void
 outbox_complaint_begin(OutboxComplaint *complaint)
 {
-	*complaint = (OutboxComplaint) {.uttered = false};
+	*complaint = (OutboxComplaint) {0};
 }
 
 void
@@ -25,24 +26,15 @@ outbox_complaint_failed(OutboxComplaint *complaint)
 bool
 outbox_complaint_is_due(OutboxComplaint *complaint, const char *text, int64_t now, int *failures)
 {
-	size_t		length = strlen(text);
+	bool		same = strncmp(complaint->text, text, sizeof(complaint->text) - 1) == 0;
 
-	if (length >= sizeof(complaint->text))
-		length = sizeof(complaint->text) - 1;
-	if (complaint->uttered)
-	{
-		bool		same = strncmp(complaint->text, text, length) == 0 && complaint->text[length] == '\0';
-
-		if (same || now < complaint->not_before)
-			return false;
-	}
+	if (complaint->pause != 0 && (same || now < complaint->not_before))
+		return false;
 	complaint->pause = complaint->pause == 0 ? OUTBOX_COMPLAINT_PAUSE : complaint->pause * 2;
 	if (complaint->pause > OUTBOX_COMPLAINT_MAX_PAUSE)
 		complaint->pause = OUTBOX_COMPLAINT_MAX_PAUSE;
 	complaint->not_before = now + complaint->pause;
-	complaint->uttered = true;
-	memcpy(complaint->text, text, length);
-	complaint->text[length] = '\0';
+	snprintf(complaint->text, sizeof(complaint->text), "%s", text);
 	*failures = complaint->failures;
 	complaint->failures = 0;
 	return true;

@@ -18,9 +18,8 @@
 
 typedef struct OutboxComplaint
 {
-	bool		uttered;		/* since the trouble began */
 	char		text[OUTBOX_COMPLAINT_SIZE];	/* the last one */
-	int64_t		pause;
+	int64_t		pause;			/* 0: nothing was said since the trouble began */
 	int64_t		not_before;
 	int			failures;		/* since the last one */
 } OutboxComplaint;
