@@ -8,6 +8,7 @@
 #define OUTBOX_TOP_H
 
 #include <libpq-fe.h>
+#include <poll.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -106,18 +107,38 @@ typedef struct TopSnapshot
 	double		at;				/* the server's clock, seconds */
 } TopSnapshot;
 
+typedef enum LinkState
+{
+	LINK_DOWN,					/* until until_us */
+	LINK_CONNECTING,
+	LINK_SETUP,					/* asks whether the extension is there */
+	LINK_IDLE,
+	LINK_BUSY
+} LinkState;
+
+/* It begins as zeros but for its options, and connects at the first top_link_work(). */
+typedef struct TopLink
+{
+	const TopOptions *options;
+	LinkState	state;
+	PGconn	   *connection;
+	PostgresPollingStatusType polling;
+	int64_t		until_us;		/* in LINK_DOWN: the next attempt; in others: patience ends */
+	TopSnapshot *asked;
+	TopSnapshot *ready;			/* has come; whoever takes it away frees it */
+	int			received;
+	bool has_stream_status; /* the database has that view, and the role may read it */
+	bool has_bridge_status;
+	bool		refused;		/* a statement failed */
+	char		error[TOP_ERROR_SIZE];	/* what went wrong last; empty: nothing since */
+	char		where[256];		/* the server's name */
+} TopLink;
+
 /* top_link.c */
-typedef struct TopLink TopLink;
-extern TopLink *top_link_open(const TopOptions *options);
 extern void top_link_close(TopLink *link);
-extern int	top_link_fd(const TopLink *link, short *events);
-extern int64_t top_link_until(const TopLink *link);
+extern struct pollfd top_link_socket(const TopLink *link);
 extern void top_link_work(TopLink *link);
-extern bool top_link_idle(const TopLink *link);
 extern void top_link_ask(TopLink *link, TopViewId view, const char *filter);
-extern TopSnapshot *top_link_take(TopLink *link);
-extern const char *top_link_error(const TopLink *link);
-extern const char *top_link_where(const TopLink *link);
 extern void top_snapshot_free(TopSnapshot *snapshot);
 
 /* --------------------------------------------------------------------- views */
@@ -223,7 +244,6 @@ extern void top_frame_add(TopFrame *frame, const char *text);
 
 /* top_frame.c */
 extern void top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
-extern void top_frame_free(TopFrame *frame);
 
 /* top_table.c */
 extern void top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
@@ -235,8 +255,6 @@ extern void top_details_make(TopFrame *frame, TopState *state, const TopSnapshot
 extern bool top_screen_open(void);
 extern void top_screen_close(void);
 extern void top_screen_resized(void);
-extern void top_screen_size(int *width, int *height);
 extern void top_screen_show(const TopFrame *frame);
-extern void top_screen_redraw(void);
 
 #endif							/* OUTBOX_TOP_H */

@@ -6,20 +6,12 @@
  */
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "tools/top/top.h"
 
 /* Below this height the lines that one can do without are left out. */
 #define SMALL 16
-
-void
-top_frame_free(TopFrame *frame)
-{
-	free(frame->lines);
-	*frame = (TopFrame) {0};
-}
 
 /* ------------------------------------------------- lines of several figures */
 

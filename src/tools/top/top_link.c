@@ -15,32 +15,6 @@
 #define CONNECT_US 10000000
 #define ANSWER_US 30000000
 
-typedef enum LinkState
-{
-	LINK_DOWN,					/* until retry_at */
-	LINK_CONNECTING,
-	LINK_SETUP,					/* asks whether the extension is there */
-	LINK_IDLE,
-	LINK_BUSY
-} LinkState;
-
-struct TopLink
-{
-	const TopOptions *options;
-	LinkState	state;
-	PGconn	   *connection;
-	PostgresPollingStatusType polling;
-	int64_t		until_us;		/* in LINK_DOWN: the next attempt; in others: patience ends */
-	TopSnapshot *asked;
-	TopSnapshot *ready;
-	int			received;
-	bool has_stream_status; /* the database has that view, and the role may read it */
-	bool has_bridge_status;
-	bool		refused;		/* a statement failed */
-	char		error[TOP_ERROR_SIZE];
-	char		where[256];
-};
-
 static const char setup_query[] =
 	"SET client_encoding = 'UTF8'; SET default_transaction_read_only = on; SET statement_timeout = '10s'; SET lock_timeout = '5s'; SET jit = off;"
 	"SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 1;"
@@ -66,6 +40,7 @@ static const char source_query[] =
 	"SELECT extract(epoch FROM pg_catalog.clock_timestamp() - last_contact_at), extract(epoch FROM lag), state, conninfo FROM outbox.bridge_status;";
 static const char no_source_query[] = "SELECT WHERE false;";
 
+/* The message may be link->error itself. */
 static void
 take_error(TopLink *link, const char *message)
 {
@@ -77,6 +52,7 @@ take_error(TopLink *link, const char *message)
 	while (end > clean && end[-1] == ' ')
 		*--end = '\0';
 	snprintf(link->error, sizeof(link->error), "%s", clean);
+	link->refused = true;
 }
 
 /* Would write over the screen; what matters comes as an error as well. */
@@ -152,38 +128,27 @@ static void
 take_result(TopLink *link, PGresult *result)
 {
 	ExecStatusType status = PQresultStatus(result);
+	char		message[TOP_ERROR_SIZE];
 
-	if (status == PGRES_COMMAND_OK)
+	if (status == PGRES_TUPLES_OK && link->state == LINK_BUSY && link->received < TOP_RESULTS)
 	{
-		PQclear(result);
-		return;
-	}
-	if (status != PGRES_TUPLES_OK)
-	{
-		take_error(link, PQresultErrorMessage(result));
-		link->refused = true;
-		PQclear(result);
-		return;
-	}
-	if (link->state == LINK_SETUP)
-	{
-		char		message[TOP_ERROR_SIZE];
-
-		link->has_stream_status = PQntuples(result) > 0 && PQgetvalue(result, 0, 1)[0] == 't';
-		link->has_bridge_status = PQntuples(result) > 0 && PQgetvalue(result, 0, 2)[0] == 't';
-		if (PQntuples(result) == 0)
-		{
-			snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: CREATE EXTENSION outbox, or name another database",
-					 PQdb(link->connection));
-			take_error(link, message);
-			link->refused = true;
-		}
-		PQclear(result);
-	}
-	else if (link->received < TOP_RESULTS)
 		link->asked->results[link->received++] = result;
-	else
-		PQclear(result);
+		return;
+	}
+	if (status != PGRES_TUPLES_OK && status != PGRES_COMMAND_OK)
+		take_error(link, PQresultErrorMessage(result));
+	else if (link->state == LINK_SETUP && PQntuples(result) > 0)
+	{
+		link->has_stream_status = PQgetvalue(result, 0, 1)[0] == 't';
+		link->has_bridge_status = PQgetvalue(result, 0, 2)[0] == 't';
+	}
+	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK)
+	{
+		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: CREATE EXTENSION outbox, or name another database",
+				 PQdb(link->connection));
+		take_error(link, message);
+	}
+	PQclear(result);
 }
 
 /* All results have come. */
@@ -191,30 +156,25 @@ static void
 finish_query(TopLink *link)
 {
 	bool		was_setup = link->state == LINK_SETUP;
-	char		message[TOP_ERROR_SIZE];
 
 	if (PQstatus(link->connection) != CONNECTION_OK || (was_setup && link->refused))
 	{
-		snprintf(message, sizeof(message), "%s", link->error[0] != '\0' ? link->error : PQerrorMessage(link->connection));
-		go_down(link, message);
+		go_down(link, link->error[0] != '\0' ? link->error : PQerrorMessage(link->connection));
 		return;
 	}
 	link->state = LINK_IDLE;
 	if (was_setup)
 		link->error[0] = '\0';
 	else if (link->refused || link->received < TOP_RESULTS)
-	{
 		top_snapshot_free(link->asked);
-		link->asked = NULL;
-	}
 	else
 	{
 		link->error[0] = '\0';
 		link->asked->at = top_double(link->asked, TOP_SUMMARY, 0, 2);
 		top_snapshot_free(link->ready);
 		link->ready = link->asked;
-		link->asked = NULL;
 	}
+	link->asked = NULL;
 }
 
 static void
@@ -240,7 +200,7 @@ read_answers(TopLink *link)
 	}
 }
 
-/* Does what can be done now; called whenever the socket is ready or top_link_until() is over. */
+/* Does what can be done now; called whenever the socket is ready or until_us is over. */
 void
 top_link_work(TopLink *link)
 {
@@ -255,10 +215,8 @@ top_link_work(TopLink *link)
 			break;
 		case LINK_CONNECTING:
 		{
-			short events;
-			struct pollfd ready = {.fd = top_link_fd(link, &events)};
+			struct pollfd ready = top_link_socket(link);
 
-			ready.events = events;
 			if (poll(&ready, 1, 0) > 0)
 				go_on_connecting(link);
 			else if (late)
@@ -276,12 +234,6 @@ top_link_work(TopLink *link)
 				go_down(link, "the server does not answer");
 			break;
 	}
-}
-
-bool
-top_link_idle(const TopLink *link)
-{
-	return link->state == LINK_IDLE;
 }
 
 /* Of an idle link only. filter: an aggregate type; empty: none. */
@@ -315,61 +267,18 @@ top_link_ask(TopLink *link, TopViewId view, const char *filter)
 	free(query);
 }
 
-/* The snapshot that has come, once; the caller frees it. NULL: none. */
-TopSnapshot *
-top_link_take(TopLink *link)
+/* What to poll for. Without a connection the socket is -1, which poll() ignores. */
+struct pollfd
+top_link_socket(const TopLink *link)
 {
-	TopSnapshot *ready = link->ready;
+	struct pollfd wanted = {.events = POLLIN};
 
-	link->ready = NULL;
-	return ready;
-}
-
-/* -1: there is no socket to be polled. */
-int
-top_link_fd(const TopLink *link, short *events)
-{
-	*events = POLLIN;
-	if (link->connection == NULL)
-		return -1;
 	if (link->state == LINK_CONNECTING && link->polling == PGRES_POLLING_WRITING)
-		*events = POLLOUT;
-	else if (link->state == LINK_BUSY || link->state == LINK_SETUP)
-		*events = PQflush(link->connection) == 1 ? POLLIN | POLLOUT : POLLIN;
-	return PQsocket(link->connection);
-}
-
-/* By when top_link_work() is to be called, -1: only when the socket is ready. */
-int64_t
-top_link_until(const TopLink *link)
-{
-	return link->state == LINK_IDLE ? -1 : link->until_us;
-}
-
-/* What went wrong last; empty: nothing since. */
-const char *
-top_link_error(const TopLink *link)
-{
-	return link->error;
-}
-
-/* The server's name. */
-const char *
-top_link_where(const TopLink *link)
-{
-	return link->where;
-}
-
-TopLink *
-top_link_open(const TopOptions *options)
-{
-	TopLink    *link = calloc(1, sizeof(TopLink));
-
-	if (link == NULL)
-		return NULL;
-	link->options = options;
-	start_connecting(link);
-	return link;
+		wanted.events = POLLOUT;
+	else if ((link->state == LINK_BUSY || link->state == LINK_SETUP) && PQflush(link->connection) == 1)
+		wanted.events |= POLLOUT;
+	wanted.fd = PQsocket(link->connection);
+	return wanted;
 }
 
 void
@@ -378,7 +287,6 @@ top_link_close(TopLink *link)
 	PQfinish(link->connection);
 	top_snapshot_free(link->asked);
 	top_snapshot_free(link->ready);
-	free(link);
 }
 
 void

@@ -31,7 +31,7 @@ static volatile sig_atomic_t resized = 0;
 typedef struct Top
 {
 	const TopOptions *options;
-	TopLink    *link;
+	TopLink		link;
 	TopState	state;
 	TopFrame	frame;
 	TopSnapshot *now;
@@ -74,17 +74,13 @@ catch_signals(Top *top)
 static void
 wait_for(Top *top, int64_t until_us, bool keys)
 {
-	struct pollfd ready[2] = {{.fd = -1}, {.fd = keys ? STDIN_FILENO : -1, .events = POLLIN}};
-	int64_t		link_until = top_link_until(top->link);
+	struct pollfd ready[2] = {top_link_socket(&top->link), {.fd = keys ? STDIN_FILENO : -1, .events = POLLIN}};
 	int64_t		wait_us;
 	struct timespec timeout;
 
 	/* until it has answered there is nothing to ask */
-	if (!top_link_idle(top->link))
-		until_us = -1;
-	ready[0].fd = top_link_fd(top->link, &ready[0].events);
-	if (link_until >= 0 && (until_us < 0 || link_until < until_us))
-		until_us = link_until;
+	if (top->link.state != LINK_IDLE)
+		until_us = top->link.until_us;
 	wait_us = until_us - cli_now_us();
 	if (wait_us < 0)
 		wait_us = 0;
@@ -101,16 +97,17 @@ advance(Top *top)
 	TopState   *state = &top->state;
 	int64_t		now_us;
 
-	top_link_work(top->link);
+	top_link_work(&top->link);
 	now_us = cli_now_us();
-	if (top_link_idle(top->link) && (top->asked_other || (now_us >= top->next_us && !state->paused)))
+	if (top->link.state == LINK_IDLE && (top->asked_other || (now_us >= top->next_us && !state->paused)))
 	{
-		top_link_ask(top->link, state->view, state->filter);
+		top_link_ask(&top->link, state->view, state->filter);
 		top->asked_other = false;
 		top->next_us = now_us + (top->taken == 0 && state->interval_ms * 1000 > FIRST_WAIT_US ? FIRST_WAIT_US : state->interval_ms * 1000);
-		top_link_work(top->link);
+		top_link_work(&top->link);
 	}
-	taken = top_link_take(top->link);
+	taken = top->link.ready;
+	top->link.ready = NULL;
 	if (taken != NULL)
 	{
 		/* rates want a distance: a snapshot taken for another view at once doesn't make one */
@@ -124,8 +121,8 @@ advance(Top *top)
 		top->now = taken;
 		top->taken++;
 	}
-	state->where = top_link_where(top->link);
-	state->trouble = top_link_error(top->link)[0] == '\0' ? NULL : top_link_error(top->link);
+	state->where = top->link.where;
+	state->trouble = top->link.error[0] == '\0' ? NULL : top->link.error;
 	return taken != NULL;
 }
 
@@ -315,7 +312,7 @@ handle_key(Top *top, int key)
 			go_back(top);
 			break;
 		case 'L' - '@':
-			top_screen_redraw();
+			clearok(curscr, TRUE);
 			break;
 		default:
 			handle_motion(top, key);
@@ -328,7 +325,7 @@ handle_key(Top *top, int key)
 static void
 make_frame(Top *top)
 {
-	top_screen_size(&top->frame.width, &top->frame.height);
+	getmaxyx(stdscr, top->frame.height, top->frame.width);
 	if (top->frame.width < LEAST_WIDTH || top->frame.height < LEAST_HEIGHT)
 	{
 		top->frame.count = 0;
@@ -372,7 +369,7 @@ run_screen(Top *top)
 		if (!top->state.details)
 			(void) advance(top);
 		else
-			top_link_work(top->link);
+			top_link_work(&top->link);
 	}
 	top_screen_close();
 	return interrupted ? TOP_INTERRUPTED : TOP_DONE;
@@ -431,7 +428,7 @@ int
 main(int argc, char **argv)
 {
 	TopOptions	options;
-	Top			top = {.options = &options};
+	Top			top = {.options = &options, .link.options = &options};
 	int			exit_code;
 
 	cli_program = "outbox-top";
@@ -450,19 +447,13 @@ main(int argc, char **argv)
 	if (options.sort >= 0)
 		sort_by(&top.state, options.sort - top.state.sort[options.view]);
 	catch_signals(&top);
-	top.link = top_link_open(&options);
-	if (top.link == NULL)
-	{
-		fprintf(stderr, "outbox-top: out of memory\n");
-		return TOP_DATABASE;
-	}
 	if (options.plain || !isatty(STDOUT_FILENO) || !isatty(STDIN_FILENO))
 		exit_code = run_plain(&top);
 	else
 		exit_code = run_screen(&top);
-	top_link_close(top.link);
+	top_link_close(&top.link);
 	top_snapshot_free(top.now);
 	top_snapshot_free(top.before);
-	top_frame_free(&top.frame);
+	free(top.frame.lines);
 	return exit_code;
 }

@@ -99,12 +99,6 @@ top_screen_close(void)
 	is_open = false;
 }
 
-void
-top_screen_size(int *width, int *height)
-{
-	getmaxyx(stdscr, *height, *width);
-}
-
 /* To be called after SIGWINCH, outside of its handler. */
 void
 top_screen_resized(void)
@@ -113,13 +107,6 @@ top_screen_resized(void)
 
 	if (ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row > 0 && size.ws_col > 0)
 		resizeterm(size.ws_row, size.ws_col);
-}
-
-/* The next refresh draws everything. */
-void
-top_screen_redraw(void)
-{
-	clearok(curscr, TRUE);
 }
 
 static attr_t
