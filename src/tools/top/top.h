@@ -57,8 +57,8 @@ typedef struct TopOptions
 	int			sort;			/* column of the view, -1: its own */
 } TopOptions;
 
-/* top_options.c: false: the command has an exit code already. */
-extern bool top_parse(int argc, char **argv, TopOptions *options, int *exit_code);
+/* top_options.c: false: it has complained. It exits after --help and --version. */
+extern bool top_parse(int argc, char **argv, TopOptions *options);
 
 /* ---------------------------------------------------------------------- text */
 
@@ -170,13 +170,11 @@ typedef struct TopView
 {
 	const char *name;
 	const char *title;
-	const char *query;			/* "%s": the filter as a literal, if filtered */
+	const char *query;			/* "%s": the filter as a literal */
 	const char *old_query; /* for a role or a database without outbox.stream_status; NULL: the same */
-	bool		filtered;
 	int			keys;			/* so many columns of the result tell a row */
 	int			sort;			/* column, and direction, at first */
 	bool		down;
-	int			drill;			/* view that Enter leads to, -1: the row's details */
 	TopColumn	columns[TOP_COLUMNS];	/* until one without a title */
 } TopView;
 
@@ -197,7 +195,6 @@ typedef struct TopRow
 extern const TopView top_views[TOP_VIEWS];
 extern int	top_view_columns(const TopView *view);
 extern TopRow *top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down, int *count);
-extern bool top_same_row(const TopSnapshot *a, int row_a, const TopSnapshot *b, int row_b);
 extern double top_flow_rate(const TopSnapshot *now, const TopSnapshot *before, int column);
 extern const char *top_value(const TopSnapshot *snapshot, TopResult result, int row, int column);
 extern double top_double(const TopSnapshot *snapshot, TopResult result, int row, int column);

@@ -366,18 +366,13 @@ add_keys(TopFrame *frame, const TopState *state)
 	flush(frame, &parts);
 }
 
-/* All lines. now NULL: nothing has come yet. */
+/* All lines. */
 void
 top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
 {
 	bool		small = frame->height > 0 && frame->height < SMALL;
 
 	frame->count = 0;
-	if (now == NULL)
-	{
-		top_frame_add(frame, "connecting ...");
-		return;
-	}
 	add_title(frame, state, now);
 	if (state->help)
 		add_help(frame, state);

@@ -169,20 +169,19 @@ static void
 enter(Top *top)
 {
 	TopState   *state = &top->state;
-	const TopView *view = &top_views[state->view];
 	const char *type;
 
 	if (state->help || state->details || top->now->view != state->view || state->chosen_source < 0)
 		return;
 	type = top_value(top->now, TOP_ROWS, state->chosen_source, state->view == TOP_SUBJECTS ? 1 : 0);
-	if (view->drill >= 0 && type != NULL)
-		go_to(top, (TopViewId) view->drill, type);
-	else if (view->drill < 0)
+	if (state->view != TOP_TYPES && state->view != TOP_SUBJECTS)
 	{
 		/* what is looked at stands still */
 		state->details = true;
 		state->scroll = 0;
 	}
+	else if (type != NULL)
+		go_to(top, state->view == TOP_TYPES ? TOP_SUBJECTS : TOP_DEAD, type);
 }
 
 static void
@@ -341,8 +340,6 @@ run_screen(Top *top)
 	int			key;
 
 	top->state.interactive = true;
-	if (!first_snapshot(top))
-		return interrupted ? TOP_INTERRUPTED : TOP_DATABASE;
 	if (!top_screen_open())
 	{
 		fprintf(stderr, "outbox-top: this terminal (TERM is \"%s\") is not supported; use --plain\n",
@@ -402,8 +399,6 @@ run_plain(Top *top)
 	int64_t		wanted = top->options->count < 0 ? 1 : top->options->count;
 	bool		complained = false;
 
-	if (!first_snapshot(top))
-		return interrupted ? TOP_INTERRUPTED : TOP_DATABASE;
 	while (!interrupted && (wanted == 0 || top->taken <= wanted))
 	{
 		wait_for(top, top->next_us, false);
@@ -432,8 +427,8 @@ main(int argc, char **argv)
 	int			exit_code;
 
 	cli_program = "outbox-top";
-	if (!top_parse(argc, argv, &options, &exit_code))
-		return exit_code;
+	if (!top_parse(argc, argv, &options))
+		return TOP_USAGE;
 	setlocale(LC_CTYPE, "");
 	setlocale(LC_COLLATE, "");
 	top_utf8 = !options.ascii && strcmp(nl_langinfo(CODESET), "UTF-8") == 0;
@@ -447,7 +442,9 @@ main(int argc, char **argv)
 	if (options.sort >= 0)
 		sort_by(&top.state, options.sort - top.state.sort[options.view]);
 	catch_signals(&top);
-	if (options.plain || !isatty(STDOUT_FILENO) || !isatty(STDIN_FILENO))
+	if (!first_snapshot(&top))
+		exit_code = interrupted ? TOP_INTERRUPTED : TOP_DATABASE;
+	else if (options.plain || !isatty(STDOUT_FILENO) || !isatty(STDIN_FILENO))
 		exit_code = run_plain(&top);
 	else
 		exit_code = run_screen(&top);

@@ -125,20 +125,18 @@ take_option(int option, TopOptions *options, const char **sort)
 }
 
 bool
-top_parse(int argc, char **argv, TopOptions *options, int *exit_code)
+top_parse(int argc, char **argv, TopOptions *options)
 {
 	const char *sort = NULL;
 	int			option;
 
-	*exit_code = TOP_USAGE;
 	*options = (TopOptions) {.interval_ms = 2000, .count = -1, .sort = -1};
 	while ((option = getopt_long(argc, argv, "d:h:p:U:i:n:v:s:", long_options, NULL)) != -1)
 	{
 		if (option == OPT_HELP || option == OPT_VERSION)
 		{
 			fputs(option == OPT_HELP ? help : "outbox-top " OUTBOX_VERSION "\n", stdout);
-			*exit_code = TOP_DONE;
-			return false;
+			exit(TOP_DONE);
 		}
 		if (!take_option(option, options, &sort))
 			return false;

@@ -19,7 +19,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 1,
 		.sort = 3,
 		.down = true,
-		.drill = TOP_SUBJECTS,
 		.columns = {
 			{"TYPE", 0, TOP_TEXT, 12, 0},
 			{"WAITING", 1, TOP_COUNT, 0, 1},
@@ -44,7 +43,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 1,
 		.sort = 1,
 		.down = true,
-		.drill = -1,
 		.columns = {
 			{"STREAM", 0, TOP_TEXT, 12, 0},
 			{"PUB/S", 1, TOP_RATE, 0, 1},
@@ -64,11 +62,9 @@ const TopView top_views[TOP_VIEWS] = {
 		.name = "subjects",
 		.title = "Subjects",
 		.query = "SELECT subject, aggregate_type, pending AS waiting, extract(epoch FROM pg_catalog.clock_timestamp() - oldest) AS oldest, dead_letters, last_error FROM outbox.report_subjects(500, %s)",
-		.filtered = true,
 		.keys = 2,
 		.sort = 1,
 		.down = true,
-		.drill = TOP_DEAD,
 		.columns = {
 			{"SUBJECT", 0, TOP_TEXT, 20, 0},
 			{"WAITING", 2, TOP_COUNT, 0, 1},
@@ -86,7 +82,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 2,
 		.sort = 0,
 		.down = false,
-		.drill = -1,
 		.columns = {
 			{"RELAY", 0, TOP_CODE, 0, 0},
 			{"STATE", 2, TOP_TEXT, 12, 0},
@@ -106,11 +101,9 @@ const TopView top_views[TOP_VIEWS] = {
 		.title = "Dead",
 		.query = "SELECT event_id, extract(epoch FROM pg_catalog.clock_timestamp() - failed_at) AS failed_ago, aggregate_type, aggregate_id, event_type, attempts, error_code, state, last_error, failed_at, created_at"
 				 " FROM outbox.report_dead_letters(200, %s)",
-		.filtered = true,
 		.keys = 1,
 		.sort = 0,
 		.down = false,
-		.drill = -1,
 		.columns = {
 			{"AGO", 1, TOP_AGE, 0, 0},
 			{"TYPE", 2, TOP_TEXT, 8, 0},
@@ -127,11 +120,9 @@ const TopView top_views[TOP_VIEWS] = {
 		.title = "Blocked",
 		.query = "SELECT aggregate_type, aggregate_id, extract(epoch FROM pg_catalog.clock_timestamp() - since) AS age, depth, attempts, -extract(epoch FROM pg_catalog.clock_timestamp() - next_attempt_at) AS next_attempt_in, reason, error_code, last_error, head_event_id"
 				 " FROM outbox.report_blocked(200, %s)",
-		.filtered = true,
 		.keys = 2,
 		.sort = 2,
 		.down = true,
-		.drill = -1,
 		.columns = {
 			{"TYPE", 0, TOP_TEXT, 8, 0},
 			{"ID", 1, TOP_TEXT, 8, 1},
@@ -151,7 +142,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 3,
 		.sort = 3,
 		.down = true,
-		.drill = -1,
 		.columns = {
 			{"CLASS", 0, TOP_TEXT, 10, 0},
 			{"SOURCE", 1, TOP_TEXT, 9, 3},
@@ -169,7 +159,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 3,
 		.sort = 0,
 		.down = false,
-		.drill = -1,
 		.columns = {
 			{"VERDICT", 0, TOP_TEXT, 8, 0},
 			{"REASON", 1, TOP_TEXT, 12, 0},
@@ -187,7 +176,6 @@ const TopView top_views[TOP_VIEWS] = {
 		.keys = 1,
 		.sort = 2,
 		.down = true,
-		.drill = -1,
 		.columns = {
 			{"SUBSCRIPTION", 0, TOP_TEXT, 16, 0},
 			{"STATE", 1, TOP_TEXT, 13, 0},
@@ -212,8 +200,8 @@ top_view_columns(const TopView *view)
 }
 
 /* Whether two rows of the same view are of the same thing. */
-bool
-top_same_row(const TopSnapshot *a, int row_a, const TopSnapshot *b, int row_b)
+static bool
+same_row(const TopSnapshot *a, int row_a, const TopSnapshot *b, int row_b)
 {
 	for (int i = 0; i < top_views[a->view].keys; i++)
 	{
@@ -234,7 +222,7 @@ row_before(const TopSnapshot *now, int row, const TopSnapshot *before)
 		return -1;
 	for (int i = 0; i < PQntuples(before->results[TOP_ROWS]); i++)
 	{
-		if (top_same_row(now, row, before, i))
+		if (same_row(now, row, before, i))
 			return i;
 	}
 	return -1;
