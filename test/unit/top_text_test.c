@@ -11,10 +11,9 @@
 static void
 check_number(double value, const char *expected)
 {
-	char		text[16];
+	TopText		shown = top_number(value);
 
-	top_number(value, text, sizeof(text));
-	ok(strcmp(text, expected) == 0, "%g is shown as \"%s\", not \"%s\"", value, expected, text);
+	ok(strcmp(shown.text, expected) == 0, "%g is shown as \"%s\", not \"%s\"", value, expected, shown.text);
 }
 
 int

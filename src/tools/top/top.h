@@ -25,6 +25,7 @@ enum
 };
 
 #define TOP_ERROR_SIZE 512
+#define TOP_CELL 256
 
 /* ------------------------------------------------------------------- options */
 
@@ -73,16 +74,22 @@ extern bool top_parse(int argc, char **argv, TopOptions *options);
 #define TOP_CHOSEN "\017"		/* the row that is chosen */
 #define TOP_IS_MARK(c) ((c) > 0 && (c) < 0x20)
 
+/* A short text that is returned by value, so that a call can be an argument of printf(). */
+typedef struct TopText
+{
+	char		text[TOP_CELL];
+} TopText;
+
 /* top_text.c */
 extern bool top_utf8;			/* else ASCII only */
 extern void top_clean(const char *in, char *out, size_t size);
 extern int	top_width(const char *text);
 extern void top_clip(const char *in, char *out, size_t size, int width);
-extern void top_number(double value, char *out, size_t size);
-extern void top_rate(double value, char *out, size_t size);
-extern void top_bytes(double value, char *out, size_t size);
-extern void top_age(double seconds, char *out, size_t size);
-extern void top_spark(const double *values, int count, char *out, size_t size);
+extern TopText top_number(double value);
+extern TopText top_rate(double value);
+extern TopText top_bytes(double value);
+extern TopText top_age(double seconds);
+extern void top_spark(const double *values, int count, double top, char *out, size_t size);
 
 /* ---------------------------------------------------------------------- link */
 
@@ -164,7 +171,6 @@ typedef struct TopColumn
 } TopColumn;
 
 #define TOP_COLUMNS 12
-#define TOP_CELL 256
 
 typedef struct TopView
 {
@@ -180,7 +186,7 @@ typedef struct TopView
 
 typedef struct TopCell
 {
-	char		text[TOP_CELL];
+	TopText		shown;
 	double		value;
 	bool		null;
 } TopCell;
@@ -237,7 +243,7 @@ typedef struct TopState
 } TopState;
 
 /* top_text.c */
-extern void top_frame_add(TopFrame *frame, const char *text);
+extern void top_frame_add(TopFrame *frame, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* top_frame.c */
 extern void top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);

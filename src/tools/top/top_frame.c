@@ -44,13 +44,6 @@ put(Parts *parts, const char *format, ...)
 }
 
 static void
-flush(TopFrame *frame, Parts *parts)
-{
-	top_frame_add(frame, parts->text);
-	*parts = (Parts) {.width = frame->width};
-}
-
-static void
 add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 {
 	Parts		parts = {.width = frame->width};
@@ -78,14 +71,13 @@ add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		put(&parts, "every %gs", (double) state->interval_ms / 1000);
 	if (state->where[0] != '\0')
 		put(&parts, "%s", state->where);
-	flush(frame, &parts);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 /* The first reason of outbox.health(), or what is wrong with the connection. */
 static void
 add_health(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 {
-	char		line[TOP_LINE];
 	char		reason[128];
 	char		detail[512];
 	char		more[32] = "";
@@ -94,8 +86,7 @@ add_health(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 
 	if (state->trouble != NULL)
 	{
-		snprintf(line, sizeof(line), TOP_BAD "Reconnecting; the figures are old. %s", state->trouble);
-		top_frame_add(frame, line);
+		top_frame_add(frame, TOP_BAD "Reconnecting; the figures are old. %s", state->trouble);
 		return;
 	}
 	if (verdict == NULL || strcmp(verdict, "ok") == 0)
@@ -107,9 +98,8 @@ add_health(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 	top_clean(top_value(now, TOP_REASONS, 0, 2) == NULL ? "" : top_value(now, TOP_REASONS, 0, 2), detail, sizeof(detail));
 	if (count > 1)
 		snprintf(more, sizeof(more), " (and %d more)", count - 1);
-	snprintf(line, sizeof(line), "%s%s" TOP_PLAIN "%s  " TOP_BOLD "%s" TOP_PLAIN "  %s", strcmp(verdict, "critical") == 0 ? TOP_BAD : TOP_WARN,
-			 strcmp(verdict, "critical") == 0 ? "CRITICAL" : "WARNING", more, reason, detail);
-	top_frame_add(frame, line);
+	top_frame_add(frame, "%s%s" TOP_PLAIN "%s  " TOP_BOLD "%s" TOP_PLAIN "  %s", strcmp(verdict, "critical") == 0 ? TOP_BAD : TOP_WARN,
+				  strcmp(verdict, "critical") == 0 ? "CRITICAL" : "WARNING", more, reason, detail);
 }
 
 static void
@@ -117,40 +107,27 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 {
 	static const char *const names[] = {"in", "out", "failed"};
 	Parts		parts = {.width = frame->width};
-	char		number[32];
 	double		backlog = top_double(now, TOP_SUMMARY, 0, 3);
-	double scheduled = top_double(now, TOP_SUMMARY, 0, 14);
+	double		age = top_double(now, TOP_SUMMARY, 0, 4);
+	double		unhandled = top_double(now, TOP_SUMMARY, 0, 13);
+	double		scheduled = top_double(now, TOP_SUMMARY, 0, 14);
 
-	top_number(backlog, number, sizeof(number));
-	put(&parts, "Waiting " TOP_BOLD "%s", number);
-	top_number(scheduled, number, sizeof(number));
+	put(&parts, "Waiting " TOP_BOLD "%s", top_number(backlog).text);
 	if (scheduled > 0)
-		put(&parts, "scheduled " TOP_BOLD "%s", number);
-	top_number(top_double(now, TOP_SUMMARY, 0, 13), number, sizeof(number));
-	if (top_double(now, TOP_SUMMARY, 0, 13) > 0)
-		put(&parts, "unhandled " TOP_BOLD "%s", number);
+		put(&parts, "scheduled " TOP_BOLD "%s", top_number(scheduled).text);
+	if (unhandled > 0)
+		put(&parts, "unhandled " TOP_BOLD "%s", top_number(unhandled).text);
 	for (int i = 0; i < 3; i++)
 	{
 		double		rate = top_flow_rate(now, before, i + 1);
+		const char *look = i == 2 && rate > 0 ? TOP_WARN : TOP_BOLD;
 
-		if (rate < 0)
-			strcpy(number, "-");
-		else
-			top_rate(rate, number, sizeof(number));
-		put(&parts, "%s "
-					"%s%s" TOP_PLAIN "/s",
-			names[i], i == 2 && rate > 0 ? TOP_WARN : TOP_BOLD, number);
+		put(&parts, "%s %s%s" TOP_PLAIN "/s", names[i], look, rate < 0 ? "-" : top_rate(rate).text);
 	}
 	if (backlog > scheduled)
-	{
-		double age = top_double(now, TOP_SUMMARY, 0, 4);
-
-		top_age(age, number, sizeof(number));
-		put(&parts, "oldest " TOP_BOLD "%s", age > 0 ? number : "-");
-	}
-	top_number(top_double(now, TOP_SUMMARY, 0, 5), number, sizeof(number));
-	put(&parts, "in flight " TOP_BOLD "%s", number);
-	flush(frame, &parts);
+		put(&parts, "oldest " TOP_BOLD "%s", age > 0 ? top_age(age).text : "-");
+	put(&parts, "in flight " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, 5)).text);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 /* Only a sidecar has this line. */
@@ -165,12 +142,13 @@ add_source(TopFrame *frame, const TopSnapshot *now)
 		return;
 	for (int i = 0; i < 2; i++)
 	{
-		top_age(top_double(now, TOP_SOURCE, 0, i), text, sizeof(text));
-		put(&parts, "%s " TOP_BOLD "%s", names[i], top_value(now, TOP_SOURCE, 0, i) == NULL ? "-" : text);
+		TopText		age = top_age(top_double(now, TOP_SOURCE, 0, i));
+
+		put(&parts, "%s " TOP_BOLD "%s", names[i], top_value(now, TOP_SOURCE, 0, i) == NULL ? "-" : age.text);
 	}
 	top_clean(PQgetvalue(now->results[TOP_SOURCE], 0, 2), text, sizeof(text));
 	put(&parts, "%s", text);
-	flush(frame, &parts);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 static void
@@ -181,15 +159,11 @@ add_trouble(TopFrame *frame, const TopSnapshot *now)
 	double		blocked = top_double(now, TOP_SUMMARY, 0, 11);
 	double		relays = top_double(now, TOP_SUMMARY, 0, 6);
 	double		active = top_double(now, TOP_SUMMARY, 0, 7);
-	char		number[32];
 	char		server[256];
 
-	top_number(dead, number, sizeof(number));
-	put(&parts, "Dead letters %s%s", dead > 0 ? TOP_WARN : TOP_BOLD, number);
-	top_number(blocked, number, sizeof(number));
-	put(&parts, "blocked %s%s", blocked > 0 ? TOP_BAD : TOP_BOLD, number);
-	top_number(top_double(now, TOP_SUMMARY, 0, 12), number, sizeof(number));
-	put(&parts, "retried " TOP_BOLD "%s", number);
+	put(&parts, "Dead letters %s%s", dead > 0 ? TOP_WARN : TOP_BOLD, top_number(dead).text);
+	put(&parts, "blocked %s%s", blocked > 0 ? TOP_BAD : TOP_BOLD, top_number(blocked).text);
+	put(&parts, "retried " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, 12)).text);
 	put(&parts, "relays %s%.0f of %.0f", active < 1 ? TOP_BAD : active < relays ? TOP_WARN :
 																				  TOP_BOLD,
 		active, relays);
@@ -203,14 +177,14 @@ add_trouble(TopFrame *frame, const TopSnapshot *now)
 		top_clean(top_value(now, TOP_SUMMARY, 0, 9), server, sizeof(server));
 		put(&parts, "stream %s", server);
 	}
-	flush(frame, &parts);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 /* One stage of an event's way: the median and what is above it. */
 static void
 put_stage(Parts *parts, const TopSnapshot *now, const char *stage, const char *name, bool in_full)
 {
-	char		ages[4][32];
+	TopText		ages[4];
 
 	for (int i = 0; i < PQntuples(now->results[TOP_LATENCY]); i++)
 	{
@@ -219,12 +193,12 @@ put_stage(Parts *parts, const TopSnapshot *now, const char *stage, const char *n
 		if (found == NULL || strcmp(found, stage) != 0 || top_double(now, TOP_LATENCY, i, 1) == 0)
 			continue;
 		for (int j = 0; j < 4; j++)
-			top_age(top_double(now, TOP_LATENCY, i, 2 + j), ages[j], sizeof(ages[j]));
+			ages[j] = top_age(top_double(now, TOP_LATENCY, i, 2 + j));
 		if (in_full)
 			put(parts, "%s p50 " TOP_BOLD "%s" TOP_PLAIN " p95 " TOP_BOLD "%s" TOP_PLAIN " p99 " TOP_BOLD "%s" TOP_PLAIN " max " TOP_BOLD "%s", name,
-				ages[0], ages[1], ages[2], ages[3]);
+				ages[0].text, ages[1].text, ages[2].text, ages[3].text);
 		else
-			put(parts, "%s p95 " TOP_BOLD "%s", name, ages[1]);
+			put(parts, "%s p95 " TOP_BOLD "%s", name, ages[1].text);
 		return;
 	}
 	put(parts, "%s -", name);
@@ -238,7 +212,7 @@ add_latencies(TopFrame *frame, const TopSnapshot *now)
 	put_stage(&parts, now, "commit to ack", "Commit to ack", true);
 	put_stage(&parts, now, "enqueue to commit", "enqueue to commit", false);
 	put_stage(&parts, now, "ack to settle", "ack to settle", false);
-	flush(frame, &parts);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 /* A bar a minute, newest at the right; the minute that isn't over is left out. */
@@ -247,9 +221,7 @@ add_spark(TopFrame *frame, const TopSnapshot *now)
 {
 	double		values[120];
 	char		bars[512];
-	char		line[TOP_LINE];
 	double		top = 0;
-	char		number[32];
 	int			known = PQntuples(now->results[TOP_FLOW]) - 1;
 	int			count = frame->width - 30 < 120 ? frame->width - 30 : 120;
 
@@ -261,10 +233,8 @@ add_spark(TopFrame *frame, const TopSnapshot *now)
 		values[count - 1 - i] = top_double(now, TOP_FLOW, i + 1, 2);
 		top = values[count - 1 - i] > top ? values[count - 1 - i] : top;
 	}
-	top_spark(values, count < 0 ? 0 : count, bars, sizeof(bars));
-	top_number(top, number, sizeof(number));
-	snprintf(line, sizeof(line), "Published/min, max %-6s " TOP_GOOD "%s" TOP_PLAIN "|", number, bars);
-	top_frame_add(frame, line);
+	top_spark(values, count, top, bars, sizeof(bars));
+	top_frame_add(frame, "Published/min, max %-6s " TOP_GOOD "%s" TOP_PLAIN "|", top_number(top).text, bars);
 }
 
 /* Where there is no room for all names, only the chosen one is in full. */
@@ -285,16 +255,7 @@ add_tabs(TopFrame *frame, const TopState *state)
 		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s%s", i == 0 ? "" : " ", chosen ? TOP_CHOSEN : "", i + 1, narrow ? "" : " ",
 				 narrow && !chosen ? 4 : 16, top_views[i].title, chosen ? TOP_PLAIN : "");
 	}
-	top_frame_add(frame, line);
-}
-
-static void
-add_plain_title(TopFrame *frame, const TopState *state)
-{
-	char		line[TOP_LINE];
-
-	snprintf(line, sizeof(line), "%s:", top_views[state->view].title);
-	top_frame_add(frame, line);
+	top_frame_add(frame, "%s", line);
 }
 
 static const char *const help_lines[] = {
@@ -330,7 +291,7 @@ add_help(TopFrame *frame, TopState *state)
 	int			count = (int) (sizeof(help_lines) / sizeof(help_lines[0]));
 
 	for (int i = state->scroll; i < count && frame->count < frame->height - 1; i++)
-		top_frame_add(frame, help_lines[i]);
+		top_frame_add(frame, "%s", help_lines[i]);
 }
 
 static void
@@ -340,14 +301,12 @@ add_keys(TopFrame *frame, const TopState *state)
 	char		filter[256];
 
 	while (frame->count < frame->height - 1)
-		top_frame_add(frame, "");
+		top_frame_add(frame, "%s", "");
 	if (state->filter[0] != '\0')
 	{
-		char		cut[256];
-
 		top_clean(state->filter, filter, sizeof(filter));
-		top_clip(filter, cut, sizeof(cut), 30);
-		put(&parts, TOP_WARN "type %s", cut);
+		top_clip(filter, filter, sizeof(filter), 30);
+		put(&parts, TOP_WARN "type %s", filter);
 	}
 	if (state->rows > state->page && !state->help && !state->details)
 		put(&parts, TOP_BOLD "row %d of %d", state->chosen + 1, state->rows);
@@ -363,7 +322,7 @@ add_keys(TopFrame *frame, const TopState *state)
 		put(&parts, "Tab view");
 		put(&parts, "+ - interval");
 	}
-	flush(frame, &parts);
+	top_frame_add(frame, "%s", parts.text);
 }
 
 /* All lines. */
@@ -391,7 +350,7 @@ top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 		if (state->interactive)
 			add_tabs(frame, state);
 		else
-			add_plain_title(frame, state);
+			top_frame_add(frame, "%s:", top_views[state->view].title);
 		if (now->view != state->view || strcmp(now->filter, state->filter) != 0)
 			top_frame_add(frame, TOP_DIM "...");
 		else if (state->details)

@@ -79,7 +79,7 @@ fit(Layout *layout, const TopRow *rows, int count, int width)
 		layout->widths[i] = top_width(layout->view->columns[i].title) + 1;
 		for (int j = 0; j < count; j++)
 		{
-			int			needed = top_width(rows[j].cells[i].text);
+			int			needed = top_width(rows[j].cells[i].shown.text);
 
 			if (needed > layout->widths[i])
 				layout->widths[i] = needed;
@@ -127,7 +127,7 @@ add_head(TopFrame *frame, const TopState *state, const Layout *layout)
 																 "^");
 		put_cell(line, sizeof(line), layout, i, title);
 	}
-	top_frame_add(frame, line);
+	top_frame_add(frame, "%s", line);
 }
 
 /* What is in trouble is seen at once. NULL: nothing special. */
@@ -148,7 +148,7 @@ mood_of(const TopView *view, int column, const TopCell *cell)
 		return NULL;
 	for (size_t i = 0; i < sizeof(moods) / sizeof(moods[0]); i++)
 	{
-		if (strcmp(cell->text, moods[i].text) == 0)
+		if (strcmp(cell->shown.text, moods[i].text) == 0)
 			return moods[i].mood;
 	}
 	return TOP_BAD;
@@ -167,11 +167,11 @@ add_row(TopFrame *frame, const Layout *layout, const TopRow *row, bool chosen)
 
 		if (mood != NULL)
 			strcat(line, mood);
-		put_cell(line, sizeof(line) - 8, layout, i, row->cells[i].text);
+		put_cell(line, sizeof(line) - 8, layout, i, row->cells[i].shown.text);
 		if (mood != NULL)
 			strcat(line, TOP_PLAIN);
 	}
-	top_frame_add(frame, line);
+	top_frame_add(frame, "%s", line);
 }
 
 /* Keeps the chosen row within what is shown. */
@@ -207,7 +207,6 @@ add_wrapped(TopFrame *frame, const char *name, const char *value, int *skip)
 	while (first || *text != '\0')
 	{
 		char		part[TOP_LINE];
-		char		line[TOP_LINE + 64];
 		char	   *blank;
 		size_t		used;
 
@@ -221,9 +220,8 @@ add_wrapped(TopFrame *frame, const char *name, const char *value, int *skip)
 				blank[1] = '\0';
 		}
 		used = strlen(part);
-		snprintf(line, sizeof(line), TOP_DIM "%-15.15s" TOP_PLAIN " %s", first ? name : "", part);
 		if ((*skip)-- <= 0)
-			top_frame_add(frame, line);
+			top_frame_add(frame, TOP_DIM "%-15.15s" TOP_PLAIN " %s", first ? name : "", part);
 		if (used == 0)
 			break;
 		text += used;
@@ -260,12 +258,7 @@ top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 		for (int i = 0; i < count; i++)
 		{
 			for (int j = 0; j < layout.columns; j++)
-			{
-				char		cut[TOP_CELL];
-
-				top_clip(rows[i].cells[j].text, cut, sizeof(cut), PLAIN_TEXT);
-				strcpy(rows[i].cells[j].text, cut);
-			}
+				top_clip(rows[i].cells[j].shown.text, rows[i].cells[j].shown.text, TOP_CELL, PLAIN_TEXT);
 		}
 	}
 	fit(&layout, rows, count, frame->width);
@@ -299,13 +292,12 @@ top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 	for (int i = 0; i < PQnfields(rows); i++)
 	{
 		const char *text = top_value(now, TOP_ROWS, state->chosen_source, i);
-		char age[32];
+		TopText		age = top_age(fmax(top_double(now, TOP_ROWS, state->chosen_source, i), 0));
 
-		top_age(fmax(top_double(now, TOP_ROWS, state->chosen_source, i), 0), age, sizeof(age));
 		for (int j = 0; j < top_view_columns(view); j++)
 		{
 			if (text != NULL && view->columns[j].source == i && view->columns[j].kind == TOP_AGE)
-				text = age;
+				text = age.text;
 		}
 		add_wrapped(frame, PQfname(rows, i), text == NULL ? "-" : text, &skip);
 	}

@@ -4,6 +4,7 @@
  *	  width, and numbers for people. Width counts columns, not bytes.
  */
 #include <math.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -91,7 +92,7 @@ top_width(const char *text)
 	return total;
 }
 
-/* As much of it as fits, with its marks; cut text ends with a mark of its own. */
+/* As much of it as fits, with its marks; cut text ends with a mark of its own. out may be in. */
 void
 top_clip(const char *in, char *out, size_t size, int width)
 {
@@ -108,7 +109,7 @@ top_clip(const char *in, char *out, size_t size, int width)
 			break;
 		if (one > 0)
 			room -= one;
-		memcpy(out + used, in, (size_t) len);
+		memmove(out + used, in, (size_t) len);
 		used += (size_t) len;
 		in += len;
 	}
@@ -118,38 +119,40 @@ top_clip(const char *in, char *out, size_t size, int width)
 }
 
 /* 0 to 99,999 in full; at most seven characters. What is no number is larger than all that. */
-void
-top_number(double value, char *out, size_t size)
+TopText
+top_number(double value)
 {
+	TopText		out;
 	static const char units[] = "kMGTPE";
 	int			unit = 0;
 
 	if (value < 1000)
-		snprintf(out, size, "%.0f", value);
+		snprintf(out.text, sizeof(out.text), "%.0f", value);
 	else if (value < 99999.5)
-		snprintf(out, size, "%d,%03d", (int) (value + 0.5) / 1000, (int) (value + 0.5) % 1000);
+		snprintf(out.text, sizeof(out.text), "%d,%03d", (int) (value + 0.5) / 1000, (int) (value + 0.5) % 1000);
 	else
 	{
 		for (value /= 1000; value >= 999.5 && units[unit + 1] != '\0'; unit++)
 			value /= 1000;
-		snprintf(out, size, value < 9.995 ? "%.2f%c" : value < 99.95 ? "%.1f%c" :
-																	   "%.0f%c",
-				 value, units[unit]);
+		snprintf(out.text, sizeof(out.text), "%.*f%c", (value < 9.995) + (value < 99.95), value, units[unit]);
 	}
+	return out;
 }
 
-void
-top_rate(double value, char *out, size_t size)
+TopText
+top_rate(double value)
 {
+	TopText		out = top_number(value);
+
 	if (value > 0 && value < 9.95)
-		snprintf(out, size, "%.1f", value);
-	else
-		top_number(value, out, size);
+		snprintf(out.text, sizeof(out.text), "%.1f", value);
+	return out;
 }
 
-void
-top_bytes(double value, char *out, size_t size)
+TopText
+top_bytes(double value)
 {
+	TopText		out;
 	static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", NULL};
 	int			unit = 0;
 
@@ -158,46 +161,46 @@ top_bytes(double value, char *out, size_t size)
 		value /= 1024;
 		unit++;
 	}
-	snprintf(out, size, unit > 0 && value < 9.95 ? "%.1f%s" : "%.0f%s", value, units[unit]);
+	snprintf(out.text, sizeof(out.text), unit > 0 && value < 9.95 ? "%.1f%s" : "%.0f%s", value, units[unit]);
+	return out;
 }
 
 /* Two units at most; six characters. */
-void
-top_age(double seconds, char *out, size_t size)
+TopText
+top_age(double seconds)
 {
+	TopText		out;
 	long		s = lround(seconds);
 
 	if (seconds < 0.0000995)
-		snprintf(out, size, "%.0fus", seconds < 0 ? 0 : seconds * 1e6);
+		snprintf(out.text, sizeof(out.text), "%.0fus", seconds < 0 ? 0 : seconds * 1e6);
 	else if (seconds < 0.00995)
-		snprintf(out, size, "%.1fms", seconds * 1e3);
+		snprintf(out.text, sizeof(out.text), "%.1fms", seconds * 1e3);
 	else if (seconds < 0.9995)
-		snprintf(out, size, "%.0fms", seconds * 1e3);
+		snprintf(out.text, sizeof(out.text), "%.0fms", seconds * 1e3);
 	else if (seconds < 9.95)
-		snprintf(out, size, "%.1fs", seconds);
+		snprintf(out.text, sizeof(out.text), "%.1fs", seconds);
 	else if (s < 60)
-		snprintf(out, size, "%lds", s);
+		snprintf(out.text, sizeof(out.text), "%lds", s);
 	else if (s < 3600)
-		snprintf(out, size, "%ldm%02lds", s / 60, s % 60);
+		snprintf(out.text, sizeof(out.text), "%ldm%02lds", s / 60, s % 60);
 	else if (s < 86400)
-		snprintf(out, size, "%ldh%02ldm", s / 3600, s / 60 % 60);
+		snprintf(out.text, sizeof(out.text), "%ldh%02ldm", s / 3600, s / 60 % 60);
 	else if (s < 100L * 86400)
-		snprintf(out, size, "%ldd%02ldh", s / 86400, s / 3600 % 24);
+		snprintf(out.text, sizeof(out.text), "%ldd%02ldh", s / 86400, s / 3600 % 24);
 	else
-		snprintf(out, size, "%ldd", s / 86400);
+		snprintf(out.text, sizeof(out.text), "%ldd", s / 86400);
+	return out;
 }
 
-/* A bar for each value; nothing is a blank, the highest is full. */
+/* A bar for each value; nothing is a blank, the highest, which is top, is full. */
 void
-top_spark(const double *values, int count, char *out, size_t size)
+top_spark(const double *values, int count, double top, char *out, size_t size)
 {
 	static const char *const blocks[] = {" ", "\xE2\x96\x81", "\xE2\x96\x82", "\xE2\x96\x83", "\xE2\x96\x84", "\xE2\x96\x85", "\xE2\x96\x86", "\xE2\x96\x87", "\xE2\x96\x88"};
 	static const char *const plain[] = {" ", ".", ".", ":", "-", "=", "+", "*", "#"};
-	double		top = 0;
 	size_t		used = 0;
 
-	for (int i = 0; i < count; i++)
-		top = values[i] > top ? values[i] : top;
 	for (int i = 0; i < count && used + 4 < size; i++)
 	{
 		int			level = values[i] <= 0 ? 0 : (int) ceil(values[i] * 8 / top);
@@ -209,8 +212,11 @@ top_spark(const double *values, int count, char *out, size_t size)
 
 /* Cut to the width; nothing if there is no room for another line. */
 void
-top_frame_add(TopFrame *frame, const char *text)
+top_frame_add(TopFrame *frame, const char *format, ...)
 {
+	char		text[2 * TOP_LINE];
+	va_list		arguments;
+
 	if (frame->height > 0 && frame->count >= frame->height)
 		return;
 	if (frame->count == frame->room)
@@ -223,6 +229,9 @@ top_frame_add(TopFrame *frame, const char *text)
 		frame->lines = lines;
 		frame->room = room;
 	}
+	va_start(arguments, format);
+	vsnprintf(text, sizeof(text), format, arguments);
+	va_end(arguments);
 	top_clip(text, frame->lines[frame->count], TOP_LINE, frame->width);
 	frame->count++;
 }

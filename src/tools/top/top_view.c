@@ -243,17 +243,17 @@ make_cell(TopCell *cell, const TopColumn *column, const TopSnapshot *now, int ro
 		cell->null = cell->value < 0;
 	}
 	if (cell->null)
-		strcpy(cell->text, column->kind == TOP_TEXT ? "" : "-");
+		strcpy(cell->shown.text, column->kind == TOP_TEXT ? "" : "-");
 	else if (column->kind == TOP_TEXT || column->kind == TOP_CODE)
-		top_clean(text, cell->text, TOP_CELL);
+		top_clean(text, cell->shown.text, TOP_CELL);
 	else if (column->kind == TOP_RATE)
-		top_rate(cell->value, cell->text, TOP_CELL);
+		cell->shown = top_rate(cell->value);
 	else if (column->kind == TOP_COUNT)
-		top_number(cell->value, cell->text, TOP_CELL);
+		cell->shown = top_number(cell->value);
 	else if (column->kind == TOP_AGE)
-		top_age(cell->value < 0 ? 0 : cell->value, cell->text, TOP_CELL);
+		cell->shown = top_age(cell->value < 0 ? 0 : cell->value);
 	else
-		top_bytes(cell->value, cell->text, TOP_CELL);
+		cell->shown = top_bytes(cell->value);
 }
 
 typedef struct Order
@@ -276,7 +276,7 @@ compare_rows(const void *a, const void *b, void *arg)
 
 	if (p->null != q->null)
 		return p->null ? 1 : -1;
-	result = order->text ? strcoll(p->text, q->text) : (p->value > q->value) - (p->value < q->value);
+	result = order->text ? strcoll(p->shown.text, q->shown.text) : (p->value > q->value) - (p->value < q->value);
 	if (result == 0)
 		return (x->source > y->source) - (x->source < y->source);
 	return order->down ? -result : result;
