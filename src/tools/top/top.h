@@ -8,6 +8,7 @@
 #define OUTBOX_TOP_H
 
 #include <libpq-fe.h>
+#include <poll.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -24,6 +25,7 @@ enum
 };
 
 #define TOP_ERROR_SIZE 512
+#define TOP_CELL 256
 
 /* ------------------------------------------------------------------- options */
 
@@ -56,8 +58,8 @@ typedef struct TopOptions
 	int			sort;			/* column of the view, -1: its own */
 } TopOptions;
 
-/* top_options.c: false: the command has an exit code already. */
-extern bool top_parse(int argc, char **argv, TopOptions *options, int *exit_code);
+/* top_options.c: false: it has complained. It exits after --help and --version. */
+extern bool top_parse(int argc, char **argv, TopOptions *options);
 
 /* ---------------------------------------------------------------------- text */
 
@@ -72,16 +74,22 @@ extern bool top_parse(int argc, char **argv, TopOptions *options, int *exit_code
 #define TOP_CHOSEN "\017"		/* the row that is chosen */
 #define TOP_IS_MARK(c) ((c) > 0 && (c) < 0x20)
 
+/* A short text that is returned by value, so that a call can be an argument of printf(). */
+typedef struct TopText
+{
+	char		text[TOP_CELL];
+} TopText;
+
 /* top_text.c */
 extern bool top_utf8;			/* else ASCII only */
 extern void top_clean(const char *in, char *out, size_t size);
 extern int	top_width(const char *text);
 extern void top_clip(const char *in, char *out, size_t size, int width);
-extern void top_number(double value, char *out, size_t size);
-extern void top_rate(double value, char *out, size_t size);
-extern void top_bytes(double value, char *out, size_t size);
-extern void top_age(double seconds, char *out, size_t size);
-extern void top_spark(const double *values, int count, char *out, size_t size);
+extern TopText top_number(double value);
+extern TopText top_rate(double value);
+extern TopText top_bytes(double value);
+extern TopText top_age(double seconds);
+extern void top_spark(const double *values, int count, double top, char *out, size_t size);
 
 /* ---------------------------------------------------------------------- link */
 
@@ -106,18 +114,38 @@ typedef struct TopSnapshot
 	double		at;				/* the server's clock, seconds */
 } TopSnapshot;
 
+typedef enum LinkState
+{
+	LINK_DOWN,					/* until until_us */
+	LINK_CONNECTING,
+	LINK_SETUP,					/* asks whether the extension is there */
+	LINK_IDLE,
+	LINK_BUSY
+} LinkState;
+
+/* It begins as zeros but for its options, and connects at the first top_link_work(). */
+typedef struct TopLink
+{
+	const TopOptions *options;
+	LinkState	state;
+	PGconn	   *connection;
+	PostgresPollingStatusType polling;
+	int64_t		until_us;		/* in LINK_DOWN: the next attempt; in others: patience ends */
+	TopSnapshot *asked;
+	TopSnapshot *ready;			/* has come; whoever takes it away frees it */
+	int			received;
+	bool has_stream_status; /* the database has that view, and the role may read it */
+	bool has_bridge_status;
+	bool		refused;		/* a statement failed */
+	char		error[TOP_ERROR_SIZE];	/* what went wrong last; empty: nothing since */
+	char		where[256];		/* the server's name */
+} TopLink;
+
 /* top_link.c */
-typedef struct TopLink TopLink;
-extern TopLink *top_link_open(const TopOptions *options);
 extern void top_link_close(TopLink *link);
-extern int	top_link_fd(const TopLink *link, short *events);
-extern int64_t top_link_until(const TopLink *link);
+extern struct pollfd top_link_socket(const TopLink *link);
 extern void top_link_work(TopLink *link);
-extern bool top_link_idle(const TopLink *link);
 extern void top_link_ask(TopLink *link, TopViewId view, const char *filter);
-extern TopSnapshot *top_link_take(TopLink *link);
-extern const char *top_link_error(const TopLink *link);
-extern const char *top_link_where(const TopLink *link);
 extern void top_snapshot_free(TopSnapshot *snapshot);
 
 /* --------------------------------------------------------------------- views */
@@ -143,25 +171,22 @@ typedef struct TopColumn
 } TopColumn;
 
 #define TOP_COLUMNS 12
-#define TOP_CELL 256
 
 typedef struct TopView
 {
 	const char *name;
 	const char *title;
-	const char *query;			/* "%s": the filter as a literal, if filtered */
+	const char *query;			/* "%s": the filter as a literal */
 	const char *old_query; /* for a role or a database without outbox.stream_status; NULL: the same */
-	bool		filtered;
 	int			keys;			/* so many columns of the result tell a row */
 	int			sort;			/* column, and direction, at first */
 	bool		down;
-	int			drill;			/* view that Enter leads to, -1: the row's details */
 	TopColumn	columns[TOP_COLUMNS];	/* until one without a title */
 } TopView;
 
 typedef struct TopCell
 {
-	char		text[TOP_CELL];
+	TopText		shown;
 	double		value;
 	bool		null;
 } TopCell;
@@ -176,7 +201,6 @@ typedef struct TopRow
 extern const TopView top_views[TOP_VIEWS];
 extern int	top_view_columns(const TopView *view);
 extern TopRow *top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down, int *count);
-extern bool top_same_row(const TopSnapshot *a, int row_a, const TopSnapshot *b, int row_b);
 extern double top_flow_rate(const TopSnapshot *now, const TopSnapshot *before, int column);
 extern const char *top_value(const TopSnapshot *snapshot, TopResult result, int row, int column);
 extern double top_double(const TopSnapshot *snapshot, TopResult result, int row, int column);
@@ -219,11 +243,10 @@ typedef struct TopState
 } TopState;
 
 /* top_text.c */
-extern void top_frame_add(TopFrame *frame, const char *text);
+extern void top_frame_add(TopFrame *frame, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* top_frame.c */
 extern void top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
-extern void top_frame_free(TopFrame *frame);
 
 /* top_table.c */
 extern void top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
@@ -235,8 +258,6 @@ extern void top_details_make(TopFrame *frame, TopState *state, const TopSnapshot
 extern bool top_screen_open(void);
 extern void top_screen_close(void);
 extern void top_screen_resized(void);
-extern void top_screen_size(int *width, int *height);
 extern void top_screen_show(const TopFrame *frame);
-extern void top_screen_redraw(void);
 
 #endif							/* OUTBOX_TOP_H */
