@@ -119,9 +119,14 @@ extern void outbox_capture_read(const OutboxRule *rule, Relation table, HeapTupl
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);
 
+/* capture_identity.c */
+extern int	outbox_capture_column(const OutboxRule *rule, Relation table, int attnum);
+extern List *outbox_capture_indexes(Relation table);
+extern Bitmapset *outbox_capture_columns_in(const OutboxRule *rule, Relation table, List *expressions);
+extern void outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity);
+
 /* capture_find.c */
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
-extern void outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity);
 extern bool outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
 extern List *outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation);
