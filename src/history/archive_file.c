@@ -6,10 +6,6 @@
  * of text, which holds one line at least. Nothing of a file is believed: it may
  * be cut off, damaged, or something else. Must know neither PostgreSQL nor NATS.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include "history/archive_file.h"
 
 #include <errno.h>

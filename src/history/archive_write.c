@@ -6,10 +6,6 @@
  * name of its own. Once all is on disk, manifest and file are renamed, and the
  * directory is flushed. Must know neither PostgreSQL nor NATS.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include "history/archive_write.h"
 
 #include <dirent.h>

@@ -8,10 +8,6 @@
  * libcurl looks names up in a thread, which must never run the owner's signal
  * handlers. So signals are blocked around the call that may start one.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include "history/clickhouse.h"
 
 #include <stdarg.h>

@@ -7,10 +7,6 @@
  * ClickHouse hasn't merged it yet, is passed over. Only an empty page is the end,
  * because a limit of the server may shorten a page without an error. Must not know PostgreSQL.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include "history/replay_archive.h"
 
 #include <stdio.h>

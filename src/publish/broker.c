@@ -4,10 +4,6 @@
  *	  main thread and needs no lock; what other threads leave is picked up in
  *	  broker_poll().
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>

@@ -11,10 +11,6 @@
  * text after 255 bytes, so only three things are read: whether it is about a
  * subscription, the quoted subject, and whether its end is missing.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* strcasestr */
-#endif
-
 #include <stdlib.h>
 #include <string.h>
 

@@ -7,10 +7,6 @@
  * call: the PING limit, which would close it from the timer thread under the
  * driver's hands, is out of reach, and broker_link_stuck() does that job.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <netinet/in.h>
 #include <linux/tcp.h>
 #include <stdlib.h>

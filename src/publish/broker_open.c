@@ -16,10 +16,6 @@
  * driver empties after each read: an asynchronous one has a thread, and two
  * wake-ups on the way of each acknowledgement.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <limits.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>

@@ -12,10 +12,6 @@
  * With interest or work-queue retention the durable consumer is what keeps the
  * messages, so it is kept wherever it can be: see broker_consume_recover.c.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -3,10 +3,6 @@
  *	  Takes what the server sends in answer to a request for messages. This runs
  *	  on a thread of the library.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <stdlib.h>
 #include <string.h>
 

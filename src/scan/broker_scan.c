@@ -7,10 +7,6 @@
  * of the stream's leader, or has read as many messages as the leader counts. The
  * count alone won't do, because a server skips a damaged message but still counts it.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

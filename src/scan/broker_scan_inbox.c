@@ -6,10 +6,6 @@
  * message without a payload, which is slow and spoils them, and it takes a stored
  * message with the header "Status: 503" for the server's "no responders".
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

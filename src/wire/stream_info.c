@@ -5,10 +5,6 @@
  * libnats has readers of its own, but each of its versions knows only the fields
  * of the servers of its time.
  */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE				/* memmem, strverscmp */
-#endif
-
 #include "wire/stream_info.h"
 
 #include <stdio.h>
