@@ -321,7 +321,7 @@ outbox_loss_load(OutboxRelay *relay, bool with_ledger)
 }
 
 void
-outbox_loss_record(OutboxRelay *relay)
+outbox_loss_record(OutboxRelay *relay, bool with_sequences)
 {
 }
 
