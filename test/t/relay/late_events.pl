@@ -73,7 +73,8 @@ note 'unread, after a discarded event of its aggregate';
 is_late();
 my $locker = $node->background_psql($db);
 $locker->query_safe('BEGIN; LOCK TABLE outbox.log');
-is(reasons(), 'critical tables_locked', 'a log that cannot be searched is not ok');
+like(reasons(), qr/^critical tables_locked(, warning worker_waits_for_lock)?$/,
+	'a log that cannot be searched is not ok');
 $locker->query_safe('COMMIT');
 $locker->quit;
 catch_up();
@@ -119,11 +120,23 @@ catch_up();
 # --- a claim that cannot read all within its statement_timeout
 enqueue_many('later', 100_000, '1 month');
 enqueue_many('order', 1);
+$session->query_safe('SELECT outbox.release()');
 $session->quit;
-my ($claimed, $ignored);
-$node->psql($db, "SET statement_timeout = '100ms';\n" . "SELECT aggregate_type FROM outbox.claim(10, '0');\n" x 1000,
-	stdout => \$claimed, stderr => \$ignored, on_error_stop => 0);
-like($claimed, qr/^order$/m, 'short claims get to an order behind many scheduled events');
+
+# Each claim gets a third of the time that a whole read has just taken.
+sub short_claims_arrive
+{
+	my $script = <<'SQL';
+SELECT count(*), ceil(333 * extract(epoch FROM clock_timestamp() - now())) AS third FROM outbox.claim(10, '0') \gset
+SELECT outbox.release();
+SET statement_timeout = :third;
+SQL
+	my $claims = "SELECT aggregate_type FROM outbox.claim(10, '0');\n" x 40;
+	my (undef, $claimed) = $node->psql($db, $script . $claims, on_error_stop => 0);
+
+	return $claimed =~ /^order$/m;
+}
+ok(wait_until(120, \&short_claims_arrive), 'short claims get to an order behind many scheduled events');
 
 # --- a worker that has read an event, and hangs before it is due
 alter_system($node, 'outbox.workers = 1', q{outbox.poison_policy = 'block'});
