@@ -26,6 +26,9 @@ sub none_left
 		timeout => 3);
 }
 
+# Retention can come to wait for the same locks at any time.
+sub relay_reasons { return reasons() =~ s/, warning worker_waits_for_lock//r }
+
 create_health_waits($node, $db);
 sql('CREATE DATABASE other');
 $node->safe_psql('other', 'CREATE EXTENSION outbox');
@@ -36,11 +39,13 @@ $holder->query_safe('BEGIN; LOCK outbox.ledger IN EXCLUSIVE MODE');
 sql($enqueue);
 ok(none_left('relay'), 'a relay that cannot record exits');
 reason('critical', 'relay_waits_for_lock', "lock on outbox.ledger.* held by process $holder_pid");
-ok(never_within(2, sub { reasons() ne 'critical relay_waits_for_lock' }), 'health() keeps saying that, and nothing else');
+ok(never_within(2, sub { relay_reasons() ne 'critical relay_waits_for_lock' }),
+	'health() keeps saying that, and nothing else');
 $node->safe_psql('other', $enqueue);
 ok(wait_published($node, 'other', 1), 'the other database publishes');
 $holder->query_safe('LOCK outbox.delivery, outbox.routing');
-is(reasons(), 'critical relay_waits_for_lock, critical tables_locked', 'health() says it even if it cannot read the tables itself');
+is(relay_reasons(), 'critical relay_waits_for_lock, critical tables_locked',
+	'health() says it even if it cannot read the tables itself');
 $holder->query_safe('COMMIT');
 ok(wait_published($node, $db, 1), 'the event is published afterwards');
 healthy('relay');
