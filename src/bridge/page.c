@@ -16,6 +16,7 @@
 
 #include "bridge/source.h"
 #include "enqueue/event.h"
+#include "log/catalog.h"
 #include "log/log.h"
 #include "log/text.h"
 #include "runtime/settings.h"
@@ -63,10 +64,18 @@ read_bytes(int row)
 	return value == NULL ? NULL : cstring_to_text_with_len(value, outbox_source_length(row, SOURCE_PAYLOAD));
 }
 
+typedef struct Reading
+{
+	int			row;
+	OutboxNewEvent *event;
+} Reading;
+
 /* Fails unless enqueue() would accept the event, whatever its size. */
 static void
-read_event(int row, OutboxNewEvent *event)
+read_event(void *reading)
 {
+	int			row = ((Reading *) reading)->row;
+	OutboxNewEvent *event = ((Reading *) reading)->event;
 	int encoding = outbox_source_encoding();
 	const char *headers = read_text(row, SOURCE_HEADERS, encoding);
 	const char *body = NULL;
@@ -126,33 +135,16 @@ keep_malformed(int row, OutboxNewEvent *event, const char *why)
 static void
 read_or_refuse(int row, OutboxNewEvent *event)
 {
-	MemoryContext caller = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
+	ErrorData  *error = outbox_try(read_event, &(Reading) {row, event});
 
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(caller);
-	PG_TRY();
+	if (error != NULL)
 	{
-		read_event(row, event);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		int category = ERRCODE_TO_CATEGORY(geterrcode());
-		const char *message;
+		int			category = ERRCODE_TO_CATEGORY(error->sqlerrcode);
 
 		if (category != ERRCODE_DATA_EXCEPTION && category != ERRCODE_PROGRAM_LIMIT_EXCEEDED)
-			PG_RE_THROW();
-		MemoryContextSwitchTo(caller);
-		message = CopyErrorData()->message;
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		MemoryContextSwitchTo(caller);
-		keep_malformed(row, event, message);
+			ReThrowError(error);
+		keep_malformed(row, event, error->message);
 	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(caller);
-	CurrentResourceOwner = owner;
 	event->event_id_given = read_fixed(row, SOURCE_EVENT_ID, event->event_id.data, UUID_LEN);
 	if (event->refusal == NULL && outbox_event_size(event) > (Size) outbox_max_payload)
 		event->refusal = psprintf("event is too large: it has %zu bytes, and outbox.max_payload is %d", outbox_event_size(event), outbox_max_payload);
@@ -169,8 +161,6 @@ substitute_id(int row, OutboxNewEvent *event)
 					  CStringGetTextDatum(event->event_type), PointerGetDatum(event->payload)};
 	const char nulls[lengthof(types)] = {' ', ' ', event->occurred_at_given ? ' ' : 'n', ' ', ' ', ' ', ' '};
 	TimestampTz created_at;
-	Datum id;
-	bool is_known;
 
 	(void) read_int64(row, SOURCE_CREATED_AT, &created_at);
 	values[1] = TimestampTzGetDatum(created_at);
@@ -178,13 +168,12 @@ substitute_id(int row, OutboxNewEvent *event)
 		SPI_keepplan(plan = SPI_prepare("SELECT outbox.bridge_other_id($1, $2, $3, $4, $5, $6, $7)", lengthof(types), types));
 	if (SPI_execute_plan(plan, values, nulls, false, 1) != SPI_OK_SELECT)
 		elog(ERROR, "could not call outbox.bridge_other_id()");
-	id = SPI_getbinval(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, 1, &is_known);
-	if (is_known)
+	if (outbox_spi_is_null(0, 1))
 		return false;
 	if (event->refusal == NULL)
 		event->refusal = psprintf("event_id \"%s\" was used before, so this event was given a new id",
 								  DatumGetCString(DirectFunctionCall1(uuid_out, values[0])));
-	event->event_id = *DatumGetUUIDP(id);
+	event->event_id = *DatumGetUUIDP(outbox_spi_value(0, 1));
 	return true;
 }
 

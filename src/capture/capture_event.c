@@ -180,8 +180,8 @@ typedef struct Filling
 	bool		catches;
 } Filling;
 
-/* Gives an event what comes from the row's values, and returns it. */
-static void *
+/* Gives an event what comes from the row's values. */
+static void
 fill(void *arg)
 {
 	const Filling *filling = arg;
@@ -201,7 +201,6 @@ fill(void *arg)
 	set_version(capture, row, filling->event);
 	if (may_cast)
 		outbox_role_restore(&writer);
-	return filling->event;
 }
 
 /*
@@ -222,8 +221,8 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
 	/* Casts seldom refuse a value, so one subtransaction for the row comes before one for each value. */
-	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}) == NULL)
-		(void) fill(&(Filling) {rule, old, new, &event, true});
+	if (!capture->has_cast || capture->projection != NULL || !outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}))
+		fill(&(Filling) {rule, old, new, &event, true});
 
 	if (OidIsValid(capture->function))
 		outbox_capture_project(rule, operation, old, new, &event, out);

@@ -35,6 +35,7 @@
 #include "utils/typcache.h"
 #include "utils/uuid.h"
 
+#include "log/catalog.h"
 #include "runtime/fixed_settings.h"
 #include "wire/encode.h"
 
@@ -319,62 +320,48 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
-/* Runs work in a subtransaction, and returns its result or NULL after an error. Errors that may pass are raised. */
-void *
-outbox_value_try(void *(*work)(void *), void *arg)
+/* Runs work in a subtransaction, and returns false after an error. Errors that may pass are raised. */
+bool
+outbox_value_try(void (*work)(void *), void *arg)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
-	void	   *volatile result = NULL;
-	ErrorData  *volatile passing = NULL;
+	ErrorData  *error;
+	int			category;
 
 #ifdef USE_ASSERT_CHECKING
 	/* PostgreSQL wrongly asserts that a subtransaction is not rolled back into a COMMIT, where deferred triggers run. */
 	BeginInternalSubTransaction(NULL);
-#endif
-	BeginInternalSubTransaction(NULL);
 	MemoryContextSwitchTo(caller);
-	PG_TRY();
-	{
-		result = work(arg);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		ErrorData  *error;
-		int			category = ERRCODE_TO_CATEGORY(geterrcode());
-
-		MemoryContextSwitchTo(caller);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
-			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
-			passing = error;
-	}
-	PG_END_TRY();
+#endif
+	error = outbox_try(work, arg);
 #ifdef USE_ASSERT_CHECKING
 	ReleaseCurrentSubTransaction();
 #endif
 	MemoryContextSwitchTo(caller);
 	CurrentResourceOwner = owner;
-	if (passing != NULL)
-		ReThrowError(passing);
-	return result;
+	if (error == NULL)
+		return true;
+	category = ERRCODE_TO_CATEGORY(error->sqlerrcode);
+	if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
+		category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
+		ReThrowError(error);
+	return false;
 }
 
 typedef struct Call
 {
 	FmgrInfo   *function;
 	Datum		argument;
+	void	   *result;
 } Call;
 
-static void *
+static void
 make_call(void *arg)
 {
-	const Call *call = arg;
+	Call	   *call = arg;
 
-	return DatumGetPointer(FunctionCall1(call->function, call->argument));
+	call->result = DatumGetPointer(FunctionCall1(call->function, call->argument));
 }
 
 /*
@@ -406,7 +393,7 @@ is_odd_json(const char *json)
 	if (*c == '\0')
 		return false;
 	fmgr_info(F_JSONB_IN, &input);
-	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}) == NULL;
+	return !outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)});
 }
 
 /*
@@ -419,16 +406,13 @@ outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool ca
 {
 	Call		to_json = {(FmgrInfo *) &value->to_json, datum};
 	char		form = value->form;
-	text	   *json = NULL;
 	char	   *string;
 
-	if (form == FORM_OTHER)
-	{
-		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json) : make_call(&to_json);
-		if (json == NULL)
-			form = FORM_OUTPUT;
-	}
-	string = json != NULL ? text_to_cstring(json) : outbox_value_text(value, datum);
+	if (form == FORM_OTHER && !(catches && value->has_cast))
+		make_call(&to_json);
+	else if (form == FORM_OTHER && !outbox_value_try(make_call, &to_json))
+		form = FORM_OUTPUT;
+	string = form == FORM_OTHER ? text_to_cstring(to_json.result) : outbox_value_text(value, datum);
 
 	switch (form)
 	{

@@ -48,7 +48,7 @@ typedef struct OutboxRowData
 
 extern int outbox_value_attnum(TupleDesc desc, const char *name);
 extern void outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum);
-extern void *outbox_value_try(void *(*work)(void *), void *arg);
+extern bool outbox_value_try(void (*work)(void *), void *arg);
 extern void outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool catches, bool *odd);
 extern char *outbox_value_text(const OutboxValue *value, Datum datum);
 extern bool outbox_value_same(TupleDesc desc, int attnum, const OutboxRowData *one, const OutboxRowData *other);

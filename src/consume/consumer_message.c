@@ -20,6 +20,7 @@
 #include "utils/timestamp.h"
 #include "utils/typcache.h"
 
+#include "log/catalog.h"
 #include "log/text.h"
 #include "wire/encode.h"
 
@@ -138,44 +139,27 @@ may_be_json(const BrokerReceived *received)
 		(type == NULL || strstr(asc_tolower(type, strlen(type)), "json") != NULL);
 }
 
-/* In a subtransaction, because that is how an error in it is got over. False: it is no JSON. */
-static bool
-payload_datum(const BrokerReceived *received, Datum *payload)
+/* Replaces a Datum of type bytea with one of type jsonb. */
+static void
+parse_payload(void *arg)
 {
-	MemoryContext context = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
-	volatile bool parsed = false;
+	Datum	   *payload = arg;
+	char	   *json = TextDatumGetCString(*payload);
 
-	if (!may_be_json(received))
-		return false;
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(context);
-	PG_TRY();
-	{
-		char	   *text = pnstrdup(received->data, received->data_len);
+	*payload = DirectFunctionCall1(jsonb_in, CStringGetDatum(pg_any_to_server(json, (int) strlen(json), PG_UTF8)));
+}
 
-		text = pg_any_to_server(text, received->data_len, PG_UTF8);
-		*payload = DirectFunctionCall1(jsonb_in, CStringGetDatum(text));
-		ReleaseCurrentSubTransaction();
-		parsed = true;
-	}
-	PG_CATCH();
-	{
-		ErrorData *error;
+/* Does the same, or returns false if the bytes are no JSON. */
+static bool
+try_to_parse(Datum *payload)
+{
+	ErrorData  *error = outbox_try(parse_payload, payload);
 
-		MemoryContextSwitchTo(context);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		/* A cancel or a lack of memory says nothing of the payload, so the handler must not get NULL for it. */
-		if (ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_INSUFFICIENT_RESOURCES ||
-			ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_OPERATOR_INTERVENTION)
-			ReThrowError(error);
-	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(context);
-	CurrentResourceOwner = owner;
-	return parsed;
+	/* A cancel or a lack of memory says nothing of the payload, so the handler must not get NULL for it. */
+	if (error != NULL && (ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_INSUFFICIENT_RESOURCES ||
+						  ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_OPERATOR_INTERVENTION))
+		ReThrowError(error);
+	return error == NULL;
 }
 
 static void
@@ -184,16 +168,6 @@ put_text(Datum *values, bool *nulls, int column, const char *value)
 	nulls[column] = value == NULL;
 	if (value != NULL)
 		values[column] = CStringGetTextDatum(safe_text(value));
-}
-
-static Datum
-data_datum(const BrokerReceived *received)
-{
-	bytea	   *data = palloc(VARHDRSZ + received->data_len);
-
-	SET_VARSIZE(data, VARHDRSZ + received->data_len);
-	memcpy(VARDATA(data), received->data, received->data_len);
-	return PointerGetDatum(data);
 }
 
 /* The composite value that a handler gets. */
@@ -219,8 +193,8 @@ outbox_consumer_message(const Consumer *consumer, const QueuedMessage *message)
 	errno = 0;
 	values[AGGREGATE_VERSION] = Int64GetDatum(version == NULL ? 0 : strtoll(version, &rest, 10));
 	nulls[AGGREGATE_VERSION] = version == NULL || rest == version || *rest != '\0' || errno != 0;
-	nulls[PAYLOAD] = !payload_datum(received, &values[PAYLOAD]);
-	values[DATA] = data_datum(received);
+	values[DATA] = values[PAYLOAD] = PointerGetDatum(cstring_to_text_with_len(received->data, received->data_len));
+	nulls[PAYLOAD] = !may_be_json(received) || !try_to_parse(&values[PAYLOAD]);
 	values[HEADERS] = headers_datum(received);
 	values[SUBJECT] = CStringGetTextDatum(safe_text(received->subject));
 	values[STREAM] = CStringGetTextDatum(consumer->stream);

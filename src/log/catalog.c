@@ -343,3 +343,31 @@ outbox_database_end_own(const OutboxSavedRole *work)
 	PopActiveSnapshot();
 	outbox_role_restore(work);
 }
+
+/* Does the work in a subtransaction, and in the current memory context. Returns NULL, or the error that has undone it. */
+ErrorData *
+outbox_try(void (*work)(void *), void *arg)
+{
+	MemoryContext caller = CurrentMemoryContext;
+	ResourceOwner owner = CurrentResourceOwner;
+	ErrorData  *volatile error = NULL;
+
+	BeginInternalSubTransaction(NULL);
+	MemoryContextSwitchTo(caller);
+	PG_TRY();
+	{
+		work(arg);
+		ReleaseCurrentSubTransaction();
+	}
+	PG_CATCH();
+	{
+		MemoryContextSwitchTo(caller);
+		error = CopyErrorData();
+		FlushErrorState();
+		RollbackAndReleaseCurrentSubTransaction();
+	}
+	PG_END_TRY();
+	MemoryContextSwitchTo(caller);
+	CurrentResourceOwner = owner;
+	return error;
+}

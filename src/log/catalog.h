@@ -51,6 +51,7 @@ extern Datum outbox_spi_result(int column, Datum if_null);
 extern const OutboxCatalog *outbox_transaction_begin(Oid sequence);
 extern bool outbox_transaction_begin_spi(Oid sequence);
 extern void outbox_transaction_commit(bool report_at_once);
+extern ErrorData *outbox_try(void (*work)(void *), void *arg);
 
 /* What outbox_role_restore() restores. */
 typedef struct OutboxSavedRole
