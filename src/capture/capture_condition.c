@@ -168,10 +168,7 @@ outbox_unconfined_conditions(PG_FUNCTION_ARGS)
 int
 outbox_capture_trigger_depth(void)
 {
-	LOCAL_FCINFO(fcinfo, 0);
-
-	InitFunctionCallInfoData(*fcinfo, NULL, 0, InvalidOid, NULL, NULL);
-	return DatumGetInt32(pg_trigger_depth(fcinfo));
+	return DatumGetInt32(OidFunctionCall0(F_PG_TRIGGER_DEPTH));
 }
 
 /*

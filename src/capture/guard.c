@@ -12,6 +12,7 @@
 #include "capture/capture.h"
 
 #include "access/xact.h"
+#include "lib/qunique.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/lsyscache.h"
@@ -106,20 +107,6 @@ complain(const Change *change, int more)
 			 errhint("Call outbox.enqueue() in the same transaction, or let outbox.capture() make the events.")));
 }
 
-static int
-count_distinct(uint64 *hashes, int count)
-{
-	int			distinct = 0;
-
-	qsort(hashes, count, sizeof(uint64), compare_hashes);
-	for (int i = 0; i < count; i++)
-	{
-		if (i == 0 || hashes[i] != hashes[i - 1])
-			distinct++;
-	}
-	return distinct;
-}
-
 /* Complains of the rule of that change, for all its changes that lack an event, and takes them off the list. */
 static void
 complain_of_rule(int first)
@@ -139,7 +126,8 @@ complain_of_rule(int first)
 			missing[count++] = other->agg_hash;
 	}
 	changes = list_truncate(changes, kept);
-	complain(change, count_distinct(missing, count) - 1);
+	qsort(missing, count, sizeof(uint64), compare_hashes);
+	complain(change, (int) qunique(missing, count, sizeof(uint64), compare_hashes) - 1);
 	pfree(missing);
 }
 

@@ -17,6 +17,7 @@
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "common/shortest_dec.h"
+#include "executor/spi.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
@@ -119,14 +120,9 @@ outbox_settings_restore(int level)
 int
 outbox_value_attnum(TupleDesc desc, const char *name)
 {
-	for (int i = 0; i < desc->natts; i++)
-	{
-		Form_pg_attribute att = TupleDescAttr(desc, i);
+	int			attnum = SPI_fnumber(desc, name);
 
-		if (!att->attisdropped && strcmp(NameStr(att->attname), name) == 0)
-			return i + 1;
-	}
-	return 0;
+	return Max(attnum, 0);
 }
 
 /* Whether to_json() calls a cast for the type or for one of its parts. */
@@ -259,19 +255,11 @@ bytea_text(Datum datum)
 	return text;
 }
 
-static char *
-time_text(Oid type, Datum datum)
-{
-	char	   *text = palloc(MAXDATELEN + 1);
-	const int	utc = 0;
-
-	return JsonEncodeDateTime(text, datum, type, type == TIMESTAMPTZOID ? &utc : NULL);
-}
-
 /* A value as text: strings as they are, all else as in JSON, without quotes. */
 char *
 outbox_value_text(const OutboxValue *value, Datum datum)
 {
+	static const int utc = 0;
 	char	   *string;
 
 	switch (value->form)
@@ -291,15 +279,11 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 			pg_lltoa(DatumGetInt64(datum), string);
 			return string;
 		case FORM_FLOAT4:
-			string = palloc(FLOAT_SHORTEST_DECIMAL_LEN);
-			float_to_shortest_decimal_buf(DatumGetFloat4(datum), string);
-			return string;
+			return float_to_shortest_decimal(DatumGetFloat4(datum));
 		case FORM_FLOAT8:
-			string = palloc(DOUBLE_SHORTEST_DECIMAL_LEN);
-			double_to_shortest_decimal_buf(DatumGetFloat8(datum), string);
-			return string;
+			return double_to_shortest_decimal(DatumGetFloat8(datum));
 		case FORM_TIME:
-			return time_text(value->type, datum);
+			return JsonEncodeDateTime(NULL, datum, value->type, value->type == TIMESTAMPTZOID ? &utc : NULL);
 		case FORM_UUID:
 			string = palloc(2 * UUID_LEN + 5);
 			outbox_encode_uuid(DatumGetUUIDP(datum)->data, string);

@@ -96,9 +96,7 @@ outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *typ
 static char *
 text_column(int number)
 {
-	char	   *value = TextDatumGetCString(outbox_spi_value(0, number));
-
-	return MemoryContextStrdup(TopMemoryContext, value);
+	return MemoryContextStrdup(TopMemoryContext, outbox_spi_text(0, number));
 }
 
 /* Returns whether the inbox has the message under an id of release 1.0.0. Such entries are only read, so they expire. */

@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "publish/broker_publish_internal.h"
+#include "wire/sighting.h"
 
 #define NO_SLOT (-1)
 
@@ -90,17 +91,6 @@ broker_flight_give_back(BrokerFlight *flight, int slot)
 	flight->free_head = slot;
 }
 
-/* FNV-1a: an unequal hash spares a look at the subject. */
-static uint64_t
-hash_subject(const char *subject)
-{
-	uint64_t	hash = UINT64_C(14695981039346656037);
-
-	for (; *subject != '\0'; subject++)
-		hash = (hash ^ (unsigned char) *subject) * UINT64_C(1099511628211);
-	return hash;
-}
-
 /* Without memory the slot has no subject, and a denial is seen as a timeout. */
 static void
 keep_subject(BrokerSlot *slot, const char *subject)
@@ -119,7 +109,7 @@ keep_subject(BrokerSlot *slot, const char *subject)
 		}
 	}
 	memcpy(slot->subject, subject, (size_t) size);
-	slot->subject_hash = hash_subject(subject);
+	slot->subject_hash = outbox_sighting_hash(subject, (size_t) size - 1);
 }
 
 static void
@@ -204,7 +194,7 @@ int
 broker_flight_deny(BrokerFlight *flight, const char *subject, int len, bool cut)
 {
 	int			like = cut ? find_beginning(flight, subject, len) : NO_SLOT;
-	uint64_t	hash = like != NO_SLOT ? flight->slots[like].subject_hash : hash_subject(subject);
+	uint64_t	hash = like != NO_SLOT ? flight->slots[like].subject_hash : outbox_sighting_hash(subject, strlen(subject));
 	int			count = 0;
 	int			next;
 

@@ -99,10 +99,7 @@ put_event(ReturnSetInfo *result, const OutboxEvent *event)
 {
 	Datum		values[9];
 	bool		nulls[9] = {false};
-	bytea	   *payload = palloc(VARHDRSZ + event->message.data_len);
 
-	SET_VARSIZE(payload, VARHDRSZ + event->message.data_len);
-	memcpy(VARDATA(payload), event->message.data, event->message.data_len);
 	values[0] = Int64GetDatum(event->schedule.position);
 	values[1] = DirectFunctionCall1(uuid_in, CStringGetDatum(event->event_id));
 	values[2] = CStringGetTextDatum(event->aggregate_type);
@@ -110,7 +107,7 @@ put_event(ReturnSetInfo *result, const OutboxEvent *event)
 	values[4] = CStringGetTextDatum(event->event_type);
 	values[5] = CStringGetTextDatum(from_utf8(event->message.subject));
 	values[6] = headers_of(event);
-	values[7] = PointerGetDatum(payload);
+	values[7] = PointerGetDatum(cstring_to_text_with_len(event->message.data, event->message.data_len));
 	values[8] = Int32GetDatum(event->attempts);
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }

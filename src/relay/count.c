@@ -8,12 +8,14 @@
  */
 #include "postgres.h"
 
+#include "common/hashfn.h"
+
 #include "relay/count.h"
 #include "runtime/clock.h"
 #include "runtime/meter.h"
 #include "runtime/relays.h"
 
-/* Groups that this process has met, by a hash of their kind and name. */
+/* Groups that this process has met, by a hash of their kind and name. With its 64 bits, no two names are taken for the same. */
 #define KNOWN_GROUPS 256
 
 static struct
@@ -29,21 +31,10 @@ outbox_count_forget(void)
 	memset(known, 0, sizeof(known));
 }
 
-/* FNV-1a. With its 64 bits, no two names in use are taken for the same. */
-static uint64
-hash_of(char kind, const char *name)
-{
-	uint64		hash = (UINT64CONST(14695981039346656037) ^ (uint8) kind) * UINT64CONST(1099511628211);
-
-	for (; *name != '\0'; name++)
-		hash = (hash ^ (uint8) *name) * UINT64CONST(1099511628211);
-	return hash;
-}
-
 static OutboxCounts *
 counts_of(OutboxRelay *relay, char kind, const char *name)
 {
-	uint64		hash = hash_of(kind, name);
+	uint64		hash = hash_bytes_extended((const unsigned char *) name, (int) strlen(name), kind);
 	int			place = hash % KNOWN_GROUPS;
 
 	if (known[place].group == NULL || known[place].hash != hash)

@@ -24,14 +24,6 @@ outbox_doubt_load(OutboxRelay *relay)
 	relay->doubted_up_to = (int64) pg_atomic_read_u64(&relay->database->relays->sent_up_to);
 }
 
-void
-outbox_doubt_unload(OutboxRelay *relay)
-{
-	if (relay->doubted != NULL)
-		hash_destroy(relay->doubted);
-	relay->doubted = NULL;
-}
-
 /* A sending of the event has ended without a known outcome. */
 void
 outbox_doubt_note(OutboxRelay *relay, int64 position)

@@ -8,7 +8,6 @@
 #include "relay/state.h"
 
 extern void outbox_doubt_load(OutboxRelay *relay);
-extern void outbox_doubt_unload(OutboxRelay *relay);
 extern void outbox_doubt_note(OutboxRelay *relay, int64 position);
 extern void outbox_doubt_forget(OutboxRelay *relay, int64 position);
 extern bool outbox_doubt_exists(const OutboxRelay *relay, int64 position);

@@ -200,11 +200,11 @@ outbox_store_unload(OutboxRelay *relay)
 	outbox_destinations_unload(relay);
 	if (relay->tracker != NULL)
 		outbox_tracker_destroy(relay->tracker);
-	if (relay->parked != NULL)
-		hash_destroy(relay->parked);
-	outbox_doubt_unload(relay);
+	hash_destroy(relay->parked);
+	hash_destroy(relay->doubted);
 	relay->tracker = NULL;
 	relay->parked = NULL;
+	relay->doubted = NULL;
 	relay->late.count = 0;
 	relay->sample_count = 0;
 	relay->pushed_up_to = 0;

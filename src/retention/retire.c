@@ -15,6 +15,7 @@
  */
 #include "retention/retire.h"
 
+#include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "storage/lmgr.h"
@@ -208,7 +209,7 @@ outbox_retire_seal(const OutboxRetention *retention, int child)
 		return false;
 	if (!ConditionalLockRelationOid(outbox_database_catalog(false)->log[child], ShareLock))
 	{
-		outbox_retire_give_up();
+		AbortCurrentTransaction();
 		return false;
 	}
 	outbox_spi_run(psprintf("UPDATE outbox.ring SET last_position = coalesce((SELECT max(position) FROM outbox.log_%1$d), 0) WHERE child = %1$d",
@@ -444,7 +445,7 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 		outbox_retire_commit();
 	}
 	else
-		outbox_retire_give_up();
+		AbortCurrentTransaction();
 	pg_atomic_write_u32(&retention->database->children->retiring, 0);
 	return done;
 }

@@ -32,14 +32,6 @@ outbox_retire_commit(void)
 	outbox_transaction_commit(true);
 }
 
-void
-outbox_retire_give_up(void)
-{
-	SPI_finish();
-	PopActiveSnapshot();
-	AbortCurrentTransaction();
-}
-
 bool
 outbox_retire_is_late(int64 paused_us)
 {

@@ -24,7 +24,6 @@ typedef struct OutboxRetention
 /* Transactions of the cleaner, with a snapshot and SPI. False: the extension is gone. */
 extern bool outbox_retire_begin(const OutboxRetention *retention);
 extern void outbox_retire_commit(void);
-extern void outbox_retire_give_up(void);
 
 /* Begins one, and raises an error if the extension is gone. */
 extern void outbox_retire_must_begin(const OutboxRetention *retention);

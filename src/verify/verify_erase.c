@@ -37,7 +37,7 @@ run(const OutboxVerify *verify, const char *query, const char *argument)
 static const char *
 text_at(uint64 row, int column)
 {
-	const char *text = SPI_getvalue(SPI_tuptable->vals[row], SPI_tuptable->tupdesc, column);
+	const char *text = outbox_spi_text(row, column);
 
 	return text == NULL ? "" : outbox_event_utf8(text);
 }

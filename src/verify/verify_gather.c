@@ -325,7 +325,7 @@ assume_limits(const OutboxVerify *verify, const char *stream, BrokerScanResult *
 	}
 	free(info.data);
 	if (info.no_memory)
-		ereport(ERROR, (errcode(ERRCODE_OUT_OF_MEMORY), errmsg("out of memory")));
+		outbox_out_of_memory();
 }
 
 static void

@@ -375,6 +375,8 @@ hash_create(const char *tabname, long nelem, const HASHCTL *info, int flags)
 void
 hash_destroy(HTAB *table)
 {
+	if (table == NULL)
+		return;
 	pfree(table->keys);
 	pfree(table);
 }
