@@ -44,7 +44,6 @@ broker_create(void)
 	broker->reconnect.next_at_us = BROKER_NEVER;
 	broker->recheck.next_at_us = BROKER_NEVER;
 	broker->glance_at_us = BROKER_NEVER;
-	broker->offline_text[0] = '\0';
 
 	broker->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
 	broker->post = broker_post_create();
@@ -154,7 +153,7 @@ broker_poll_within(const Broker *broker)
 	if (broker_flight_any_ended(&broker->flight))
 		return 0;
 	if (broker->attempt != NULL)
-		at_us = broker_attempt_limit_us(broker->attempt);
+		at_us = atomic_load(&broker->attempt->limit_us);
 	else
 		at_us = earlier(broker->reconnect.next_at_us, earlier(broker->recheck.next_at_us, broker->glance_at_us));
 	if (broker->link != NULL)
@@ -308,7 +307,6 @@ broker_get_status(const Broker *broker, BrokerStatus *status)
 		status->facts = broker->stream.facts;
 		/* A republished message keeps the headers of its batch, and the stream that gets it would refuse it for them. */
 		status->takes_batches = status->facts.allows_atomic && !status->facts.republishes;
-		status->takes_ttl = status->facts.allows_ttl;
 		status->takes_schedules = broker->stream.takes_schedules;
 	}
 	else

@@ -36,7 +36,6 @@ typedef struct BrokerStatus
 	int			in_flight;		/* messages, those of batches included */
 	int			batches_in_flight;
 	bool		takes_batches;	/* ONLINE: the stream does */
-	bool		takes_ttl;		/* ONLINE: the stream takes a time to live for each message */
 	bool		takes_schedules;	/* ONLINE: the stream keeps messages until their time */
 	bool		hidden;			/* ONLINE: the stream answers, but the API doesn't show it */
 	uint64_t	looks;			/* changes whenever hidden or facts may have changed */

@@ -103,7 +103,7 @@ attempt_main(void *argument)
 
 /*
  * Begins with that server of the list, modulo their number. NULL: out of memory
- * or threads. The caller polls broker_attempt_done().
+ * or threads. The caller polls its field "done".
  */
 BrokerAttempt *
 broker_attempt_start(BrokerPost *post, BrokerSettings *settings, bool connect,
@@ -126,17 +126,6 @@ broker_attempt_start(BrokerPost *post, BrokerSettings *settings, bool connect,
 		return NULL;
 	}
 	return attempt;
-}
-
-bool
-broker_attempt_done(BrokerAttempt *attempt)
-{
-	bool		done;
-
-	pthread_mutex_lock(&attempt->post->lock);
-	done = attempt->done;
-	pthread_mutex_unlock(&attempt->post->lock);
-	return done;
 }
 
 /* The main thread no longer wants the result; whoever comes last cleans up. */
@@ -162,11 +151,4 @@ broker_attempt_free(BrokerAttempt *attempt)
 	broker_settings_release(attempt->settings);
 	broker_post_release(attempt->post);
 	free(attempt);
-}
-
-/* By when the attempt should have got further; later, it hangs. */
-int64_t
-broker_attempt_limit_us(const BrokerAttempt *attempt)
-{
-	return atomic_load(&attempt->limit_us);
 }

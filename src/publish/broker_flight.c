@@ -146,13 +146,6 @@ broker_flight_waits(const BrokerFlight *flight, uint32_t slot, uint32_t generati
 		flight->slots[slot].generation == generation;
 }
 
-/* When the message that has waited longest was sent; INT64_MAX if none waits. */
-int64_t
-broker_flight_oldest_us(const BrokerFlight *flight)
-{
-	return flight->waiting.head == NO_SLOT ? INT64_MAX : flight->slots[flight->waiting.head].sent_us;
-}
-
 /* The message will get no answer, for that reason, and is to be reported. */
 static void
 end_waiting(BrokerFlight *flight, int slot, BrokerOutcomeKind why)
@@ -301,13 +294,6 @@ broker_flight_report(BrokerFlight *flight, uint32_t slot, BrokerOutcome *outcome
 					 BrokerOutcomeKind kind)
 {
 	return report(flight, &flight->waiting, (int) slot, outcome, kind);
-}
-
-/* Reports the message that has waited longest as timed out; returns when it was sent. */
-int64_t
-broker_flight_report_oldest(BrokerFlight *flight, BrokerOutcome *outcome)
-{
-	return report(flight, &flight->waiting, flight->waiting.head, outcome, BROKER_TIMED_OUT);
 }
 
 bool

@@ -174,10 +174,14 @@ broker_life_abandon(Broker *broker)
 	broker->successor = NULL;
 }
 
-/* All that waits for an answer will get none. */
+/* All that waits for an answer will get none, and the replies that are left are nobody's. */
 static void
 lose_waiting(Broker *broker, const char *reason)
 {
+	for (int i = broker->replies_at; i < broker->reply_count; i++)
+		broker_reply_free(&broker->replies[i]);
+	broker->reply_count = 0;
+	broker->replies_at = 0;
 	broker_flight_lose(&broker->flight);
 	broker_text(broker->lost_text, "connection lost before an acknowledgement: %s", reason);
 }
@@ -197,7 +201,6 @@ broker_life_drop(Broker *broker, const char *reason)
 	if (broker->flight.waiting.head >= 0 && broker->link->longest_line > BROKER_SAFE_LINE)
 		broker->suspect_line = broker->link->longest_line;
 	lose_waiting(broker, reason);
-	broker_outcome_discard_replies(broker);
 	broker_trash_empty(&broker->trash);
 	broker_link_drop(broker->link);
 	broker->link = NULL;
@@ -279,9 +282,9 @@ broker_life_collect(Broker *broker, int64_t now_us)
 
 	if (attempt == NULL)
 		return;
-	if (!broker_attempt_done(attempt))
+	if (!atomic_load(&attempt->done))
 	{
-		if (now_us < broker_attempt_limit_us(attempt))
+		if (now_us < atomic_load(&attempt->limit_us))
 			return;
 		broker->begin_with = atomic_load(&attempt->server_index) + 1;
 		attempt_failed(broker, attempt, "the attempt to connect hangs, another one will be made");
@@ -369,14 +372,4 @@ broker_life_run(Broker *broker, int64_t now_us)
 		broker_life_start(broker, true);
 	else if (broker->link != NULL && now_us >= earlier(broker->recheck.next_at_us, broker->glance_at_us))
 		broker_life_start(broker, false);
-}
-
-/* Those of a connection that has ended are nobody's. */
-void
-broker_outcome_discard_replies(Broker *broker)
-{
-	for (int i = broker->replies_at; i < broker->reply_count; i++)
-		broker_reply_free(&broker->replies[i]);
-	broker->reply_count = 0;
-	broker->replies_at = 0;
 }

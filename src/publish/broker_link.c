@@ -298,16 +298,12 @@ broker_link_finish(BrokerLink *link)
 void
 broker_link_drop(BrokerLink *link)
 {
-	if (link->pumped)
-		broker_pump_stop(link);
-	else
+	if (!link->pumped)
+	{
 		broker_link_finish(link);
-}
-
-/* Main thread. Wakes the pump wherever it waits and leaves the rest to it. */
-void
-broker_pump_stop(BrokerLink *link)
-{
+		return;
+	}
+	/* This wakes the pump wherever it waits, and leaves the rest to it. */
 	pthread_mutex_lock(&link->lock);
 	link->stop = true;
 	if (link->fd >= 0)

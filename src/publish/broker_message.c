@@ -170,32 +170,16 @@ set_headers(natsMsg *msg, const BrokerMessage *message, const AddedHeaders *adde
 	return status;
 }
 
-/* size: as of wire_size(). */
-static natsStatus
-make_message(const BrokerMessage *message, const char *subject, const AddedHeaders *added, int64_t size, const char *reply_subject,
-			 natsMsg **msg)
-{
-	natsStatus	status;
-
-	status = natsMsg_Create(msg, subject, reply_subject, message->data, message->data_len);
-	if (status == NATS_OK)
-		status = set_headers(*msg, message, added, size - message->data_len);
-	if (status != NATS_OK)
-	{
-		natsMsg_Destroy(*msg);
-		*msg = NULL;
-	}
-	return status;
-}
-
 /* Appends a checked message of that size to the connection's buffer or the pump's queue. */
 static BrokerPublishResult
 hand_over(BrokerLink *link, BrokerTrash *trash, const BrokerMessage *message, const AddedHeaders *added, int64_t size,
 		  const char *reply_subject, uint32_t slot, uint32_t generation, char *error_text)
 {
 	natsMsg    *msg = NULL;
-	natsStatus	status = make_message(message, broker_message_subject(link, message), added, size, reply_subject, &msg);
+	natsStatus	status = natsMsg_Create(&msg, broker_message_subject(link, message), reply_subject, message->data, message->data_len);
 
+	if (status == NATS_OK)
+		status = set_headers(msg, message, added, size - message->data_len);
 	if (status == NATS_OK && link->pumped)
 		return broker_pump_publish(link, msg, size, slot, generation);
 	if (status == NATS_OK)
@@ -322,19 +306,10 @@ broker_message_announce(BrokerLink *link, BrokerTrash *trash, const BrokerMessag
 {
 	int64_t		size = wire_size(message, &none_added);
 	char		unused[BROKER_TEXT_SIZE];
-	natsMsg    *msg = NULL;
 
 	if (atomic_load(&link->dead) || !check_message(link, message, size, unused) ||
-		atomic_load(&link->unsent_bytes) > BROKER_MAX_UNSENT ||
-		make_message(message, message->subject, &none_added, size, NULL, &msg) != NATS_OK)
+		atomic_load(&link->unsent_bytes) > BROKER_MAX_UNSENT)
 		return;
 	/* No slot has this number: what the pump may have to tell is nobody's. */
-	if (link->pumped)
-		broker_pump_publish(link, msg, size, UINT32_MAX, 0);
-	else
-	{
-		if (natsConnection_PublishMsg(link->nc, msg) == NATS_OK)
-			atomic_fetch_add(&link->unsent_bytes, size);
-		broker_trash_add(trash, msg);
-	}
+	(void) hand_over(link, trash, message, &none_added, size, NULL, UINT32_MAX, 0, unused);
 }

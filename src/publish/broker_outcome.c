@@ -192,11 +192,11 @@ describe_timeout(const Broker *broker, int64_t sent_us, BrokerOutcome *outcome)
 int64_t
 broker_outcome_timeout_us(const Broker *broker)
 {
-	int64_t		oldest_us = broker_flight_oldest_us(&broker->flight);
+	int			oldest = broker->flight.waiting.head;
 
-	if (oldest_us == INT64_MAX)
+	if (oldest < 0)
 		return BROKER_NEVER;
-	return oldest_us + (int64_t) broker->settings->config.ack_timeout_ms * 1000;
+	return broker->flight.slots[oldest].sent_us + (int64_t) broker->settings->config.ack_timeout_ms * 1000;
 }
 
 static int
@@ -206,7 +206,7 @@ report_timeouts(Broker *broker, int64_t now_us, BrokerOutcome *outcomes, int max
 
 	while (count < max && now_us >= broker_outcome_timeout_us(broker))
 	{
-		int64_t		sent_us = broker_flight_report_oldest(&broker->flight, &outcomes[count]);
+		int64_t		sent_us = broker_flight_report(&broker->flight, (uint32_t) broker->flight.waiting.head, &outcomes[count], BROKER_TIMED_OUT);
 
 		describe_timeout(broker, sent_us, &outcomes[count]);
 		add_cause(broker, &outcomes[count]);

@@ -54,8 +54,8 @@ typedef struct BrokerAttempt
 	unsigned int first_server;	/* where to begin in the list */
 	atomic_int	server_index;	/* where it is ... */
 	_Atomic int64_t limit_us;	/* ... and by when it should have left */
-	/* guarded by post->lock */
-	bool		done;			/* the thread has left: the rest is the main thread's */
+	/* changed under post->lock */
+	atomic_bool done;			/* the thread has left: the rest is the main thread's */
 	bool		abandoned;		/* the main thread has left: the rest is the thread's */
 	/* written by the thread before done */
 	struct BrokerLink *link;	/* NULL: not connected, and error says why */
@@ -285,7 +285,6 @@ extern void broker_life_drop(Broker *broker, const char *reason);
 extern void broker_life_collect(Broker *broker, int64_t now_us);
 extern void broker_life_run(Broker *broker, int64_t now_us);
 extern void broker_life_suspect_stream(Broker *broker);
-extern void broker_outcome_discard_replies(Broker *broker);
 
 /* broker_watch.c */
 extern bool broker_watch_note(Broker *broker, const BrokerAttempt *attempt);
@@ -308,10 +307,8 @@ extern int64_t broker_outcome_timeout_us(const Broker *broker);
 /* broker_attempt.c */
 extern BrokerAttempt *broker_attempt_start(BrokerPost *post, BrokerSettings *settings, bool connect,
 										   unsigned int first_server, const BrokerErrand *errand);
-extern bool broker_attempt_done(BrokerAttempt *attempt);
 extern void broker_attempt_abandon(BrokerAttempt *attempt);
 extern void broker_attempt_free(BrokerAttempt *attempt);
-extern int64_t broker_attempt_limit_us(const BrokerAttempt *attempt);
 
 /* broker_open.c */
 extern BrokerLink *broker_link_open(BrokerPost *post, BrokerSettings *settings, const BrokerServer *server,
@@ -332,7 +329,6 @@ extern void broker_link_note_end(BrokerLink *link);
 extern void broker_link_note_limits(BrokerLink *link);
 extern void broker_link_greeted(BrokerLink *link);
 extern void broker_link_complain(BrokerLink *link, const char *words);
-extern void broker_pump_stop(BrokerLink *link);
 
 /* broker_denial.c */
 extern void broker_denial_take(BrokerLink *link, const char *text);
@@ -367,12 +363,10 @@ extern void broker_flight_give_back(BrokerFlight *flight, int slot);
 extern void broker_flight_begin(BrokerFlight *flight, int slot, int count, void *cookie, int64_t sent_us,
 								const char *subject);
 extern bool broker_flight_waits(const BrokerFlight *flight, uint32_t slot, uint32_t generation);
-extern int64_t broker_flight_oldest_us(const BrokerFlight *flight);
 extern void broker_flight_lose(BrokerFlight *flight);
 extern int	broker_flight_deny(BrokerFlight *flight, const char *subject, int len, bool cut);
 extern int64_t broker_flight_report(BrokerFlight *flight, uint32_t slot, BrokerOutcome *outcome,
 									BrokerOutcomeKind kind);
-extern int64_t broker_flight_report_oldest(BrokerFlight *flight, BrokerOutcome *outcome);
 extern void broker_flight_note_unheard(BrokerFlight *flight);
 extern void broker_flight_find_unheard(BrokerFlight *flight);
 extern bool broker_flight_any_ended(const BrokerFlight *flight);

@@ -101,22 +101,16 @@ broker_reply_free(const BrokerReply *reply)
 	free(reply->text);
 }
 
-/* nats-server names the stream in each of its refusals, and only the configured stream can refuse a message. */
+/* nats-server names the stream in each of its refusals, and only the configured stream can refuse a message. Any other error stays a bad reply. */
 static void
 read_error(const BrokerLink *link, const AckReply *ack, BrokerOutcome *outcome)
 {
 	const char *reason = ack->description[0] != '\0' ? ack->description : "no reason was given";
 
 	if (ack->stream[0] == '\0')
-	{
-		outcome->kind = BROKER_BAD_REPLY;
 		broker_text(outcome->text, "answered with an error that names no stream: %s", reason);
-	}
 	else if (ack->error_code == 0)
-	{
-		outcome->kind = BROKER_BAD_REPLY;
 		broker_text(outcome->text, "answered with an error without a code: %s", reason);
-	}
 	else if (strcmp(ack->stream, link->settings->config.stream) != 0 && ack->error_code != JSStreamNotMatchErr)
 	{
 		outcome->kind = BROKER_NO_RESPONDERS;
@@ -149,11 +143,18 @@ is_accepted(const BrokerLink *link, const AckReply *ack, int64_t at_us)
 	return ack->sequence != 0 || (seen_us != 0 && at_us - seen_us < STREAM_FRESH_US);
 }
 
-static void
-read_answer(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *outcome)
+/* Main thread. Sets the outcome's kind and what belongs to it. */
+void
+broker_reply_read(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *outcome)
 {
 	AckReply	ack;
 
+	if (reply->kind == BROKER_REPLY_REFUSED)
+	{
+		outcome->kind = BROKER_REFUSED;
+		broker_text(outcome->text, "%s", reply->text != NULL ? reply->text : "out of memory");
+		return;
+	}
 	ack_parse(broker_payload(reply->msg), (size_t) natsMsg_GetDataLength(reply->msg), &ack);
 	outcome->kind = BROKER_BAD_REPLY;
 	if (ack.kind == ACK_ERROR)
@@ -194,19 +195,6 @@ broker_reply_token(const BrokerLink *link, const BrokerReply *reply,
 	subject = natsMsg_GetSubject(reply->msg);
 	return strncmp(subject, link->reply_subject, (size_t) link->prefix_len) == 0 &&
 		parse_token(subject + link->prefix_len, slot, generation);
-}
-
-/* Main thread. Sets the outcome's kind and what belongs to it. */
-void
-broker_reply_read(const BrokerLink *link, const BrokerReply *reply, BrokerOutcome *outcome)
-{
-	if (reply->kind == BROKER_REPLY_REFUSED)
-	{
-		outcome->kind = BROKER_REFUSED;
-		broker_text(outcome->text, "%s", reply->text != NULL ? reply->text : "out of memory");
-	}
-	else
-		read_answer(link, reply, outcome);
 }
 
 /* Any thread. False, and the message is as it was, with a library that isn't known to allow it. */

@@ -57,17 +57,6 @@ tell_progress(BrokerConsumer *consumer)
 	free(replies);
 }
 
-static bool
-is_over(BrokerConsumer *consumer)
-{
-	bool		over;
-
-	pthread_mutex_lock(&consumer->lock);
-	over = consumer->stop || consumer->dead;
-	pthread_mutex_unlock(&consumer->lock);
-	return over;
-}
-
 /* Receives and acknowledges until the connection ends. */
 static void
 run(BrokerConsumer *consumer)
@@ -109,7 +98,7 @@ run(BrokerConsumer *consumer)
 			broker_consume_look(consumer, now_us >= look_at_us);
 		if (now_us >= look_at_us)
 			look_at_us = broker_now_us() + LOOK_US;
-		if (room > 0 && !is_over(consumer))
+		if (room > 0 && !consumer->stop && !consumer->dead)
 			broker_consume_pull(consumer, room, PULL_MS);
 		if (now_us >= consumer->progress_at_us)
 		{
@@ -117,17 +106,6 @@ run(BrokerConsumer *consumer)
 			consumer->progress_at_us = now_us + progress_us;
 		}
 	}
-}
-
-static bool
-is_to_stop(BrokerConsumer *consumer)
-{
-	bool		stop;
-
-	pthread_mutex_lock(&consumer->lock);
-	stop = consumer->stop;
-	pthread_mutex_unlock(&consumer->lock);
-	return stop;
 }
 
 static void
@@ -151,7 +129,7 @@ try_server(void *argument, int index, char *error)
 	BrokerConsumer *consumer = argument;
 	bool opened;
 
-	if (is_to_stop(consumer))
+	if (consumer->stop)
 		return true;
 	opened = broker_consume_open(consumer, &consumer->settings->servers[index], error);
 	if (opened && broker_consume_recover(consumer))
@@ -159,7 +137,7 @@ try_server(void *argument, int index, char *error)
 		set_running(consumer);
 		run(consumer);
 	}
-	if (opened && is_to_stop(consumer))
+	if (opened && consumer->stop)
 		(void) natsConnection_FlushTimeout(consumer->nc, FLUSH_MS);
 	if (!opened && consumer->nc != NULL)
 		memcpy(consumer->refusal, error, BROKER_TEXT_SIZE);

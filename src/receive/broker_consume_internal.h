@@ -2,7 +2,7 @@
  * broker_consume_internal.h
  *	  What the files broker_consume*.c share; nobody else includes it.
  *
- * Everything behind "guarded by lock" is shared among threads; the rest is
+ * Atomic fields and those behind "guarded by lock" are shared among threads; the rest is
  * constant once the thread runs, or the thread's own. Holders are the owner, the
  * thread, the subscription and the library's callbacks; the last one frees.
  */
@@ -40,11 +40,14 @@ struct BrokerConsumer
 
 	pthread_mutex_t lock;
 	pthread_cond_t work;		/* for the thread */
-	natsConnection *nc;			/* changed by the thread, under the lock */
+	natsConnection *_Atomic nc;	/* changed by the thread */
+	atomic_bool may_be_denied;	/* the current request is optional */
+
+	/* changed under the lock */
+	atomic_bool stop;
+	atomic_bool dead;			/* the connection is of no use any more; status.text says why */
+
 	/* guarded by lock */
-	bool		stop;
-	bool		dead;			/* the connection is of no use any more; status.text says why */
-	bool		may_be_denied;	/* the current request is optional */
 	BrokerConsumeStatus status;
 	BrokerReceived *unfinished;	/* all that was received and isn't finished */
 	int			unfinished_count;

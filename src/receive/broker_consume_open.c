@@ -42,14 +42,10 @@ static void
 take_error(natsConnection *nc, natsSubscription *sub, natsStatus status, void *closure)
 {
 	BrokerConsumer *consumer = closure;
-	bool		optional;
 
 	(void) nc;
 	(void) sub;
-	pthread_mutex_lock(&consumer->lock);
-	optional = consumer->may_be_denied;
-	pthread_mutex_unlock(&consumer->lock);
-	if (status == NATS_NOT_PERMITTED && !optional)
+	if (status == NATS_NOT_PERMITTED && !consumer->may_be_denied)
 		broker_consume_end(consumer, broker_nats_error(status));
 }
 
@@ -58,14 +54,10 @@ take_closed(natsConnection *nc, void *closure)
 {
 	BrokerConsumer *consumer = closure;
 	const char *words = NULL;
-	bool		current;
 
-	pthread_mutex_lock(&consumer->lock);
-	current = consumer->nc == nc;
-	pthread_mutex_unlock(&consumer->lock);
 	natsConnection_GetLastError(nc, &words);
 	/* One that was left behind says nothing of the next one. */
-	if (current)
+	if (consumer->nc == nc)
 		broker_consume_end(consumer, words == NULL || words[0] == '\0' ? "the connection was closed" : words);
 	broker_consume_release(consumer);
 }
@@ -217,10 +209,10 @@ is_clean(const BrokerConsumer *consumer, const jsConsumerInfo *info)
 /* ------------------------------------------------------- where to begin */
 
 static bool
-delete_consumer(BrokerConsumer *consumer, const char *durable, jsCtx *js, jsOptions *bounds, char *error)
+delete_consumer(BrokerConsumer *consumer, const char *durable, char *error)
 {
 	jsErrCode	code = 0;
-	natsStatus	status = js_DeleteConsumer(js, consumer->settings->config.stream, durable, bounds, &code);
+	natsStatus	status = js_DeleteConsumer(consumer->js, consumer->settings->config.stream, durable, &consumer->bounds, &code);
 
 	return status == NATS_OK || code == JSConsumerNotFoundErr || broker_consume_complain(error, "remake consumer", durable, status, code);
 }
@@ -244,7 +236,7 @@ write_start(char *to, size_t size, int64_t start_ns)
  * fractions of a second without their leading zeros, so that .05 s becomes .5 s.
  */
 static bool
-probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, int64_t *created_ns, uint64_t *position, char *error)
+probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t *position, char *error)
 {
 	const char *stream = consumer->settings->config.stream;
 	const char *durable = consumer->config.durable;
@@ -262,7 +254,7 @@ probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, 
 			 "{\"stream_name\":\"%s\",\"config\":{\"durable_name\":\"%s\",\"description\":\"" PROBE
 			 "\",\"ack_policy\":\"explicit\",\"replay_policy\":\"instant\",%s}}",
 			 stream, durable, start);
-	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, bounds->Wait);
+	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, consumer->bounds.Wait);
 	natsMsg_Destroy(answer);
 	if (status != NATS_OK)
 		return broker_consume_complain(error, "create consumer", durable, status, 0);
@@ -271,7 +263,7 @@ probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, 
 	*created_ns = info->Created;
 	*position = info->Delivered.Stream;
 	jsConsumerInfo_Destroy(info);
-	return delete_consumer(consumer, durable, js, bounds, error);
+	return delete_consumer(consumer, durable, error);
 }
 
 /*
@@ -280,7 +272,7 @@ probe(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t start_ns, 
  * taken: better a message too many than one too few. So a slow answer is asked for again.
  */
 static bool
-find_start_time(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t *start_ns, char *error)
+find_start_time(BrokerConsumer *consumer, int64_t *start_ns, char *error)
 {
 	int64_t		unsure_us = INT64_MAX;
 
@@ -291,29 +283,28 @@ find_start_time(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, int64_t 
 		uint64_t	position;
 		int64_t		took_us;
 
-		if (!probe(consumer, js, bounds, 0, &created_ns, &position, error))
+		if (!probe(consumer, 0, &created_ns, &position, error))
 			return false;
 		took_us = broker_now_us() - before_us;
 		if (took_us < unsure_us)
 			*start_ns = created_ns - (before_us + took_us - consumer->start_at_us) * 1000;
-		if (took_us < unsure_us)
-			unsure_us = took_us;
+		unsure_us = earlier(unsure_us, took_us);
 	}
 	return true;
 }
 
 /* The position of who has none, and isn't to get what the stream had at start_at_us. */
 static bool
-find_start(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+find_start(BrokerConsumer *consumer, char *error)
 {
 	int64_t		start_ns = 0;
 	int64_t		created_ns;
 
 	/* In most cases nothing was stored since then. */
-	if (!find_start_time(consumer, js, bounds, &start_ns, error))
+	if (!find_start_time(consumer, &start_ns, error))
 		return false;
 	consumer->config.position = consumer->stream.extent.last_sequence;
-	return outbox_stream_time_ns(consumer->stream.extent.last_time) < start_ns || probe(consumer, js, bounds, start_ns, &created_ns, &consumer->config.position, error);
+	return outbox_stream_time_ns(consumer->stream.extent.last_time) < start_ns || probe(consumer, start_ns, &created_ns, &consumer->config.position, error);
 }
 
 /* Where a consumer stands: its acknowledgements tell, unless there was none. */
@@ -331,7 +322,7 @@ position_of(const jsConsumerInfo *info, bool clean)
  * that is there (NULL: none), else where the owner wants to begin.
  */
 static bool
-see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean, jsCtx *js, jsOptions *bounds, char *error)
+see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean, char *error)
 {
 	BrokerConsumeConfig *config = &consumer->config;
 
@@ -340,7 +331,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 	else if (!config->has_position && config->start_new && !consumer->stream.facts.workqueue_retention)
 	{
 		/* A probe would be refused while there is another one. */
-		if ((info != NULL && !delete_consumer(consumer, config->durable, js, bounds, error)) || !find_start(consumer, js, bounds, error))
+		if ((info != NULL && !delete_consumer(consumer, config->durable, error)) || !find_start(consumer, error))
 			return false;
 	}
 	config->has_position = true;
@@ -382,7 +373,7 @@ follow_earlier_stream(BrokerConsumer *consumer, const jsConsumerInfo *info)
  * The position goes back to before the first message that was stored after the owner's mark.
  */
 static bool
-follow_restored_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+follow_restored_stream(BrokerConsumer *consumer, char *error)
 {
 	BrokerConsumeConfig *config = &consumer->config;
 	uint64_t	unchanged = 0;
@@ -393,7 +384,7 @@ follow_restored_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, c
 		config->position = 0;
 	if (config->position == 0 || config->mark.sequence == 0)
 		return true;
-	if (!probe(consumer, js, bounds, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
+	if (!probe(consumer, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
 		return false;
 	if (unchanged >= config->mark.sequence)
 		return true;
@@ -405,14 +396,6 @@ follow_restored_stream(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, c
 	consumer->status.rewritten_from = unchanged + 1;
 	pthread_mutex_unlock(&consumer->lock);
 	return true;
-}
-
-static void
-allow_denial(BrokerConsumer *consumer, bool allowed)
-{
-	pthread_mutex_lock(&consumer->lock);
-	consumer->may_be_denied = allowed;
-	pthread_mutex_unlock(&consumer->lock);
 }
 
 /*
@@ -429,15 +412,15 @@ delete_stray_keeper(BrokerConsumer *consumer, char *error)
 	if (!consumer->stream.facts.interest_retention)
 		return true;
 	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, consumer->config.durable);
-	allow_denial(consumer, true);
+	consumer->may_be_denied = true;
 	status = js_DeleteConsumer(consumer->js, consumer->settings->config.stream, keeper, &consumer->bounds, &code);
-	allow_denial(consumer, false);
+	consumer->may_be_denied = false;
 	return status == NATS_OK || code == 0 || code == JSConsumerNotFoundErr || broker_consume_complain(error, "delete consumer", keeper, status, code);
 }
 
 /* Creates the durable consumer at the position, in place of the one that exists. An interest stream is never left without a consumer. */
 static bool
-replace_consumer(BrokerConsumer *consumer, bool exists, jsCtx *js, jsOptions *bounds, char *error)
+replace_consumer(BrokerConsumer *consumer, bool exists, char *error)
 {
 	const char *durable = consumer->config.durable;
 	char		keeper[BROKER_TEXT_SIZE];
@@ -445,26 +428,26 @@ replace_consumer(BrokerConsumer *consumer, bool exists, jsCtx *js, jsOptions *bo
 
 	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, durable);
 	/* An interrupted attempt may have left its keeper. */
-	if (exists && interest && !(delete_consumer(consumer, keeper, js, bounds, error) && create_consumer(consumer, keeper, error)))
+	if (exists && interest && !(delete_consumer(consumer, keeper, error) && create_consumer(consumer, keeper, error)))
 		return false;
-	if ((exists && !delete_consumer(consumer, durable, js, bounds, error)) || !create_consumer(consumer, durable, error))
+	if ((exists && !delete_consumer(consumer, durable, error)) || !create_consumer(consumer, durable, error))
 		return false;
 	if (!exists)
 		return consumer->stream.extent.consumers == 0 || delete_stray_keeper(consumer, error);
-	return !interest || delete_consumer(consumer, keeper, js, bounds, error);
+	return !interest || delete_consumer(consumer, keeper, error);
 }
 
 /* Creates the durable consumer, which does not exist. */
 static bool
-begin_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+begin_consumer(BrokerConsumer *consumer, char *error)
 {
-	return follow_restored_stream(consumer, js, bounds, error) && see_to_position(consumer, NULL, false, js, bounds, error) &&
-		replace_consumer(consumer, false, js, bounds, error);
+	return follow_restored_stream(consumer, error) && see_to_position(consumer, NULL, false, error) &&
+		replace_consumer(consumer, false, error);
 }
 
 /* Deals with a durable consumer that is there. */
 static bool
-take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOptions *bounds, char *error)
+take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 {
 	bool		retains = consumer->stream.facts.interest_retention || consumer->stream.facts.workqueue_retention;
 	bool		ahead = retains && is_ahead_of_owner(consumer, info);
@@ -478,7 +461,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 	}
 	follow_earlier_stream(consumer, info);
 	if (!retains && consumer->config.mark.sequence > 0 && behind)
-		return delete_consumer(consumer, consumer->config.durable, js, bounds, error) && begin_consumer(consumer, js, bounds, error);
+		return delete_consumer(consumer, consumer->config.durable, error) && begin_consumer(consumer, error);
 	/* A consumer that has not delivered what the owner has handled was restored, and its stream may give these sequences to other messages. */
 	if (consumer->config.delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < consumer->config.position)
 		consumer->config.position = position_of(info, false);
@@ -491,10 +474,10 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 	pthread_mutex_unlock(&consumer->lock);
 	if (ahead && !consumer->status.contiguous)
 		broker_consume_doubt(consumer, consumer->config.position + 1, info->AckFloor.Stream);
-	if (!see_to_position(consumer, info, kept && !consumer->recovering, js, bounds, error))
+	if (!see_to_position(consumer, info, kept && !consumer->recovering, error))
 		return false;
 	if (!kept)
-		return replace_consumer(consumer, true, js, bounds, error);
+		return replace_consumer(consumer, true, error);
 	if (consumer->stream.extent.consumers > 1 && !delete_stray_keeper(consumer, error))
 		return false;
 	return consumer->recovering || broker_consume_adjust(consumer, consumer->config.ack_wait_ms, error);
@@ -502,7 +485,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, jsCtx *js, jsOpt
 
 /* Leaves a consumer that begins behind the position. */
 static bool
-see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *error)
+see_to_consumer(BrokerConsumer *consumer, char *error)
 {
 	const BrokerConsumeConfig *config = &consumer->config;
 	jsConsumerInfo *info = NULL;
@@ -518,11 +501,11 @@ see_to_consumer(BrokerConsumer *consumer, jsCtx *js, jsOptions *bounds, char *er
 			!consumer->status.contiguous && last > consumer->accounted)
 			broker_consume_doubt(consumer, consumer->accounted + 1, last);
 		follow_earlier_stream(consumer, NULL);
-		return begin_consumer(consumer, js, bounds, error);
+		return begin_consumer(consumer, error);
 	}
 	if (sight != BROKER_SIGHT_SEEN)
 		return false;
-	ready = take_over(consumer, info, js, bounds, error);
+	ready = take_over(consumer, info, error);
 	jsConsumerInfo_Destroy(info);
 	return ready;
 }
@@ -555,7 +538,7 @@ prepare(BrokerConsumer *consumer, char *error)
 	consumer->accounted = config->reached > config->position ? config->reached : config->position;
 	if (consumer->accounted > (uint64_t) consumer->stream.extent.last_sequence)
 		consumer->accounted = consumer->stream.extent.last_sequence;
-	if (!see_to_consumer(consumer, consumer->js, &consumer->bounds, error))
+	if (!see_to_consumer(consumer, error))
 		return false;
 	if ((!had_position || consumer->status.stream_is_new) && !begin_account(consumer, error))
 		return false;
@@ -590,14 +573,6 @@ subscribe(BrokerConsumer *consumer, char *error)
 
 /* --------------------------------------------------------------- connecting */
 
-static void
-set_connection(BrokerConsumer *consumer, natsConnection *nc)
-{
-	pthread_mutex_lock(&consumer->lock);
-	consumer->nc = nc;
-	pthread_mutex_unlock(&consumer->lock);
-}
-
 static bool
 connect_to(BrokerConsumer *consumer, const BrokerServer *server, char *error)
 {
@@ -621,7 +596,7 @@ connect_to(BrokerConsumer *consumer, const BrokerServer *server, char *error)
 		atomic_fetch_add(&consumer->holders, 1);
 		status = broker_connect(&nc, options, consumer->settings, server);
 		if (status == NATS_OK)
-			set_connection(consumer, nc);
+			consumer->nc = nc;
 		else
 			atomic_fetch_sub(&consumer->holders, 1);
 	}
@@ -640,7 +615,7 @@ broker_consume_close(BrokerConsumer *consumer)
 {
 	natsConnection *nc = consumer->nc;
 
-	set_connection(consumer, NULL);
+	consumer->nc = NULL;
 	jsCtx_Destroy(consumer->js);
 	consumer->js = NULL;
 	broker_hang_up(nc);

@@ -372,7 +372,7 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 			event = next_event(relay, destination, &status, unread, now);
 			if (event == NULL)
 				break;
-			without_ttl = without_ttl || (event->message.ttl != NULL && !status.takes_ttl);
+			without_ttl = without_ttl || (event->message.ttl != NULL && !status.facts.allows_ttl);
 			count = run_length(relay, destination, event, &status, now);
 			if (count > 1)
 			{
