@@ -214,11 +214,7 @@ start_connection(int64 now)
 	if (config.start_new)
 		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
 	consumer.running = false;
-	if (!connect_to_broker(&config))
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("could not start the NATS client"),
-				 errdetail("Memory, descriptors or threads are exhausted.")));
+	outbox_nats_require_started(connect_to_broker(&config));
 }
 
 /* The connection has got so far as to receive. */

@@ -90,17 +90,11 @@ go_back_to(OutboxDatabase *database, const OutboxSearch *search)
 
 /* -------------------------------------------------------------- relay side */
 
-static Datum
-bigint_array(Datum *values, int count)
-{
-	return PointerGetDatum(construct_array(values, count, INT8OID, sizeof(int64), FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
-}
-
 static void
 record_found(OutboxRelay *relay, const OutboxSearch *search)
 {
 	Oid types[] = {INT8ARRAYOID, INT8ARRAYOID};
-	Datum values[] = {bigint_array(search->positions, search->count), bigint_array(search->hashes, search->count)};
+	Datum values[] = {outbox_store_array(search->positions, search->count, INT8OID), outbox_store_array(search->hashes, search->count, INT8OID)};
 
 	outbox_membership_fence(relay);
 	outbox_spi_connect();

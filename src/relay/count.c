@@ -80,8 +80,8 @@ outbox_count_published(OutboxRelay *relay, const OutboxEvent *event, int64 now)
 		outbox_meter_time(relay->database->meters, OUTBOX_STAGE_ACK, now - event->committed_at, 1);
 }
 
-static void
-count_one(OutboxRelay *relay, const OutboxEvent *event, OutboxCounter counter)
+void
+outbox_count_one(OutboxRelay *relay, const OutboxEvent *event, OutboxCounter counter)
 {
 	OutboxCounts *all[3];
 	int			count = find_counts(relay, event, all);
@@ -99,7 +99,7 @@ outbox_count_failure(OutboxRelay *relay, const OutboxEvent *event, OutboxErrorCl
 	OutboxRelayStatus *status = &relay->self->status;
 	TimestampTz	now = GetCurrentTimestamp();
 
-	count_one(relay, event, OUTBOX_COUNT_FAILED);
+	outbox_count_one(relay, event, OUTBOX_COUNT_FAILED);
 	outbox_meter_flow(relay->database->meters, OUTBOX_FLOW_FAILED, now, 1);
 	pg_atomic_fetch_add_u64(&relay->database->meters->class_errors[class], 1);
 	LWLockAcquire(&relay->database->status_lock, LW_EXCLUSIVE);
@@ -124,13 +124,6 @@ outbox_count_duplicate(OutboxRelay *relay, const char *text)
 	LWLockAcquire(&relay->database->status_lock, LW_EXCLUSIVE);
 	outbox_meter_error(relay->database->meters, "JetStream", 0, OUTBOX_ERROR_NONE, text, GetCurrentTimestamp());
 	LWLockRelease(&relay->database->status_lock);
-}
-
-/* A verdict is on disk. */
-void
-outbox_count_dead(OutboxRelay *relay, const OutboxEvent *event)
-{
-	count_one(relay, event, OUTBOX_COUNT_DEAD);
 }
 
 /* What was acknowledged is on record now. Those that were taken together were so long on the way. */

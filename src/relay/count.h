@@ -12,7 +12,7 @@ extern void outbox_count_published(OutboxRelay *relay, const OutboxEvent *event,
 extern void outbox_count_failure(OutboxRelay *relay, const OutboxEvent *event, OutboxErrorClass class, const char *source,
 								 int code, const char *text);
 extern void outbox_count_duplicate(OutboxRelay *relay, const char *text);
-extern void outbox_count_dead(OutboxRelay *relay, const OutboxEvent *event);
+extern void outbox_count_one(OutboxRelay *relay, const OutboxEvent *event, OutboxCounter counter);
 extern void outbox_count_settled(OutboxRelay *relay);
 
 #endif /* OUTBOX_COUNT_H */

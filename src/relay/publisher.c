@@ -54,11 +54,7 @@ outbox_publisher_start(OutboxRelay *relay)
 		outbox_signals_block(&saved);
 		destination->broker = broker_create();
 		outbox_signals_restore(&saved);
-		if (destination->broker == NULL)
-			ereport(ERROR,
-					(errcode(ERRCODE_OUT_OF_MEMORY),
-					 errmsg("could not start the NATS client"),
-					 errdetail("Memory, descriptors or threads are exhausted.")));
+		outbox_nats_require_started(destination->broker != NULL);
 	}
 	outbox_publisher_configure(relay);
 }
@@ -183,41 +179,40 @@ may_send(const OutboxRelay *relay, const OutboxDestination *destination, int in_
 }
 
 /*
- * Hands one head to the broker. Returns false when it didn't go out: it is
- * back in the schedule then, or, if the client refused it (code and text say
+ * Hands one head to the broker. If it didn't go out, it is
+ * back in the schedule, or, if the client refused it (code and text say
  * why), the caller's to deal with after the signal-blocked stretch.
  */
-static bool
-send_one(OutboxRelay *relay, OutboxDestination *destination, OutboxEvent *event, BrokerPublishResult *result, int *code, char *text)
+static BrokerPublishResult
+send_one(OutboxRelay *relay, OutboxDestination *destination, OutboxEvent *event, int *code, char *text)
 {
+	BrokerPublishResult result;
+
 	event->claim = outbox_claims_take(relay, event->schedule.position);
 	if (event->claim < 0)
 	{
-		*result = BROKER_PUBLISH_FULL;
 		outbox_schedule_return(destination->schedule, &event->schedule);
-		return false;
+		return BROKER_PUBLISH_FULL;
 	}
 	if (event->broken != NULL)
 	{
-		*result = BROKER_PUBLISH_REFUSED;
 		*code = 0;
 		strlcpy(text, event->broken, BROKER_TEXT_SIZE);
-		return false;
+		return BROKER_PUBLISH_REFUSED;
 	}
-	*result = broker_publish(destination->broker, &event->message, event, code, text);
-	if (*result == BROKER_PUBLISH_OK)
+	result = broker_publish(destination->broker, &event->message, event, code, text);
+	if (result == BROKER_PUBLISH_OK)
 	{
 		destination->in_flight_bytes += event->schedule.bytes;
 		destination->silent_in_flight += event->is_silent;
 		outbox_flow_sent(&destination->flow);
-		return true;
 	}
-	if (*result != BROKER_PUBLISH_REFUSED)
+	else if (result != BROKER_PUBLISH_REFUSED)
 	{
 		outbox_claims_release(relay, event->claim, event->schedule.position);
 		outbox_schedule_return(destination->schedule, &event->schedule);
 	}
-	return false;
+	return result;
 }
 
 /* The number of a pause that holds the event, or 0. */
@@ -385,7 +380,7 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 					break;
 				result = BROKER_PUBLISH_OK;
 			}
-			else if (send_one(relay, destination, event, &result, &code, text))
+			else if ((result = send_one(relay, destination, event, &code, text)) == BROKER_PUBLISH_OK)
 				status.in_flight++;
 			else
 				break;

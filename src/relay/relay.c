@@ -525,7 +525,9 @@ work(bool woken)
 	outbox_pace_tick(&relay, now);
 	if (outbox_relay_has_requests(&relay) || now >= relay.requests_at)
 	{
-		outbox_store_take_requests(&relay);
+		outbox_store_settle(&relay);
+		outbox_store_record_requests(&relay);
+		outbox_store_enact_requests(&relay);
 		outbox_loss_load(&relay, false);
 	}
 	if (outbox_audit(&relay, now))

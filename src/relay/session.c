@@ -58,22 +58,14 @@ outbox_session_xact_callback(XactEvent event, void *arg)
 {
 	if (work != WORK_OPEN)
 		return;
-	switch (event)
-	{
-		case XACT_EVENT_COMMIT:
-			work = WORK_COMMITTED;
-			break;
-		case XACT_EVENT_ABORT:
-			work = WORK_ABORTED;
-			break;
-		case XACT_EVENT_PRE_PREPARE:
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("cannot PREPARE a transaction that has claimed or settled outbox events")));
-			break;
-		default:
-			break;
-	}
+	if (event == XACT_EVENT_COMMIT)
+		work = WORK_COMMITTED;
+	else if (event == XACT_EVENT_ABORT)
+		work = WORK_ABORTED;
+	else if (event == XACT_EVENT_PRE_PREPARE)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot PREPARE a transaction that has claimed or settled outbox events")));
 }
 
 /* A part of it is lost: which one, nobody notes. */
@@ -124,7 +116,7 @@ leave(int code, Datum arg)
 static void
 set_up_memory(OutboxRelay *relay)
 {
-	static bool	registered = false;
+	static bool registered = false;
 	HASHCTL		info = {.keysize = sizeof(int64), .entrysize = sizeof(Given), .hcxt = TopMemoryContext};
 
 	if (given == NULL)
@@ -220,19 +212,14 @@ catch_up(void)
 
 	/* The session outlives an error in here, and must not go on with half of its memory. */
 	work = WORK_ABORTED;
-	switch (last)
+	if (last == WORK_ABORTED)
+		start_over();
+	else if (last == WORK_COMMITTED)
 	{
-		case WORK_COMMITTED:
-			outbox_store_enact(session);
-			outbox_store_enact_requests(session);
-			if (session->watermark_written > 0)
-				outbox_ownership_note_watermark(session->database, session->watermark_written);
-			break;
-		case WORK_ABORTED:
-			start_over();
-			break;
-		default:
-			break;
+		outbox_store_enact(session);
+		outbox_store_enact_requests(session);
+		if (session->watermark_written > 0)
+			outbox_ownership_note_watermark(session->database, session->watermark_written);
 	}
 }
 

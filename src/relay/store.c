@@ -13,22 +13,6 @@
 /* Positions that don't exist: of a transaction that reads nothing of the log. */
 #define NOTHING PG_INT64_MAX
 
-/* What others have put into the log is never seen without the word that it isn't to be published. */
-static void
-leave_unless_armed(OutboxRelay *relay, int64 from)
-{
-	if (from != NOTHING && !outbox_standing_is_armed())
-		outbox_relay_leave(relay, "the database is not armed any more");
-}
-
-static void
-lock_children(OutboxRelay *relay, const OutboxCatalog *catalog, int64 from, int64 wait_from)
-{
-	relay->children = relay->children_missing = 0;
-	if (from != NOTHING)
-		relay->children = outbox_ring_lock(relay->database, catalog, from, wait_from, &relay->children_missing);
-}
-
 /*
  * Starts a transaction with a snapshot; in a client's session, whose transaction
  * goes on, takes a new snapshot only. When the extension is gone there is nothing
@@ -38,21 +22,17 @@ lock_children(OutboxRelay *relay, const OutboxCatalog *catalog, int64 from, int6
 void
 outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wait_from)
 {
-	const OutboxCatalog *catalog;
+	const OutboxCatalog *catalog = relay->session ? outbox_database_catalog(false) : outbox_transaction_begin(relay->sequence);
 
-	if (relay->session)
-	{
-		lock_children(relay, outbox_database_catalog(false), from, wait_from);
-		PushActiveSnapshot(GetLatestSnapshot());
-		leave_unless_armed(relay, from);
-		return;
-	}
-	catalog = outbox_transaction_begin(relay->sequence);
 	if (catalog == NULL)
 		proc_exit(0);
-	lock_children(relay, catalog, from, wait_from);
-	PushActiveSnapshot(GetTransactionSnapshot());
-	leave_unless_armed(relay, from);
+	relay->children = relay->children_missing = 0;
+	if (from != NOTHING)
+		relay->children = outbox_ring_lock(relay->database, catalog, from, wait_from, &relay->children_missing);
+	PushActiveSnapshot(relay->session ? GetLatestSnapshot() : GetTransactionSnapshot());
+	/* What others have put into the log is never seen without the word that it isn't to be published. */
+	if (from != NOTHING && !outbox_standing_is_armed())
+		outbox_relay_leave(relay, "the database is not armed any more");
 }
 
 /* The same for a transaction that only records something. */

@@ -14,7 +14,6 @@ extern void outbox_store_begin_reading(OutboxRelay *relay, int64 from, int64 wai
 extern void outbox_store_end(OutboxRelay *relay);
 
 /* store_load.c */
-extern void outbox_store_load(OutboxRelay *relay);
 extern void outbox_store_unload(OutboxRelay *relay);
 extern bool outbox_membership_wants_change(OutboxRelay *relay);
 extern void outbox_membership_change(OutboxRelay *relay);
@@ -24,7 +23,6 @@ extern void outbox_store_load_pauses(OutboxRelay *relay);
 extern void outbox_store_record_requests(OutboxRelay *relay);
 extern void outbox_store_enact_redriven(OutboxRelay *relay);
 extern void outbox_store_enact_requests(OutboxRelay *relay);
-extern void outbox_store_take_requests(OutboxRelay *relay);
 
 /* store_read.c */
 extern void outbox_store_read(OutboxRelay *relay);
@@ -32,6 +30,8 @@ extern void outbox_store_catch_up(OutboxRelay *relay);
 extern void outbox_store_refill(OutboxRelay *relay);
 
 /* store_settle.c */
+extern Datum outbox_store_array(Datum *values, int count, Oid type);
+extern void outbox_store_settle_position(OutboxRelay *relay, int64 position);
 extern void outbox_store_record(OutboxRelay *relay);
 extern void outbox_store_enact(OutboxRelay *relay);
 extern void outbox_store_close_deliveries(Datum *positions, int count);

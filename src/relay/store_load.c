@@ -51,8 +51,7 @@ load_ledger_row(OutboxRelay *relay, uint64 i, int64 watermark)
 	{
 		if (!outbox_ledger_has(&row, n))
 			continue;
-		if (!outbox_tracker_settle(relay->tracker, row.first + n))
-			outbox_out_of_memory();
+		outbox_store_settle_position(relay, row.first + n);
 		count += row.first + n > watermark;
 	}
 	return count;
@@ -68,11 +67,8 @@ load_ledger(OutboxRelay *relay, int64 watermark)
 	Portal		portal = SPI_cursor_open_with_args(NULL, query, 1, types, values, NULL, true, 0);
 	int64		count = 0;
 
-	for (;;)
+	for (SPI_cursor_fetch(portal, true, LOAD_BATCH); SPI_processed > 0; SPI_cursor_fetch(portal, true, LOAD_BATCH))
 	{
-		SPI_cursor_fetch(portal, true, LOAD_BATCH);
-		if (SPI_processed == 0)
-			break;
 		for (uint64 i = 0; i < SPI_processed; i++)
 			count += load_ledger_row(relay, i, watermark);
 		SPI_freetuptable(SPI_tuptable);
@@ -92,10 +88,7 @@ load_terminal(OutboxRelay *relay, int64 watermark)
 	outbox_spi_read("SELECT position FROM outbox.delivery WHERE position > $1 AND state IN ('f', 'p', 'x')",
 					1, types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
-	{
-		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(outbox_spi_value(i, 1))))
-			outbox_out_of_memory();
-	}
+		outbox_store_settle_position(relay, DatumGetInt64(outbox_spi_value(i, 1)));
 	SPI_freetuptable(SPI_tuptable);
 }
 
@@ -214,8 +207,8 @@ outbox_store_unload(OutboxRelay *relay)
 }
 
 /* Makes tracker and schedule and fills them with what relays have recorded. */
-void
-outbox_store_load(OutboxRelay *relay)
+static void
+load(OutboxRelay *relay)
 {
 	int64		watermark;
 	int64		published = 0;
@@ -285,7 +278,7 @@ outbox_membership_change(OutboxRelay *relay)
 	outbox_claims_reset(relay);
 	outbox_store_unload(relay);
 	outbox_store_begin_reading(relay, 1, 1);
-	outbox_store_load(relay);
+	load(relay);
 	outbox_store_end(relay);
 	outbox_membership_renew(relay);
 	if (relay->slots != before)

@@ -326,8 +326,7 @@ take_row(OutboxReader *reader, const OutboxLogScan *scan)
 	if (!outbox_relay_owns(relay, outbox_log_scan_hash(scan, scan->tuple)))
 	{
 		/* Another relay's: so that the watermark of ours gets by. */
-		if (!outbox_tracker_settle(relay->tracker, position))
-			outbox_out_of_memory();
+		outbox_store_settle_position(relay, position);
 		return true;
 	}
 	reader->since = outbox_reader_since(reader, scan);
@@ -359,26 +358,19 @@ read_range(OutboxReader *reader, int64 lo, int64 hi)
 {
 	OutboxRelay *relay = reader->relay;
 	OutboxLogMerge merge;
-	int64		done = hi;
+	int64		done;
 
 	outbox_log_merge_open(&merge, relay->database, outbox_ring_reaching(relay->database, relay->children, lo), lo, hi,
 						  ForwardScanDirection);
-	for (; merge.at != NULL; outbox_log_merge_next(&merge))
+	for (; merge.at != NULL && reader->budget > 0; outbox_log_merge_next(&merge))
 	{
-		if (reader->budget <= 0)
-		{
-			done = outbox_log_merge_position(&merge) - 1;
-			break;
-		}
 		CHECK_FOR_INTERRUPTS();
 		outbox_membership_tick(relay);
 		if (!take_row(reader, merge.at))
-		{
-			done = outbox_log_merge_position(&merge) - 1;
 			break;
-		}
 		reader->budget--;
 	}
+	done = merge.at == NULL ? hi : outbox_log_merge_position(&merge) - 1;
 	outbox_log_merge_close(&merge);
 	return done;
 }

@@ -30,7 +30,6 @@ typedef struct OutboxReader
 /* store_row.c */
 extern OutboxReader outbox_reader_begin(OutboxRelay *relay);
 extern int64 outbox_reader_since(const OutboxReader *reader, const OutboxLogScan *scan);
-extern void outbox_reader_note_commit(OutboxReader *reader, HeapTuple tuple);
 extern void outbox_reader_make_durable(const OutboxReader *reader);
 extern void outbox_reader_log(const OutboxReader *reader, const char *what, TimestampTz started);
 extern OutboxEvent *outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, const OutboxRoute *route);

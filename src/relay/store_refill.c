@@ -260,12 +260,12 @@ write_parked(Refill *refill)
 
 	if (refill->to_park_count == 0)
 		return;
-	values[0] = PointerGetDatum(construct_array(refill->to_park, refill->to_park_count, INT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
+	values[0] = outbox_store_array(refill->to_park, refill->to_park_count, INT8OID);
 	values[1] = Int64GetDatum((int64) refill->wish->aggregate);
 	doubted = palloc(sizeof(Datum) * refill->to_park_count);
 	for (int i = 0; i < refill->to_park_count; i++)
 		doubted[i] = BoolGetDatum(outbox_doubt_exists(relay, DatumGetInt64(refill->to_park[i])));
-	values[2] = PointerGetDatum(construct_array(doubted, refill->to_park_count, BOOLOID, 1, true, TYPALIGN_CHAR));
+	values[2] = outbox_store_array(doubted, refill->to_park_count, BOOLOID);
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
 	outbox_spi_run("INSERT INTO outbox.delivery AS d (position, agg_hash, state, attempts, last_code, last_error, failed_at, may_be_delivered)"
@@ -277,10 +277,7 @@ write_parked(Refill *refill)
 				   lengthof(types), types, values);
 	SPI_finish();
 	for (int i = 0; i < refill->to_park_count; i++)
-	{
-		if (!outbox_tracker_settle(relay->tracker, DatumGetInt64(refill->to_park[i])))
-			outbox_out_of_memory();
-	}
+		outbox_store_settle_position(relay, DatumGetInt64(refill->to_park[i]));
 }
 
 /* Reads an aggregate's next events into the schedule. */

@@ -36,7 +36,7 @@
 /* How long a redriven event may meet acknowledged, not yet recorded ones. */
 #define REDRIVE_US INT64CONST(60000000)
 
-#define REQUEST_REDRIVEN 'r'
+/* The third kind, 'r', only has redriven events taken up. */
 #define REQUEST_UNPARK 'p'
 #define REQUEST_DISCARD 'x'
 
@@ -51,8 +51,6 @@ typedef struct OutboxRequest
 	int			destination;
 	bool		done;
 } OutboxRequest;
-
-typedef OutboxRequest Request;
 
 /* ---------------------------------------------------------------- pauses */
 
@@ -131,7 +129,7 @@ outbox_store_load_pauses(OutboxRelay *relay)
 /* -------------------------------------------------------------- requests */
 
 /* Those of this relay's slots, in an array that outlives the transaction. */
-static Request *
+static OutboxRequest *
 read_requests(OutboxRelay *relay, int *count)
 {
 	const char *query = "SELECT q.id, q.kind, q.agg_hash, q.position, l.created_at, l.priority"
@@ -139,11 +137,11 @@ read_requests(OutboxRelay *relay, int *count)
 						" WHERE (1::bigint << (q.agg_hash & 63)::integer) & $1 <> 0 ORDER BY q.id";
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum((int64) relay->slots)};
-	Request	   *requests;
+	OutboxRequest *requests;
 
 	outbox_spi_execute(query, 1, types, values, NULL, true, REQUEST_BATCH);
 	*count = (int) SPI_processed;
-	requests = MemoryContextAllocZero(TopMemoryContext, sizeof(Request) * (*count + 1));
+	requests = MemoryContextAllocZero(TopMemoryContext, sizeof(OutboxRequest) * (*count + 1));
 	for (int i = 0; i < *count; i++)
 	{
 		requests[i].id = DatumGetInt64(outbox_spi_value(i, 1));
@@ -183,7 +181,7 @@ lock_deliveries(const char *which, int64 key)
  * False: not yet.
  */
 static bool
-unpark(OutboxRelay *relay, const Request *request)
+unpark(OutboxRelay *relay, const OutboxRequest *request)
 {
 	Oid			types[] = {INT8OID};
 	Datum		values[] = {Int64GetDatum((int64) request->agg_hash)};
@@ -218,7 +216,7 @@ is_claimed(const OutboxRelay *relay, int64 position)
 
 /* Sets one event to discarded, unless it is published meanwhile. False: it is with the broker, or its row locked, just now. */
 static bool
-discard(const OutboxRelay *relay, const Request *request)
+discard(const OutboxRelay *relay, const OutboxRequest *request)
 {
 	Oid			types[] = {INT8OID, BOOLOID};
 	Datum		values[] = {Int64GetDatum(request->id), BoolGetDatum(outbox_doubt_exists(relay, request->position))};
@@ -242,7 +240,7 @@ discard(const OutboxRelay *relay, const Request *request)
 }
 
 static void
-delete_done(const Request *requests, int count)
+delete_done(const OutboxRequest *requests, int count)
 {
 	Datum	   *ids = palloc(sizeof(Datum) * (count + 1));
 	int			done = 0;
@@ -254,13 +252,13 @@ delete_done(const Request *requests, int count)
 		if (requests[i].done)
 			ids[done++] = Int64GetDatum(requests[i].id);
 	}
-	value = PointerGetDatum(construct_array(ids, done, INT8OID, 8, FLOAT8PASSBYVAL, TYPALIGN_DOUBLE));
+	value = outbox_store_array(ids, done, INT8OID);
 	outbox_spi_run("DELETE FROM outbox.request WHERE id = ANY ($1)", 1, &type, &value);
 }
 
 /* In memory, after the commit. */
 static void
-enact(OutboxRelay *relay, const Request *request)
+enact(OutboxRelay *relay, const OutboxRequest *request)
 {
 	uint64		key = outbox_store_key(relay, request->agg_hash, request->position);
 	Schedule   *schedule = relay->destinations[request->destination].schedule;
@@ -269,8 +267,7 @@ enact(OutboxRelay *relay, const Request *request)
 	{
 		outbox_doubt_forget(relay, request->position);
 		relay->unordered_up_to = Max(relay->unordered_up_to, request->position);
-		if (!outbox_tracker_settle(relay->tracker, request->position))
-			outbox_out_of_memory();
+		outbox_store_settle_position(relay, request->position);
 	}
 	else if (outbox_tracker_is_settled(relay->tracker, request->position))
 	{
@@ -291,7 +288,7 @@ void
 outbox_store_record_requests(OutboxRelay *relay)
 {
 	int			count;
-	Request	   *requests;
+	OutboxRequest *requests;
 	bool		again;
 
 	relay->requests_seen = pg_atomic_read_u32(&relay->database->relays->requests);
@@ -352,12 +349,4 @@ outbox_store_enact_requests(OutboxRelay *relay)
 			enact(relay, &relay->requests[i]);
 	}
 	relay->request_count = 0;
-}
-
-void
-outbox_store_take_requests(OutboxRelay *relay)
-{
-	outbox_store_settle(relay);
-	outbox_store_record_requests(relay);
-	outbox_store_enact_requests(relay);
 }

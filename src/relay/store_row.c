@@ -57,8 +57,8 @@ outbox_reader_since(const OutboxReader *reader, const OutboxLogScan *scan)
  * knows, but for 32 transactions together, and the relay's own are among them:
  * so it is asked only about those that may be such.
  */
-void
-outbox_reader_note_commit(OutboxReader *reader, HeapTuple tuple)
+static void
+note_commit(OutboxReader *reader, HeapTuple tuple)
 {
 	TransactionId xid = HeapTupleHeaderGetXmin(tuple->t_data);
 	FullTransactionId before = FullTransactionIdFromU64(pg_atomic_read_u64(&outbox_shared->asynchronous_before));
@@ -208,7 +208,7 @@ outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, const Outbo
 	const char *error;
 	OutboxEvent *event;
 
-	outbox_reader_note_commit(reader, tuple);
+	note_commit(reader, tuple);
 	error = read_row(&reading, build_event);
 	event = reading.event;
 	if (event == NULL || error != NULL)

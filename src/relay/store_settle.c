@@ -170,8 +170,8 @@ write_ledger(OutboxRelay *relay, TimestampTz now)
 
 /* ------------------------------------------------------------- deliveries */
 
-static Datum
-array_of(Datum *values, int count, Oid type)
+Datum
+outbox_store_array(Datum *values, int count, Oid type)
 {
 	int16		length;
 	bool		by_value;
@@ -238,7 +238,7 @@ write_failures(const OutboxRelay *relay)
 		columns[7][i] = BoolGetDatum(entry->doubted);
 	}
 	for (int i = 0; i < lengthof(element); i++)
-		values[i] = array_of(columns[i], count, element[i]);
+		values[i] = outbox_store_array(columns[i], count, element[i]);
 	outbox_spi_run(query, lengthof(types), types, values);
 }
 
@@ -247,7 +247,7 @@ void
 outbox_store_close_deliveries(Datum *positions, int count)
 {
 	Oid			type = INT8ARRAYOID;
-	Datum		value = array_of(positions, count, INT8OID);
+	Datum		value = outbox_store_array(positions, count, INT8OID);
 
 	outbox_spi_run("UPDATE outbox.delivery SET state = 'd', attempts = least(attempts::bigint + 1, 2147483647), next_attempt_at = NULL"
 				   " WHERE position = ANY ($1)",
@@ -255,9 +255,9 @@ outbox_store_close_deliveries(Datum *positions, int count)
 }
 
 static void
-close_deliveries(const OutboxRelay *relay)
+write_deliveries(OutboxRelay *relay)
 {
-	Datum	   *positions = palloc(sizeof(Datum) * (relay->acked_count + 1));
+	Datum	   *positions = palloc(sizeof(Datum) * (relay->acked_count - relay->acked_recorded));
 	int			count = 0;
 
 	for (int i = relay->acked_recorded; i < relay->acked_count; i++)
@@ -265,31 +265,21 @@ close_deliveries(const OutboxRelay *relay)
 		if (relay->acked[i].has_delivery)
 			positions[count++] = Int64GetDatum(relay->acked[i].position);
 	}
-	if (count > 0)
-		outbox_store_close_deliveries(positions, count);
-}
-
-static void
-write_deliveries(OutboxRelay *relay)
-{
-	bool		any = relay->failure_count > relay->failures_recorded;
-
-	for (int i = relay->acked_recorded; i < relay->acked_count && !any; i++)
-		any = relay->acked[i].has_delivery;
-	if (!any)
+	if (count == 0 && relay->failure_count == relay->failures_recorded)
 		return;
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
 	if (relay->failure_count > relay->failures_recorded)
 		write_failures(relay);
-	close_deliveries(relay);
+	if (count > 0)
+		outbox_store_close_deliveries(positions, count);
 	SPI_finish();
 }
 
 /* --------------------------------------------------------------- verdicts */
 
-static void
-settle_position(OutboxRelay *relay, int64 position)
+void
+outbox_store_settle_position(OutboxRelay *relay, int64 position)
 {
 	if (!outbox_tracker_settle(relay->tracker, position))
 		outbox_out_of_memory();
@@ -304,7 +294,7 @@ enact(OutboxRelay *relay, const OutboxFailure *entry)
 	uint64		agg_hash = entry->agg_hash;
 
 	outbox_dead_letter_tell(relay, entry);
-	outbox_count_dead(relay, entry->final);
+	outbox_count_one(relay, entry->final, OUTBOX_COUNT_DEAD);
 	outbox_claims_release(relay, entry->final->claim, entry->position);
 	switch (entry->state)
 	{
@@ -313,12 +303,12 @@ enact(OutboxRelay *relay, const OutboxFailure *entry)
 			break;
 		case DELIVERY_PARKED:
 			/* Read again, it is skipped as terminal, and what follows is parked: store_read.c. */
-			settle_position(relay, entry->position);
+			outbox_store_settle_position(relay, entry->position);
 			(void) hash_search(relay->parked, &agg_hash, HASH_ENTER, NULL);
 			outbox_schedule_retry(schedule, event, 0, 0);
 			break;
 		default:
-			settle_position(relay, entry->position);
+			outbox_store_settle_position(relay, entry->position);
 			outbox_schedule_done(schedule, event, outbox_clock_now());
 	}
 }
@@ -363,7 +353,7 @@ outbox_store_enact(OutboxRelay *relay)
 		outbox_dead_letter_flush(relay);
 	for (int i = 0; i < relay->acked_recorded; i++)
 	{
-		settle_position(relay, relay->acked[i].position);
+		outbox_store_settle_position(relay, relay->acked[i].position);
 		outbox_claims_release(relay, relay->acked[i].claim, relay->acked[i].position);
 	}
 	pg_atomic_fetch_add_u64(&relay->self->published, relay->acked_recorded);

@@ -86,9 +86,5 @@ outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target,
 	ok = *broker != NULL && !sibling.no_memory && broker_configure(*broker, &config);
 	free(sibling.data);
 	outbox_signals_restore(&saved);
-	if (!ok)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("could not start the NATS client"),
-				 errdetail("Memory, descriptors or threads are exhausted.")));
+	outbox_nats_require_started(ok);
 }

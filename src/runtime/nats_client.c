@@ -91,3 +91,13 @@ outbox_nats_close_at_exit(Broker **broker)
 		on_proc_exit(close_brokers, (Datum) 0);
 	brokers[broker_count++] = broker;
 }
+
+void
+outbox_nats_require_started(bool started)
+{
+	if (!started)
+		ereport(ERROR,
+				(errcode(ERRCODE_OUT_OF_MEMORY),
+				 errmsg("could not start the NATS client"),
+				 errdetail("Memory, descriptors or threads are exhausted.")));
+}

@@ -251,11 +251,7 @@ start_scan(const OutboxVerify *verify, const char *stream, const char *name)
 	outbox_signals_block(&saved);
 	scan = broker_scan_start(&config, name, verify->erasure);
 	outbox_signals_restore(&saved);
-	if (scan == NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("could not start the NATS client"),
-				 errdetail("Memory, descriptors or threads are exhausted.")));
+	outbox_nats_require_started(scan != NULL);
 }
 
 /* What has come through the socket, which may end within a sighting. */
