@@ -77,7 +77,6 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
-	char		volatility;		/* of that function; 0 if there is none */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */
@@ -102,7 +101,6 @@ typedef struct OutboxCaptured
 
 /* capture_rule.c */
 extern const OutboxRule *outbox_capture_rule(const TriggerData *trigger);
-extern const char *outbox_capture_operation_name(OutboxOperation operation);
 
 /* capture_event.c */
 extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,

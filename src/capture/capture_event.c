@@ -187,19 +187,18 @@ fill(void *arg)
 	const Filling *filling = arg;
 	const OutboxCapture *capture = filling->rule->detail;
 	const OutboxRowData *row = filling->new != NULL ? filling->new : filling->old;
-	bool		may_cast = capture->depends;
 	const char *drift = capture->drift;
 	OutboxSavedRole writer;
 
 	/* to_json() calls the casts that users have given their types. */
-	if (may_cast)
+	if (capture->depends)
 		outbox_capture_become_owner(filling->rule, NULL, &writer);
 	if (capture->projection == NULL)
 		make_payload(capture, filling->old, filling->new, filling->catches, filling->event);
 	set_subject(capture, row, filling->event, &drift);
 	filling->event->headers = make_headers(capture, row, drift);
 	set_version(capture, row, filling->event);
-	if (may_cast)
+	if (capture->depends)
 		outbox_role_restore(&writer);
 }
 

@@ -26,7 +26,9 @@
 #include "log/log.h"
 #include "runtime/compat.h"
 
-/* Room for one more, zeroed. */
+static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate", "snapshot"};
+
+/* Room for one more, which the caller fills. */
 OutboxNewEvent *
 outbox_capture_add(OutboxCaptured *out)
 {
@@ -40,19 +42,14 @@ outbox_capture_add(OutboxCaptured *out)
 		out->space *= 2;
 		out->events = repalloc_huge(out->events, sizeof(OutboxNewEvent) * out->space);
 	}
-	memset(&out->events[out->count], 0, sizeof(OutboxNewEvent));
 	return &out->events[out->count++];
 }
 
 /* Saved plans outlive everything but this. */
 static void
-free_plan(void *arg)
+free_plan(void *plan)
 {
-	OutboxCapture *capture = arg;
-
-	if (capture->plan != NULL)
-		(void) SPI_freeplan(capture->plan);
-	capture->plan = NULL;
+	(void) SPI_freeplan(plan);
 }
 
 /* Inside SPI_connect. */
@@ -72,7 +69,7 @@ prepare(const OutboxRule *rule, OutboxCapture *capture)
 		elog(ERROR, "could not prepare a call of %s", capture->projection);
 	callback = MemoryContextAlloc(rule->context, sizeof(MemoryContextCallback));
 	callback->func = free_plan;
-	callback->arg = capture;
+	callback->arg = plan;
 	capture->plan = plan;
 	MemoryContextRegisterResetCallback(rule->context, callback);
 }
@@ -151,7 +148,7 @@ call(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old
 	Datum		values[3];
 	int			result;
 
-	values[0] = CStringGetTextDatum(outbox_capture_operation_name(operation));
+	values[0] = CStringGetTextDatum(operation_names[operation]);
 	values[1] = row_datum(rule, old, &nulls[1]);
 	values[2] = row_datum(rule, new, &nulls[2]);
 	result = SPI_execute_plan(capture->plan, values, nulls, false, 0);
@@ -200,13 +197,9 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	outbox_spi_connect();
 	prepare(rule, capture);
 	call_without_shadows(rule, operation, old, new);
+	MemoryContextSwitchTo(caller);
 	for (uint64 i = 0; i < SPI_processed; i++)
-	{
-		MemoryContext spi = MemoryContextSwitchTo(caller);
-
 		read_event(capture, SPI_tuptable->vals[i], SPI_tuptable->tupdesc, model, out);
-		MemoryContextSwitchTo(spi);
-	}
 	SPI_finish();
 	outbox_role_restore(&writer);
 }

@@ -23,8 +23,6 @@
 static const char *const event_columns[OUTBOX_OP_COUNT] = {
 	"insert_event", "update_event", "delete_event", "truncate_event"};
 
-static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate", "snapshot"};
-
 static void
 note_drift(OutboxCapture *capture, const char *what, const char *name)
 {
@@ -165,6 +163,7 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	Oid			row_type = get_rel_type_id(rule->root);
 	Oid			arguments[3] = {TEXTOID, row_type, row_type};
 	OutboxSavedRole writer;
+	char		volatility = 0;
 
 	capture->projection = outbox_rule_text(definition, "projection");
 	if (capture->projection == NULL)
@@ -176,9 +175,9 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	if (!OidIsValid(capture->function))
 		note_drift(capture, "function", capture->projection);
 	else
-		capture->volatility = func_volatile(capture->function);
-	capture->locks_later = capture->volatility == PROVOLATILE_STABLE;
-	if (capture->volatility != PROVOLATILE_VOLATILE)
+		volatility = func_volatile(capture->function);
+	capture->locks_later = volatility == PROVOLATILE_STABLE;
+	if (volatility != PROVOLATILE_VOLATILE)
 		return;
 	capture->locks_later = returns_column(capture->function, "aggregate_id") || returns_column(capture->function, "aggregate_type");
 	/* If each row has its own aggregate id and the projection replaces it, that id names no aggregate at all. */
@@ -236,10 +235,4 @@ const OutboxRule *
 outbox_capture_rule(const TriggerData *trigger)
 {
 	return outbox_rule_get(trigger, "capture", load);
-}
-
-const char *
-outbox_capture_operation_name(OutboxOperation operation)
-{
-	return operation_names[operation];
 }

@@ -149,22 +149,16 @@ check(void)
 static void
 xact_callback(XactEvent event, void *arg)
 {
-	switch (event)
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
 	{
-		case XACT_EVENT_PRE_COMMIT:
-		case XACT_EVENT_PRE_PREPARE:
-			/* These may still make events. */
-			outbox_capture_flush_moves();
-			check();
-			break;
-		case XACT_EVENT_COMMIT:
-		case XACT_EVENT_ABORT:
-		case XACT_EVENT_PREPARE:
-			outbox_capture_forget_moves(TopSubTransactionId);
-			changes = NIL;
-			break;
-		default:
-			break;
+		/* These may still make events. */
+		outbox_capture_flush_moves();
+		check();
+	}
+	else if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT || event == XACT_EVENT_PREPARE)
+	{
+		outbox_capture_forget_moves(TopSubTransactionId);
+		changes = NIL;
 	}
 }
 

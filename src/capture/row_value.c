@@ -85,8 +85,8 @@ outbox_settings_money_locale(void)
 }
 
 /*
- * Puts the settings in force that a value may depend on; returns what restore
- * needs. An error in between restores them as well. money_locale may be NULL.
+ * Puts the settings in force that a value may depend on; returns the level for
+ * AtEOXact_GUC(), or 0. An error in between restores them as well. money_locale may be NULL.
  */
 int
 outbox_settings_fix(const char *money_locale)
@@ -105,13 +105,6 @@ outbox_settings_fix(const char *money_locale)
 		(void) set_config_option(name, value, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
 	}
 	return level;
-}
-
-void
-outbox_settings_restore(int level)
-{
-	if (level > 0)
-		AtEOXact_GUC(true, level);
 }
 
 /* ----------------------------------------------------------------- columns */
@@ -518,7 +511,8 @@ outbox_key_text(const OutboxKey *key, const OutboxRowData *row)
 		else
 			appendStringInfoString(&out, text[0] == '\0' ? "%empty" : text);
 	}
-	outbox_settings_restore(level);
+	if (level > 0)
+		AtEOXact_GUC(true, level);
 	return out.data;
 }
 

@@ -59,6 +59,5 @@ extern bool outbox_key_same(const OutboxKey *key, TupleDesc desc, const OutboxRo
 
 extern const char *outbox_settings_money_locale(void);
 extern int outbox_settings_fix(const char *money_locale);
-extern void outbox_settings_restore(int level);
 
 #endif /* OUTBOX_ROW_VALUE_H */

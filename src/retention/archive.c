@@ -47,8 +47,6 @@
 #include "runtime/worker.h"
 #include "wire/encode.h"
 
-#define MAX_CARRIED 10000
-
 /*
  * Whether row "o" of outbox.archives was written since this server came up. An older one may have come with a copy of
  * the data directory, which has the same system identifier, and whose original may have removed the file's events.

@@ -143,7 +143,6 @@ add_delivery(Batch *batch, ArchiveEvent *event)
 	char		state;
 
 	event->state = "published";
-	event->last_error = NULL;
 	if (batch->delivery_tuple == NULL ||
 		DatumGetInt64(heap_getattr(batch->delivery_tuple, DELIVERY_POSITION, desc, &isnull)) != event->position)
 		return event->published_at != ARCHIVE_TIME_UNKNOWN;

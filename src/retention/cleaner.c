@@ -93,33 +93,26 @@ static int64
 clean_range(const OutboxRetention *retention, const OutboxRangeRow *range)
 {
 	int64		later = outbox_clock_now() + Min(Max(retention_us() / 100, MIN_RETRY_US), MAX_RETRY_US);
-	int64		wait_us;
+	int64		wait_us = 0;
 
 	outbox_worker_check(0);
 	if (outbox_config_forbids(OUTBOX_WORK_REMOVE, NULL))
 		return later;
 	if (!range->sealed && !seal(retention, range->child))
 		return later;
-	switch (outbox_retire(retention, range->child, &wait_us))
-	{
-		case OUTBOX_RETIRED:
-			ereport(LOG,
-					(errmsg("outbox events of range %lld are removed", (long long) range->generation),
-					 errdetail("See outbox.purges.")));
-			return PG_INT64_MAX;
-		case OUTBOX_RETIRE_TOO_YOUNG:
-			return Max(outbox_clock_now() + wait_us, later);
-		case OUTBOX_RETIRE_LATER:
-			break;
-	}
-	return later;
+	if (!outbox_retire(retention, range->child, &wait_us))
+		return wait_us > 0 ? Max(outbox_clock_now() + wait_us, later) : later;
+	ereport(LOG,
+			(errmsg("outbox events of range %lld are removed", (long long) range->generation),
+			 errdetail("See outbox.purges.")));
+	return PG_INT64_MAX;
 }
 
 /*
  * Closes the current range if it is time for that, and goes through the closed
  * ones. Returns when to look again. That is never later than a range takes to
  * fill: an open transaction may commit, or a carried-over event become due.
- * removed: any has gone.
+ * Sets *removed if any has gone.
  */
 static int64
 pass(const OutboxRetention *retention, bool on_demand, bool *removed)
@@ -128,7 +121,6 @@ pass(const OutboxRetention *retention, bool on_demand, bool *removed)
 	int64		next = outbox_clock_now() + range_us();
 	int			count;
 
-	*removed = false;
 	outbox_retire_rotate(retention, retention->now - range_us(), on_demand);
 	if (!outbox_retire_begin(retention))
 		return outbox_clock_now() + MAX_RETRY_US;
@@ -158,18 +150,14 @@ pass(const OutboxRetention *retention, bool on_demand, bool *removed)
 static int64
 clean(const OutboxRetention *retention, bool on_demand)
 {
-	bool		removed;
+	bool		removed = false;
 	int64		next = pass(retention, on_demand, &removed);
 
+	/* There may have been no child to go on with before. */
+	if (removed && on_demand)
+		next = pass(retention, on_demand, &removed);
 	if (removed)
-	{
-		bool		more;
-
-		/* There may have been no child to go on with before. */
-		if (on_demand)
-			next = pass(retention, on_demand, &more);
 		outbox_retire_sweep(retention);
-	}
 	return outbox_retention < 0 ? PG_INT64_MAX : next;
 }
 

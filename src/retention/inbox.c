@@ -45,20 +45,6 @@ outbox_note_inbox(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* One step. False: the extension is gone. */
-static bool
-sweep_pages(const OutboxRetention *retention, int64 first)
-{
-	Oid			types[2] = {INT8OID, INT4OID};
-	Datum		values[2] = {Int64GetDatum(first), Int32GetDatum(SWEEP_PAGES)};
-
-	if (!outbox_retire_begin(retention))
-		return false;
-	outbox_spi_run("SELECT outbox.inbox_sweep($1, $2)", 2, types, values);
-	outbox_retire_commit();
-	return true;
-}
-
 int64
 outbox_inbox_sweep(const OutboxRetention *retention)
 {
@@ -72,10 +58,13 @@ outbox_inbox_sweep(const OutboxRetention *retention)
 	again = DatumGetInt32(outbox_spi_value(0, 2));
 	outbox_retire_commit();
 
-	for (int64 page = 0; page < pages; page += SWEEP_PAGES)
+	for (int64 page = 0; page < pages && outbox_retire_begin(retention); page += SWEEP_PAGES)
 	{
-		if (!sweep_pages(retention, page))
-			break;
+		Oid			types[] = {INT8OID, INT4OID};
+		Datum		values[] = {Int64GetDatum(page), Int32GetDatum(SWEEP_PAGES)};
+
+		outbox_spi_run("SELECT outbox.inbox_sweep($1, $2)", 2, types, values);
+		outbox_retire_commit();
 		outbox_worker_pause(SWEEP_PAUSE_MS, PG_WAIT_EXTENSION);
 	}
 	return again * USECS_PER_SEC;

@@ -30,9 +30,6 @@
 #include "runtime/wishes.h"
 #include "runtime/worker.h"
 
-/* Carried over from one child at most; more than that holds it up. */
-#define MAX_CARRIED 10000
-
 /* So many children are left free by outbox.purge() while it can't remove what it closes. */
 #define SPARE 3
 
@@ -450,7 +447,7 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 	return done;
 }
 
-OutboxRetireResult
+bool
 outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us)
 {
 	Oid			types[] = {INT4OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT4OID};
@@ -458,29 +455,31 @@ outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us)
 					  TimestampTzGetDatum(retention->dead_before), Int32GetDatum(MAX_CARRIED)};
 	OutboxArchived archived;
 	bool		can_go;
+	int64		young_us;
 	int64		events;
 
 	if (!outbox_retire_begin(retention))
-		return OUTBOX_RETIRE_LATER;
+		return false;
 	outbox_spi_run("SELECT reason IS NULL, (SELECT (pg_catalog.date_part('epoch', newest - pg_catalog.lower(r)) * 1000000)::bigint"
 				   " FROM pg_catalog.unnest(outbox.stamps_since($2)) r WHERE newest <@ r) FROM outbox.range_survey($1, $2, $3, $4)",
 				   lengthof(types), types, values);
 	can_go = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
-	*wait_us = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
+	young_us = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
 	can_go = can_go && !is_true("SELECT outbox.await_dumps()");
 	outbox_retire_commit();
+	*wait_us = can_go ? 0 : young_us;
 	if (!can_go)
-		return *wait_us > 0 ? OUTBOX_RETIRE_TOO_YOUNG : OUTBOX_RETIRE_LATER;
+		return false;
 
 	/* Nobody writes into the child any more, and its events are terminal but for the few that are carried over. */
 	events = count_events(retention, child);
 	if (events < 0 || !outbox_archive_range(retention, child, &archived) || !retire_now(retention, child, events, &archived))
-		return OUTBOX_RETIRE_LATER;
+		return false;
 	OUTBOX_TEST_POINT("retired");
 	follow_table(retention);
 	for (Pace pace = begin_steps(); outbox_reclaim_step(); make_room(&pace))
 		OUTBOX_TEST_POINT("reclaim");
-	return OUTBOX_RETIRED;
+	return true;
 }
 
 /* ------------------------------------------------------------------- sweep */

@@ -9,13 +9,6 @@
 
 #include "retention/step.h"
 
-typedef enum OutboxRetireResult
-{
-	OUTBOX_RETIRED,
-	OUTBOX_RETIRE_LATER,		/* try again: somebody is using it, or something holds it up */
-	OUTBOX_RETIRE_TOO_YOUNG
-} OutboxRetireResult;
-
 /* A child in use, as outbox.ring has it. */
 typedef struct OutboxRangeRow
 {
@@ -38,8 +31,8 @@ extern void outbox_retire_rotate(const OutboxRetention *retention, TimestampTz o
 /* Nobody can write into a closed child any more, and its last position is known. False: not yet. */
 extern bool outbox_retire_seal(const OutboxRetention *retention, int child);
 
-/* Removes a sealed child's events. wait_us: if they are too young, for at least how long. */
-extern OutboxRetireResult outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us);
+/* Removes a sealed child's events, or returns false. If they are too young, sets wait_us to at least how long. */
+extern bool outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us);
 
 /* Removes what outbox.delivery still says of events that have gone. */
 extern void outbox_retire_sweep(const OutboxRetention *retention);

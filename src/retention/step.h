@@ -10,6 +10,9 @@
 #include "log/catalog.h"
 #include "runtime/shmem.h"
 
+/* Carried over from one child at most; more than that holds it up. */
+#define MAX_CARRIED 10000
+
 typedef struct OutboxRetention
 {
 	OutboxDatabase *database;
