@@ -5,8 +5,8 @@
  *
  * The JSON is that of to_json() under the fixed settings. Common types
  * are written directly, in that same form; the others by their own functions
- * while the settings are in force. The caller brackets a whole row with fix
- * and restore if one of its values depends on them.
+ * while the settings are in force. The caller fixes them for a whole row
+ * if one of its values depends on them.
  */
 #include "capture/row_value.h"
 

@@ -18,7 +18,7 @@ typedef struct OutboxValue
 	int			attnum;			/* 0: there is no such column */
 	Oid			type;			/* without domains */
 	char		form;			/* private */
-	bool		depends;		/* on settings: write it between fix and restore */
+	bool		depends;		/* on settings: write it after outbox_settings_fix() */
 	bool		has_cast;		/* its JSON comes from a cast that may refuse it */
 	FmgrInfo	output;
 	FmgrInfo	to_json;

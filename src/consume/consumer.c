@@ -94,7 +94,7 @@ close_for_good(int code, Datum arg)
 	close_connection(outbox_nats_begin_exit(code));
 }
 
-static bool
+static void
 connect_to_broker(const BrokerConsumeConfig *config)
 {
 	sigset_t	saved;
@@ -104,7 +104,7 @@ connect_to_broker(const BrokerConsumeConfig *config)
 	outbox_signals_block(&saved);
 	consumer.connection = broker_consume_start(&connection, config);
 	outbox_signals_restore(&saved);
-	return consumer.connection != NULL;
+	outbox_nats_require_started(consumer.connection != NULL);
 }
 
 /* ------------------------------------------------------------------ status */
@@ -214,7 +214,7 @@ start_connection(int64 now)
 	if (config.start_new)
 		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
 	consumer.running = false;
-	outbox_nats_require_started(connect_to_broker(&config));
+	connect_to_broker(&config);
 }
 
 /* The connection has got so far as to receive. */

@@ -154,10 +154,10 @@ static bool
 try_to_parse(Datum *payload)
 {
 	ErrorData  *error = outbox_try(parse_payload, payload);
+	int			category = error == NULL ? 0 : ERRCODE_TO_CATEGORY(error->sqlerrcode);
 
 	/* A cancel or a lack of memory says nothing of the payload, so the handler must not get NULL for it. */
-	if (error != NULL && (ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_INSUFFICIENT_RESOURCES ||
-						  ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_OPERATOR_INTERVENTION))
+	if (category == ERRCODE_INSUFFICIENT_RESOURCES || category == ERRCODE_OPERATOR_INTERVENTION)
 		ReThrowError(error);
 	return error == NULL;
 }

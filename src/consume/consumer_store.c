@@ -230,14 +230,6 @@ load_account(Consumer *consumer)
 		account->awaited[i] = (ConsumerAwaited) {(uint64) DatumGetInt64(outbox_spi_value(i, 1)), DatumGetInt32(outbox_spi_value(i, 2))};
 }
 
-/* The session's own choice of speed must not cost what was acknowledged. */
-static void
-want_durable_commits(void)
-{
-	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
-		SetConfigOption("synchronous_commit", "local", PGC_USERSET, PGC_S_SESSION);
-}
-
 static void
 read_subscription(Consumer *consumer)
 {
@@ -265,7 +257,9 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	Oid			types[2] = {INT4OID, INT4OID};
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
 
-	want_durable_commits();
+	/* The session's own choice of speed must not cost what was acknowledged. */
+	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
+		SetConfigOption("synchronous_commit", "local", PGC_USERSET, PGC_S_SESSION);
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"

@@ -76,6 +76,15 @@ first_server(Broker *broker, bool connect)
 	return (unsigned int) next_random(broker) >> 1;
 }
 
+/* An attempt is over, without a result for us. */
+static void
+attempt_failed(Broker *broker, bool connect, const char *text)
+{
+	if (connect && broker->link == NULL)
+		go_offline(broker, text);
+	back_off(broker, connect ? &broker->reconnect : &broker->recheck);
+}
+
 /* Starts connecting, or (connect false) only a look at the stream. */
 void
 broker_life_start(Broker *broker, bool connect)
@@ -105,13 +114,8 @@ broker_life_start(Broker *broker, bool connect)
 		broker->attempt = broker_attempt_start(broker->post, broker->settings, connect,
 											   first_server(broker, connect), &errand);
 	if (broker->attempt == NULL)
-	{
-		if (connect && broker->link == NULL)
-			go_offline(broker, "could not start a thread to connect");
-		back_off(broker, schedule);
-		return;
-	}
-	if (connect && broker->link == NULL)
+		attempt_failed(broker, connect, "could not start a thread to connect");
+	else if (connect && broker->link == NULL)
 		set_state(broker, BROKER_CONNECTING);
 }
 
@@ -265,15 +269,6 @@ follow_successor(Broker *broker)
 	broker_attempt_free(attempt);
 }
 
-/* An attempt is over, without a result for us. */
-static void
-attempt_failed(Broker *broker, const BrokerAttempt *attempt, const char *text)
-{
-	if (attempt->connect && broker->link == NULL)
-		go_offline(broker, text);
-	back_off(broker, attempt->connect ? &broker->reconnect : &broker->recheck);
-}
-
 /* Looks whether the attempt under way has ended, well or badly or not at all. */
 void
 broker_life_collect(Broker *broker, int64_t now_us)
@@ -287,7 +282,7 @@ broker_life_collect(Broker *broker, int64_t now_us)
 		if (now_us < atomic_load(&attempt->limit_us))
 			return;
 		broker->begin_with = atomic_load(&attempt->server_index) + 1;
-		attempt_failed(broker, attempt, "the attempt to connect hangs, another one will be made");
+		attempt_failed(broker, attempt->connect, "the attempt to connect hangs, another one will be made");
 		broker_life_abandon(broker);
 		if (broker->link != NULL)
 			note_stream(broker, NULL);
@@ -306,7 +301,7 @@ broker_life_collect(Broker *broker, int64_t now_us)
 		attempt->link = NULL;
 	}
 	else if (attempt->connect)
-		attempt_failed(broker, attempt, attempt->error);
+		attempt_failed(broker, attempt->connect, attempt->error);
 	if (broker->state == BROKER_ONLINE)
 		note_stream(broker, attempt);
 	broker_attempt_free(attempt);

@@ -191,8 +191,7 @@ void
 outbox_store_unload(OutboxRelay *relay)
 {
 	outbox_destinations_unload(relay);
-	if (relay->tracker != NULL)
-		outbox_tracker_destroy(relay->tracker);
+	outbox_tracker_destroy(relay->tracker);
 	hash_destroy(relay->parked);
 	hash_destroy(relay->doubted);
 	relay->tracker = NULL;

@@ -171,8 +171,7 @@ add(Refill *refill, int attempts, bool held)
 	event->has_delivery = attempts >= 0;
 	event->attempts = Max(attempts, 0);
 	event->schedule.blocks = held;
-	if (outbox_schedule_refill_add(refill->destination->schedule, &event->schedule) == SCHEDULE_NO_MEMORY)
-		outbox_out_of_memory();
+	(void) outbox_schedule_refill_add(refill->destination->schedule, &event->schedule);
 	refill->added++;
 	refill->passed++;
 }

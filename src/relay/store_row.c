@@ -95,40 +95,18 @@ is_about_row(int sqlerrcode)
 }
 
 static const char *
-read_carefully(Reading *reading, void (*step) (Reading *))
+read_carefully(Reading *reading, void (*step) (void *))
 {
-	MemoryContext caller = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
-	const char *volatile message = NULL;
+	ErrorData  *error = outbox_try(step, reading);
 
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(caller);
-	PG_TRY();
-	{
-		step(reading);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		ErrorData  *error;
-
-		MemoryContextSwitchTo(caller);
-		error = CopyErrorData();
-		if (!is_about_row(error->sqlerrcode))
-			PG_RE_THROW();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		message = error->message;
-	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(caller);
-	CurrentResourceOwner = owner;
-	return message;
+	if (error != NULL && !is_about_row(error->sqlerrcode))
+		ReThrowError(error);
+	return error == NULL ? NULL : error->message;
 }
 
 /* Returns NULL, or the error that a careful relay has met. */
 static const char *
-read_row(Reading *reading, void (*step) (Reading *))
+read_row(Reading *reading, void (*step) (void *))
 {
 	if (reading->relay->careful)
 		return read_carefully(reading, step);
@@ -146,8 +124,9 @@ read_row(Reading *reading, void (*step) (Reading *))
 }
 
 static void
-find_route(Reading *reading)
+find_route(void *arg)
 {
+	Reading    *reading = arg;
 	MemoryContext caller = MemoryContextSwitchTo(reading->relay->row_context);
 
 	reading->route = outbox_routes_of_row(&reading->relay->routes, reading->scan, reading->tuple);
@@ -185,8 +164,9 @@ outbox_store_destination_at(OutboxRelay *relay, int64 position)
 }
 
 static void
-build_event(Reading *reading)
+build_event(void *arg)
 {
+	Reading    *reading = arg;
 	const OutboxRoute *route = reading->route;
 	const char *schedule_prefix = outbox_destinations_of_route(reading->relay, route)->schedule_prefix;
 	OutboxAddress address = {

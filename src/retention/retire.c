@@ -48,6 +48,14 @@
 #define MAX_PAUSE_US INT64CONST(100000)
 #define BUSY_US INT64CONST(2000000)
 
+/* The answer to a query of one boolean. */
+static bool
+is_true(const char *query, int count, Oid *types, Datum *values)
+{
+	outbox_spi_run(query, count, types, values);
+	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
+}
+
 /* ------------------------------------------------------------------- ring */
 
 int
@@ -126,14 +134,13 @@ is_time_to_close(const OutboxRetention *retention, int child, TimestampTz since,
 	Datum		values[] = {TimestampTzGetDatum(since), TimestampTzGetDatum(opened_before), TimestampTzGetDatum(retention->before),
 					  TimestampTzGetDatum(retention->dead_before)};
 
-	outbox_spi_run(psprintf("SELECT CASE WHEN $1 <@ outbox.stamps_since($2) THEN false"
+	return is_true(psprintf("SELECT CASE WHEN $1 <@ outbox.stamps_since($2) THEN false"
 							" WHEN EXISTS (SELECT FROM outbox.ledger_%1$d) THEN true"
 							" WHEN (SELECT created_at >= $1 AND position > (SELECT coalesce(max(last_position), 0) FROM outbox.purges)"
 							"       FROM outbox.log_%1$d ORDER BY position DESC LIMIT 1) THEN true"
 							" ELSE outbox.range_has_expired(%1$d, $3, $4) END",
 							child),
 				   lengthof(types), types, values);
-	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 /*
@@ -147,11 +154,10 @@ is_worth_closing(const OutboxRetention *retention, int child, bool can_spare)
 	Oid			types[] = {TIMESTAMPTZOID, TIMESTAMPTZOID};
 	Datum		values[] = {TimestampTzGetDatum(retention->before), TimestampTzGetDatum(retention->dead_before)};
 
-	outbox_spi_run(psprintf("SELECT coalesce(pg_catalog.%1$s(NOT settled_at <@ (SELECT outbox.stamps_since($1))), outbox.range_has_expired(%2$d, $1, $2))"
+	return is_true(psprintf("SELECT coalesce(pg_catalog.%1$s(NOT settled_at <@ (SELECT outbox.stamps_since($1))), outbox.range_has_expired(%2$d, $1, $2))"
 							" FROM outbox.ledger_%2$d",
 							can_spare ? "bool_or" : "bool_and", child),
 				   lengthof(types), types, values);
-	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 void
@@ -324,10 +330,9 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 
 	if (count_settled(kept) != settled)
 		return false;
-	outbox_spi_run("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
+	return is_true("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
 				   " AND outbox.loss_trouble($2) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
 				   lengthof(types), types, values);
-	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 }
 
 /* Notes that a child of so many events goes, but for those that are kept: outbox.range_figures(), without its count. */
@@ -381,14 +386,6 @@ lock_child(const OutboxRetention *retention, const OutboxCatalog *catalog, int c
 	return true;
 }
 
-/* The answer to a query of one boolean. */
-static bool
-is_true(const char *query)
-{
-	outbox_spi_run(query, 0, NULL, NULL);
-	return DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
-}
-
 static bool
 try_to_lock(const OutboxRetention *retention, int child)
 {
@@ -430,13 +427,13 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 	OUTBOX_TEST_POINT("retire-copied");
 	/* A dump may have begun at any time up to here, so it is looked for last. */
 	if (count < MAX_CARRIED && try_to_lock(retention, child))
-		done = is_still_right(retention, child, archived, kept, settled) && is_true("SELECT outbox.dump_trouble() IS NULL");
+		done = is_still_right(retention, child, archived, kept, settled) && is_true("SELECT outbox.dump_trouble() IS NULL", 0, NULL, NULL);
 	if (done)
 	{
 		empty(child, archived);
 		outbox_reclaim_at_commit();
 		/* Relays stop checking a former stream when its last events have gone. */
-		if (is_true("SELECT EXISTS (TABLE outbox.former_marks)"))
+		if (is_true("SELECT EXISTS (TABLE outbox.former_marks)", 0, NULL, NULL))
 			outbox_wish(OUTBOX_WISH_RELAYS);
 		OUTBOX_TEST_POINT("retire-emptied");
 		outbox_retire_commit();
@@ -465,7 +462,7 @@ outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us)
 				   lengthof(types), types, values);
 	can_go = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 	young_us = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
-	can_go = can_go && !is_true("SELECT outbox.await_dumps()");
+	can_go = can_go && !is_true("SELECT outbox.await_dumps()", 0, NULL, NULL);
 	outbox_retire_commit();
 	*wait_us = can_go ? 0 : young_us;
 	if (!can_go)

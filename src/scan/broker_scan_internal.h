@@ -56,6 +56,5 @@ extern void broker_inbox_close(BrokerInbox *inbox);
 /* broker_scan_pull.c */
 extern BrokerPull broker_scan_pull(BrokerScan *scan, int64_t up_to);
 extern void broker_scan_drop_consumer(BrokerScan *scan);
-extern void broker_scan_refused(BrokerScan *scan, const char *action, natsStatus status, const AckReply *refusal);
 
 #endif /* OUTBOX_BROKER_SCAN_INTERNAL_H */

@@ -25,8 +25,8 @@
 /* A request ends after this time. nats-server 2.9 doesn't say so if it is in the middle of one. */
 #define EXPIRES_MS 1000
 
-void
-broker_scan_refused(BrokerScan *scan, const char *action, natsStatus status, const AckReply *refusal)
+static void
+note_refusal(BrokerScan *scan, const char *action, natsStatus status, const AckReply *refusal)
 {
 	broker_side_describe(&scan->side, scan->result.text, action, refusal, "");
 	scan->result.end = status == NATS_NOT_PERMITTED ? BROKER_SCAN_DENIED : BROKER_SCAN_FAILED;
@@ -75,7 +75,7 @@ create_consumer(BrokerScan *scan)
 	{
 		if (!refused)
 			refusal = (AckReply) {.description = "the answer is not from JetStream"};
-		broker_scan_refused(scan, "create a consumer on", status, &refusal);
+		note_refusal(scan, "create a consumer on", status, &refusal);
 		/* A cluster gives status 503 while it elects a leader. */
 		return status == NATS_TIMEOUT || refusal.status == 503 ? BROKER_PULL_BROKEN : BROKER_PULL_FAILED;
 	}
@@ -221,7 +221,7 @@ note_silence(BrokerScan *scan, natsStatus status)
 		status = NATS_NOT_PERMITTED;
 		snprintf(refusal.description, sizeof(refusal.description), "%s", denial);
 	}
-	broker_scan_refused(scan, "read", status, &refusal);
+	note_refusal(scan, "read", status, &refusal);
 	return status == NATS_NOT_PERMITTED ? BROKER_PULL_FAILED : BROKER_PULL_BROKEN;
 }
 

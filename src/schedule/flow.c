@@ -22,16 +22,12 @@ smaller(int a, int b)
 void
 outbox_flow_reset(OutboxFlow *flow, int max_window)
 {
-	flow->max_window = max_window;
-	flow->window = smaller(OUTBOX_MIN_WINDOW, max_window);
-	flow->silent = 0;
-	flow->answered_at = INT64_MIN;
-	flow->silent_since = 0;
-	flow->open = false;
-	flow->failures = 0;
-	flow->probe_at = INT64_MAX;
-	flow->batch_failures = 0;
-	flow->batch_at = INT64_MIN;
+	*flow = (OutboxFlow) {
+		.max_window = max_window,
+		.window = smaller(OUTBOX_MIN_WINDOW, max_window),
+		.answered_at = INT64_MIN,
+		.probe_at = INT64_MAX,
+		.batch_at = INT64_MIN};
 }
 
 void

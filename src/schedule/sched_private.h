@@ -78,7 +78,6 @@ typedef struct AggregateTable
 } AggregateTable;
 
 extern bool outbox_sched_table_init(AggregateTable *table);
-extern void outbox_sched_table_free(AggregateTable *table);
 extern Aggregate *outbox_sched_table_find(const AggregateTable *table, uint64_t key);
 extern void outbox_sched_table_insert(AggregateTable *table, Aggregate *aggregate);
 extern void outbox_sched_table_remove(AggregateTable *table, Aggregate *aggregate);

@@ -2,7 +2,7 @@
  * sched_table.c
  *	  Finds an aggregate's record by its 64-bit key.
  *
- * Owns the bucket array, not the records. Only creating the table can fail: a
+ * Allocates the bucket array, not the records. Only creating the table can fail: a
  * table that can't grow works on with longer chains.
  */
 #include "schedule/sched_private.h"
@@ -54,12 +54,6 @@ outbox_sched_table_init(AggregateTable *table)
 	table->count = 0;
 	table->buckets = calloc((size_t) 1 << MIN_BITS, sizeof(Aggregate *));
 	return table->buckets != NULL;
-}
-
-void
-outbox_sched_table_free(AggregateTable *table)
-{
-	free(table->buckets);
 }
 
 Aggregate *

@@ -36,7 +36,7 @@ outbox_schedule_create(const ScheduleLimits *limits)
 		return NULL;
 	if (!outbox_sched_table_init(&schedule->table) || !outbox_sched_table_init(&schedule->later))
 	{
-		outbox_sched_table_free(&schedule->table);
+		free(schedule->table.buckets);
 		free(schedule);
 		return NULL;
 	}
@@ -76,7 +76,7 @@ free_all(AggregateTable *table)
 			aggregate = next;
 		}
 	}
-	outbox_sched_table_free(table);
+	free(table->buckets);
 }
 
 void

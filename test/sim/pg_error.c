@@ -50,6 +50,13 @@ pg_re_throw(void)
 	siglongjmp(*PG_exception_stack, 1);
 }
 
+/* The process still has the code and the text of its last error. */
+void
+ReThrowError(ErrorData *error)
+{
+	pg_re_throw();
+}
+
 int
 errcode(int sqlerrcode)
 {
