@@ -7,12 +7,10 @@
  */
 #include "bridge/page.h"
 
-#include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "port/pg_bswap.h"
 #include "utils/builtins.h"
-#include "utils/resowner.h"
 
 #include "bridge/source.h"
 #include "enqueue/event.h"

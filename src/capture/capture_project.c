@@ -23,7 +23,6 @@
 #include "utils/regproc.h"
 
 #include "log/catalog.h"
-#include "log/log.h"
 #include "runtime/compat.h"
 
 static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate", "snapshot"};

@@ -10,7 +10,6 @@
  */
 #include "consume/consumer_store.h"
 
-#include "access/htup_details.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_database.h"

@@ -12,7 +12,6 @@
 
 #include "log/clock_record.h"
 #include "runtime/meter.h"
-#include "runtime/relays.h"
 #include "runtime/wishes.h"
 
 PG_FUNCTION_INFO_V1(outbox_tell_relays);

@@ -9,10 +9,8 @@
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "port/pg_bitutils.h"
-#include "utils/acl.h"
 #include "utils/builtins.h"
 
-#include "log/catalog.h"
 #include "log/text.h"
 #include "runtime/clock.h"
 #include "runtime/feed.h"

@@ -13,7 +13,6 @@
 #include "miscadmin.h"
 #include "port/pg_bitutils.h"
 #include "storage/lmgr.h"
-#include "tcop/utility.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/snapmgr.h"
@@ -30,7 +29,6 @@
 #include "runtime/feed.h"
 #include "runtime/handover.h"
 #include "runtime/relays.h"
-#include "wire/encode.h"
 
 struct OutboxAppend
 {

@@ -22,7 +22,6 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
-#include "enqueue/event.h"
 #include "enqueue/event_id.h"
 #include "log/log.h"
 #include "wire/encode.h"

@@ -14,7 +14,6 @@
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "utils/builtins.h"
-#include "utils/numeric.h"
 
 /* What stands behind a backslash for a character; 0: the character stands for itself; 'u': in hexadecimal digits. */
 static const char escapes[256] = {

@@ -14,7 +14,6 @@
  * does it get more than one server at a time, for each may have credentials of
  * its own and a reason of its own to refuse us.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -11,7 +11,6 @@
  * text after 255 bytes, so only three things are read: whether it is about a
  * subscription, the quoted subject, and whether its end is missing.
  */
-#include <stdlib.h>
 #include <string.h>
 
 #include "publish/broker_publish_internal.h"

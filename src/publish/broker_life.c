@@ -10,8 +10,6 @@
  * While ONLINE at a server that is about to leave, an attempt looks for another
  * one; its connection takes over between messages.
  */
-#include <string.h>
-
 #include "publish/broker_publish_internal.h"
 
 /* Attempts that hang in a place without a bound are given up, but not without end. */

@@ -14,8 +14,6 @@
  * log or recovered the stream, however long that takes. So an absence is noted, and
  * the stream is judged when it is there again.
  */
-#include <string.h>
-
 #include "publish/broker_publish_internal.h"
 
 /* The time between the looks at a claim that is not decided. */

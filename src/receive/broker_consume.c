@@ -4,7 +4,6 @@
  *	  there is room, acknowledges, and tells the server of work in progress. How it
  *	  begins is in broker_consume_open.c, and how messages come in broker_consume_receive.c.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

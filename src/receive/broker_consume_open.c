@@ -13,7 +13,6 @@
  * messages, so it is kept wherever it can be: see broker_consume_recover.c.
  */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 

@@ -17,7 +17,6 @@
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "storage/latch.h"
-#include "utils/array.h"
 
 #include "log/unacknowledged.h"
 #include "relay/membership.h"

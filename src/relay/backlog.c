@@ -9,9 +9,6 @@
  */
 #include "relay/backlog.h"
 
-#include "miscadmin.h"
-
-#include "log/database.h"
 #include "relay/destination.h"
 #include "relay/store.h"
 #include "runtime/clock.h"

@@ -17,8 +17,6 @@
 #include "runtime/relays.h"
 #include "runtime/settings.h"
 
-#include "miscadmin.h"
-
 #define TICK_US INT64CONST(100000)
 
 /* By the clock of ownership.c. */

@@ -17,7 +17,6 @@
 #include "relay/doubt.h"
 #include "relay/outcome.h"
 #include "relay/stray.h"
-#include "runtime/clock.h"
 #include "runtime/meter.h"
 #include "runtime/settings.h"
 #include "wire/error_class.h"

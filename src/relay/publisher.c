@@ -11,7 +11,6 @@
 
 #include <signal.h>
 
-#include "miscadmin.h"
 #include "utils/memutils.h"
 
 #include "broker/complaint.h"
@@ -24,11 +23,8 @@
 #include "relay/publisher.h"
 #include "relay/stray.h"
 #include "runtime/clock.h"
-#include "runtime/extension.h"
 #include "runtime/nats_client.h"
-#include "runtime/relays.h"
 #include "runtime/settings.h"
-#include "runtime/worker.h"
 #include "wire/encode.h"
 
 /* A batch is no larger, as the server holds all of it until it is complete. */

@@ -14,11 +14,9 @@
 
 #include <poll.h>
 
-#include "access/xact.h"
 #include "commands/dbcommands.h"
 #include "miscadmin.h"
 #include "pgstat.h"
-#include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
 #include "storage/ipc.h"
 #include "storage/latch.h"
@@ -48,7 +46,6 @@
 #include "runtime/relays.h"
 #include "runtime/replayers.h"
 #include "runtime/settings.h"
-#include "runtime/shmem_setup.h"
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
 

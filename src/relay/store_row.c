@@ -10,10 +10,8 @@
 
 #include "access/htup_details.h"
 #include "access/transam.h"
-#include "access/xact.h"
 #include "access/xlog.h"
 #include "utils/memutils.h"
-#include "utils/resowner.h"
 
 #include "log/routes.h"
 #include "relay/destination.h"

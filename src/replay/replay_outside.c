@@ -16,7 +16,6 @@
 #include "storage/pmsignal.h"
 #include "storage/procsignal.h"
 #include "utils/builtins.h"
-#include "utils/memutils.h"
 
 #include "history/clickhouse.h"
 #include "history/replay_archive.h"

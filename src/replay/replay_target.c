@@ -8,8 +8,6 @@
 #include <sys/prctl.h>
 #include <sys/resource.h>
 
-#include "miscadmin.h"
-
 #include "broker/signals.h"
 #include "replay/replay_sources.h"
 #include "runtime/nats_client.h"

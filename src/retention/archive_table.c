@@ -12,9 +12,7 @@
 #include "retention/archive.h"
 
 #include "catalog/pg_type.h"
-#include "miscadmin.h"
 #include "pgstat.h"
-#include "utils/memutils.h"
 
 #include "history/clickhouse.h"
 #include "log/log.h"

@@ -12,8 +12,6 @@
 
 #include "catalog/pg_type.h"
 #include "fmgr.h"
-#include "miscadmin.h"
-#include "pgstat.h"
 #include "utils/wait_event.h"
 
 #include "log/citus.h"

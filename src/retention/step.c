@@ -4,9 +4,7 @@
  */
 #include "retention/step.h"
 
-#include "access/xact.h"
 #include "executor/spi.h"
-#include "utils/snapmgr.h"
 
 #include "runtime/settings.h"
 

@@ -34,7 +34,6 @@
 #include "storage/procarray.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
-#include "utils/memutils.h"
 #include "utils/snapmgr.h"
 
 #include "runtime/aggregate_lock.h"

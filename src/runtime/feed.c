@@ -22,7 +22,6 @@
 #include "access/twophase.h"
 #include "miscadmin.h"
 #include "storage/procarray.h"
-#include "storage/shmem.h"
 
 #include "runtime/aggregate_lock.h"
 #include "runtime/compat.h"

@@ -13,7 +13,6 @@
 #ifdef OUTBOX_TEST_POINTS
 
 #include "fmgr.h"
-#include "miscadmin.h"
 #include "storage/shmem.h"
 #include "utils/builtins.h"
 

@@ -6,9 +6,7 @@
  * message without a payload, which is slow and spoils them, and it takes a stored
  * message with the header "Status: 503" for the server's "no responders".
  */
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <time.h>
 
 #include "scan/broker_scan_internal.h"

@@ -9,7 +9,6 @@
 
 #include "miscadmin.h"
 #include "storage/dsm.h"
-#include "tcop/utility.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 

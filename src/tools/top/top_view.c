@@ -3,7 +3,6 @@
  *	  What outbox-top can show in its table: a query and columns for each view,
  *	  and rows made of a snapshot, with rates against the one before, sorted.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
