@@ -33,7 +33,6 @@
 #include "rewrite/rewriteManip.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/rel.h"
 
 #include "runtime/compat.h"
 
@@ -168,10 +167,7 @@ outbox_unconfined_conditions(PG_FUNCTION_ARGS)
 int
 outbox_capture_trigger_depth(void)
 {
-	LOCAL_FCINFO(fcinfo, 0);
-
-	InitFunctionCallInfoData(*fcinfo, NULL, 0, InvalidOid, NULL, NULL);
-	return DatumGetInt32(pg_trigger_depth(fcinfo));
+	return DatumGetInt32(OidFunctionCall0(F_PG_TRIGGER_DEPTH));
 }
 
 /*

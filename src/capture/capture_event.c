@@ -6,10 +6,8 @@
 
 #include "access/xact.h"
 #include "mb/pg_wchar.h"
-#include "utils/builtins.h"
 #include "utils/jsonb.h"
 #include "utils/lsyscache.h"
-#include "utils/rel.h"
 #include "utils/snapmgr.h"
 
 #include "log/log.h"
@@ -180,28 +178,26 @@ typedef struct Filling
 	bool		catches;
 } Filling;
 
-/* Gives an event what comes from the row's values, and returns it. */
-static void *
+/* Gives an event what comes from the row's values. */
+static void
 fill(void *arg)
 {
 	const Filling *filling = arg;
 	const OutboxCapture *capture = filling->rule->detail;
 	const OutboxRowData *row = filling->new != NULL ? filling->new : filling->old;
-	bool		may_cast = capture->depends;
 	const char *drift = capture->drift;
 	OutboxSavedRole writer;
 
 	/* to_json() calls the casts that users have given their types. */
-	if (may_cast)
+	if (capture->depends)
 		outbox_capture_become_owner(filling->rule, NULL, &writer);
 	if (capture->projection == NULL)
 		make_payload(capture, filling->old, filling->new, filling->catches, filling->event);
 	set_subject(capture, row, filling->event, &drift);
 	filling->event->headers = make_headers(capture, row, drift);
 	set_version(capture, row, filling->event);
-	if (may_cast)
+	if (capture->depends)
 		outbox_role_restore(&writer);
-	return filling->event;
 }
 
 /*
@@ -222,8 +218,8 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	Assert(row != NULL);
 	event.aggregate_id = outbox_key_text(&rule->key, row);
 	/* Casts seldom refuse a value, so one subtransaction for the row comes before one for each value. */
-	if (!capture->has_cast || capture->projection != NULL || outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}) == NULL)
-		(void) fill(&(Filling) {rule, old, new, &event, true});
+	if (!capture->has_cast || capture->projection != NULL || !outbox_value_try(fill, &(Filling) {rule, old, new, &event, false}))
+		fill(&(Filling) {rule, old, new, &event, true});
 
 	if (OidIsValid(capture->function))
 		outbox_capture_project(rule, operation, old, new, &event, out);

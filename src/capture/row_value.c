@@ -5,26 +5,24 @@
  *
  * The JSON is that of to_json() under the fixed settings. Common types
  * are written directly, in that same form; the others by their own functions
- * while the settings are in force. The caller brackets a whole row with fix
- * and restore if one of its values depends on them.
+ * while the settings are in force. The caller fixes them for a whole row
+ * if one of its values depends on them.
  */
 #include "capture/row_value.h"
 
 #include <locale.h>
 
-#include "access/htup_details.h"
 #include "access/transam.h"
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "common/shortest_dec.h"
+#include "executor/spi.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "parser/parse_coerce.h"
 #include "utils/builtins.h"
-#include "utils/date.h"
 #include "utils/datum.h"
-#include "utils/datetime.h"
 #include "utils/fmgroids.h"
 #include "utils/fmgrprotos.h"
 #include "utils/guc.h"
@@ -35,6 +33,7 @@
 #include "utils/typcache.h"
 #include "utils/uuid.h"
 
+#include "log/catalog.h"
 #include "runtime/fixed_settings.h"
 #include "wire/encode.h"
 
@@ -83,8 +82,8 @@ outbox_settings_money_locale(void)
 }
 
 /*
- * Puts the settings in force that a value may depend on; returns what restore
- * needs. An error in between restores them as well. money_locale may be NULL.
+ * Puts the settings in force that a value may depend on; returns the level for
+ * AtEOXact_GUC(), or 0. An error in between restores them as well. money_locale may be NULL.
  */
 int
 outbox_settings_fix(const char *money_locale)
@@ -105,27 +104,15 @@ outbox_settings_fix(const char *money_locale)
 	return level;
 }
 
-void
-outbox_settings_restore(int level)
-{
-	if (level > 0)
-		AtEOXact_GUC(true, level);
-}
-
 /* ----------------------------------------------------------------- columns */
 
 /* The number of a column that exists and isn't a system column, else 0. */
 int
 outbox_value_attnum(TupleDesc desc, const char *name)
 {
-	for (int i = 0; i < desc->natts; i++)
-	{
-		Form_pg_attribute att = TupleDescAttr(desc, i);
+	int			attnum = SPI_fnumber(desc, name);
 
-		if (!att->attisdropped && strcmp(NameStr(att->attname), name) == 0)
-			return i + 1;
-	}
-	return 0;
+	return Max(attnum, 0);
 }
 
 /* Whether to_json() calls a cast for the type or for one of its parts. */
@@ -258,19 +245,11 @@ bytea_text(Datum datum)
 	return text;
 }
 
-static char *
-time_text(Oid type, Datum datum)
-{
-	char	   *text = palloc(MAXDATELEN + 1);
-	const int	utc = 0;
-
-	return JsonEncodeDateTime(text, datum, type, type == TIMESTAMPTZOID ? &utc : NULL);
-}
-
 /* A value as text: strings as they are, all else as in JSON, without quotes. */
 char *
 outbox_value_text(const OutboxValue *value, Datum datum)
 {
+	static const int utc = 0;
 	char	   *string;
 
 	switch (value->form)
@@ -290,15 +269,11 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 			pg_lltoa(DatumGetInt64(datum), string);
 			return string;
 		case FORM_FLOAT4:
-			string = palloc(FLOAT_SHORTEST_DECIMAL_LEN);
-			float_to_shortest_decimal_buf(DatumGetFloat4(datum), string);
-			return string;
+			return float_to_shortest_decimal(DatumGetFloat4(datum));
 		case FORM_FLOAT8:
-			string = palloc(DOUBLE_SHORTEST_DECIMAL_LEN);
-			double_to_shortest_decimal_buf(DatumGetFloat8(datum), string);
-			return string;
+			return double_to_shortest_decimal(DatumGetFloat8(datum));
 		case FORM_TIME:
-			return time_text(value->type, datum);
+			return JsonEncodeDateTime(NULL, datum, value->type, value->type == TIMESTAMPTZOID ? &utc : NULL);
 		case FORM_UUID:
 			string = palloc(2 * UUID_LEN + 5);
 			outbox_encode_uuid(DatumGetUUIDP(datum)->data, string);
@@ -319,62 +294,48 @@ outbox_value_text(const OutboxValue *value, Datum datum)
 	}
 }
 
-/* Runs work in a subtransaction, and returns its result or NULL after an error. Errors that may pass are raised. */
-void *
-outbox_value_try(void *(*work)(void *), void *arg)
+/* Runs work in a subtransaction, and returns false after an error. Errors that may pass are raised. */
+bool
+outbox_value_try(void (*work)(void *), void *arg)
 {
 	MemoryContext caller = CurrentMemoryContext;
 	ResourceOwner owner = CurrentResourceOwner;
-	void	   *volatile result = NULL;
-	ErrorData  *volatile passing = NULL;
+	ErrorData  *error;
+	int			category;
 
 #ifdef USE_ASSERT_CHECKING
 	/* PostgreSQL wrongly asserts that a subtransaction is not rolled back into a COMMIT, where deferred triggers run. */
 	BeginInternalSubTransaction(NULL);
-#endif
-	BeginInternalSubTransaction(NULL);
 	MemoryContextSwitchTo(caller);
-	PG_TRY();
-	{
-		result = work(arg);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		ErrorData  *error;
-		int			category = ERRCODE_TO_CATEGORY(geterrcode());
-
-		MemoryContextSwitchTo(caller);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
-			category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
-			passing = error;
-	}
-	PG_END_TRY();
+#endif
+	error = outbox_try(work, arg);
 #ifdef USE_ASSERT_CHECKING
 	ReleaseCurrentSubTransaction();
 #endif
 	MemoryContextSwitchTo(caller);
 	CurrentResourceOwner = owner;
-	if (passing != NULL)
-		ReThrowError(passing);
-	return result;
+	if (error == NULL)
+		return true;
+	category = ERRCODE_TO_CATEGORY(error->sqlerrcode);
+	if (category == ERRCODE_OPERATOR_INTERVENTION || category == ERRCODE_INSUFFICIENT_RESOURCES ||
+		category == ERRCODE_TRANSACTION_ROLLBACK || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE)
+		ReThrowError(error);
+	return false;
 }
 
 typedef struct Call
 {
 	FmgrInfo   *function;
 	Datum		argument;
+	void	   *result;
 } Call;
 
-static void *
+static void
 make_call(void *arg)
 {
-	const Call *call = arg;
+	Call	   *call = arg;
 
-	return DatumGetPointer(FunctionCall1(call->function, call->argument));
+	call->result = DatumGetPointer(FunctionCall1(call->function, call->argument));
 }
 
 /*
@@ -406,7 +367,7 @@ is_odd_json(const char *json)
 	if (*c == '\0')
 		return false;
 	fmgr_info(F_JSONB_IN, &input);
-	return outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)}) == NULL;
+	return !outbox_value_try(make_call, &(Call) {&input, CStringGetDatum(json)});
 }
 
 /*
@@ -419,16 +380,13 @@ outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool ca
 {
 	Call		to_json = {(FmgrInfo *) &value->to_json, datum};
 	char		form = value->form;
-	text	   *json = NULL;
 	char	   *string;
 
-	if (form == FORM_OTHER)
-	{
-		json = catches && value->has_cast ? outbox_value_try(make_call, &to_json) : make_call(&to_json);
-		if (json == NULL)
-			form = FORM_OUTPUT;
-	}
-	string = json != NULL ? text_to_cstring(json) : outbox_value_text(value, datum);
+	if (form == FORM_OTHER && !(catches && value->has_cast))
+		make_call(&to_json);
+	else if (form == FORM_OTHER && !outbox_value_try(make_call, &to_json))
+		form = FORM_OUTPUT;
+	string = form == FORM_OTHER ? text_to_cstring(to_json.result) : outbox_value_text(value, datum);
 
 	switch (form)
 	{
@@ -550,7 +508,8 @@ outbox_key_text(const OutboxKey *key, const OutboxRowData *row)
 		else
 			appendStringInfoString(&out, text[0] == '\0' ? "%empty" : text);
 	}
-	outbox_settings_restore(level);
+	if (level > 0)
+		AtEOXact_GUC(true, level);
 	return out.data;
 }
 

@@ -18,7 +18,7 @@ typedef struct OutboxValue
 	int			attnum;			/* 0: there is no such column */
 	Oid			type;			/* without domains */
 	char		form;			/* private */
-	bool		depends;		/* on settings: write it between fix and restore */
+	bool		depends;		/* on settings: write it after outbox_settings_fix() */
 	bool		has_cast;		/* its JSON comes from a cast that may refuse it */
 	FmgrInfo	output;
 	FmgrInfo	to_json;
@@ -48,7 +48,7 @@ typedef struct OutboxRowData
 
 extern int outbox_value_attnum(TupleDesc desc, const char *name);
 extern void outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum);
-extern void *outbox_value_try(void *(*work)(void *), void *arg);
+extern bool outbox_value_try(void (*work)(void *), void *arg);
 extern void outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool catches, bool *odd);
 extern char *outbox_value_text(const OutboxValue *value, Datum datum);
 extern bool outbox_value_same(TupleDesc desc, int attnum, const OutboxRowData *one, const OutboxRowData *other);
@@ -59,6 +59,5 @@ extern bool outbox_key_same(const OutboxKey *key, TupleDesc desc, const OutboxRo
 
 extern const char *outbox_settings_money_locale(void);
 extern int outbox_settings_fix(const char *money_locale);
-extern void outbox_settings_restore(int level);
 
 #endif /* OUTBOX_ROW_VALUE_H */

@@ -18,7 +18,6 @@
 
 #include <signal.h>
 
-#include "access/xact.h"
 #include "common/pg_prng.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -29,7 +28,6 @@
 #include "tcop/tcopprot.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
-#include "utils/snapmgr.h"
 #include "utils/timestamp.h"
 
 #include "broker/complaint.h"
@@ -94,7 +92,7 @@ close_for_good(int code, Datum arg)
 	close_connection(outbox_nats_begin_exit(code));
 }
 
-static bool
+static void
 connect_to_broker(const BrokerConsumeConfig *config)
 {
 	sigset_t	saved;
@@ -104,7 +102,7 @@ connect_to_broker(const BrokerConsumeConfig *config)
 	outbox_signals_block(&saved);
 	consumer.connection = broker_consume_start(&connection, config);
 	outbox_signals_restore(&saved);
-	return consumer.connection != NULL;
+	outbox_nats_require_started(consumer.connection != NULL);
 }
 
 /* ------------------------------------------------------------------ status */
@@ -214,11 +212,7 @@ start_connection(int64 now)
 	if (config.start_new)
 		config.start_age_us = GetCurrentTimestamp() - Max(consumer.from_time, 0);
 	consumer.running = false;
-	if (!connect_to_broker(&config))
-		ereport(ERROR,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("could not start the NATS client"),
-				 errdetail("Memory, descriptors or threads are exhausted.")));
+	connect_to_broker(&config);
 }
 
 /* The connection has got so far as to receive. */

@@ -13,14 +13,12 @@
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "mb/pg_wchar.h"
-#include "miscadmin.h"
 #include "pgstat.h"
 #include "storage/ipc.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
-#include "utils/snapmgr.h"
 #include "utils/timestamp.h"
 
 #include "consume/consumer_event.h"
@@ -96,9 +94,7 @@ outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *typ
 static char *
 text_column(int number)
 {
-	char	   *value = TextDatumGetCString(outbox_spi_value(0, number));
-
-	return MemoryContextStrdup(TopMemoryContext, value);
+	return MemoryContextStrdup(TopMemoryContext, outbox_spi_text(0, number));
 }
 
 /* Returns whether the inbox has the message under an id of release 1.0.0. Such entries are only read, so they expire. */
@@ -232,14 +228,6 @@ load_account(Consumer *consumer)
 		account->awaited[i] = (ConsumerAwaited) {(uint64) DatumGetInt64(outbox_spi_value(i, 1)), DatumGetInt32(outbox_spi_value(i, 2))};
 }
 
-/* The session's own choice of speed must not cost what was acknowledged. */
-static void
-want_durable_commits(void)
-{
-	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
-		SetConfigOption("synchronous_commit", "local", PGC_USERSET, PGC_S_SESSION);
-}
-
 static void
 read_subscription(Consumer *consumer)
 {
@@ -267,7 +255,9 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	Oid			types[2] = {INT4OID, INT4OID};
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
 
-	want_durable_commits();
+	/* The session's own choice of speed must not cost what was acknowledged. */
+	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
+		SetConfigOption("synchronous_commit", "local", PGC_USERSET, PGC_S_SESSION);
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"

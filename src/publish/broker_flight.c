@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "publish/broker_publish_internal.h"
+#include "wire/sighting.h"
 
 #define NO_SLOT (-1)
 
@@ -90,17 +91,6 @@ broker_flight_give_back(BrokerFlight *flight, int slot)
 	flight->free_head = slot;
 }
 
-/* FNV-1a: an unequal hash spares a look at the subject. */
-static uint64_t
-hash_subject(const char *subject)
-{
-	uint64_t	hash = UINT64_C(14695981039346656037);
-
-	for (; *subject != '\0'; subject++)
-		hash = (hash ^ (unsigned char) *subject) * UINT64_C(1099511628211);
-	return hash;
-}
-
 /* Without memory the slot has no subject, and a denial is seen as a timeout. */
 static void
 keep_subject(BrokerSlot *slot, const char *subject)
@@ -119,7 +109,7 @@ keep_subject(BrokerSlot *slot, const char *subject)
 		}
 	}
 	memcpy(slot->subject, subject, (size_t) size);
-	slot->subject_hash = hash_subject(subject);
+	slot->subject_hash = outbox_sighting_hash(subject, (size_t) size - 1);
 }
 
 static void
@@ -154,13 +144,6 @@ broker_flight_waits(const BrokerFlight *flight, uint32_t slot, uint32_t generati
 {
 	return slot < (uint32_t) flight->used && flight->slots[slot].waiting &&
 		flight->slots[slot].generation == generation;
-}
-
-/* When the message that has waited longest was sent; INT64_MAX if none waits. */
-int64_t
-broker_flight_oldest_us(const BrokerFlight *flight)
-{
-	return flight->waiting.head == NO_SLOT ? INT64_MAX : flight->slots[flight->waiting.head].sent_us;
 }
 
 /* The message will get no answer, for that reason, and is to be reported. */
@@ -204,7 +187,7 @@ int
 broker_flight_deny(BrokerFlight *flight, const char *subject, int len, bool cut)
 {
 	int			like = cut ? find_beginning(flight, subject, len) : NO_SLOT;
-	uint64_t	hash = like != NO_SLOT ? flight->slots[like].subject_hash : hash_subject(subject);
+	uint64_t	hash = like != NO_SLOT ? flight->slots[like].subject_hash : outbox_sighting_hash(subject, strlen(subject));
 	int			count = 0;
 	int			next;
 
@@ -311,13 +294,6 @@ broker_flight_report(BrokerFlight *flight, uint32_t slot, BrokerOutcome *outcome
 					 BrokerOutcomeKind kind)
 {
 	return report(flight, &flight->waiting, (int) slot, outcome, kind);
-}
-
-/* Reports the message that has waited longest as timed out; returns when it was sent. */
-int64_t
-broker_flight_report_oldest(BrokerFlight *flight, BrokerOutcome *outcome)
-{
-	return report(flight, &flight->waiting, flight->waiting.head, outcome, BROKER_TIMED_OUT);
 }
 
 bool

@@ -10,8 +10,6 @@
  * While ONLINE at a server that is about to leave, an attempt looks for another
  * one; its connection takes over between messages.
  */
-#include <string.h>
-
 #include "publish/broker_publish_internal.h"
 
 /* Attempts that hang in a place without a bound are given up, but not without end. */
@@ -76,6 +74,15 @@ first_server(Broker *broker, bool connect)
 	return (unsigned int) next_random(broker) >> 1;
 }
 
+/* An attempt is over, without a result for us. */
+static void
+attempt_failed(Broker *broker, bool connect, const char *text)
+{
+	if (connect && broker->link == NULL)
+		go_offline(broker, text);
+	back_off(broker, connect ? &broker->reconnect : &broker->recheck);
+}
+
 /* Starts connecting, or (connect false) only a look at the stream. */
 void
 broker_life_start(Broker *broker, bool connect)
@@ -105,13 +112,8 @@ broker_life_start(Broker *broker, bool connect)
 		broker->attempt = broker_attempt_start(broker->post, broker->settings, connect,
 											   first_server(broker, connect), &errand);
 	if (broker->attempt == NULL)
-	{
-		if (connect && broker->link == NULL)
-			go_offline(broker, "could not start a thread to connect");
-		back_off(broker, schedule);
-		return;
-	}
-	if (connect && broker->link == NULL)
+		attempt_failed(broker, connect, "could not start a thread to connect");
+	else if (connect && broker->link == NULL)
 		set_state(broker, BROKER_CONNECTING);
 }
 
@@ -174,10 +176,14 @@ broker_life_abandon(Broker *broker)
 	broker->successor = NULL;
 }
 
-/* All that waits for an answer will get none. */
+/* All that waits for an answer will get none, and the replies that are left are nobody's. */
 static void
 lose_waiting(Broker *broker, const char *reason)
 {
+	for (int i = broker->replies_at; i < broker->reply_count; i++)
+		broker_reply_free(&broker->replies[i]);
+	broker->reply_count = 0;
+	broker->replies_at = 0;
 	broker_flight_lose(&broker->flight);
 	broker_text(broker->lost_text, "connection lost before an acknowledgement: %s", reason);
 }
@@ -197,7 +203,6 @@ broker_life_drop(Broker *broker, const char *reason)
 	if (broker->flight.waiting.head >= 0 && broker->link->longest_line > BROKER_SAFE_LINE)
 		broker->suspect_line = broker->link->longest_line;
 	lose_waiting(broker, reason);
-	broker_outcome_discard_replies(broker);
 	broker_trash_empty(&broker->trash);
 	broker_link_drop(broker->link);
 	broker->link = NULL;
@@ -262,15 +267,6 @@ follow_successor(Broker *broker)
 	broker_attempt_free(attempt);
 }
 
-/* An attempt is over, without a result for us. */
-static void
-attempt_failed(Broker *broker, const BrokerAttempt *attempt, const char *text)
-{
-	if (attempt->connect && broker->link == NULL)
-		go_offline(broker, text);
-	back_off(broker, attempt->connect ? &broker->reconnect : &broker->recheck);
-}
-
 /* Looks whether the attempt under way has ended, well or badly or not at all. */
 void
 broker_life_collect(Broker *broker, int64_t now_us)
@@ -279,12 +275,12 @@ broker_life_collect(Broker *broker, int64_t now_us)
 
 	if (attempt == NULL)
 		return;
-	if (!broker_attempt_done(attempt))
+	if (!atomic_load(&attempt->done))
 	{
-		if (now_us < broker_attempt_limit_us(attempt))
+		if (now_us < atomic_load(&attempt->limit_us))
 			return;
 		broker->begin_with = atomic_load(&attempt->server_index) + 1;
-		attempt_failed(broker, attempt, "the attempt to connect hangs, another one will be made");
+		attempt_failed(broker, attempt->connect, "the attempt to connect hangs, another one will be made");
 		broker_life_abandon(broker);
 		if (broker->link != NULL)
 			note_stream(broker, NULL);
@@ -303,7 +299,7 @@ broker_life_collect(Broker *broker, int64_t now_us)
 		attempt->link = NULL;
 	}
 	else if (attempt->connect)
-		attempt_failed(broker, attempt, attempt->error);
+		attempt_failed(broker, attempt->connect, attempt->error);
 	if (broker->state == BROKER_ONLINE)
 		note_stream(broker, attempt);
 	broker_attempt_free(attempt);
@@ -369,14 +365,4 @@ broker_life_run(Broker *broker, int64_t now_us)
 		broker_life_start(broker, true);
 	else if (broker->link != NULL && now_us >= earlier(broker->recheck.next_at_us, broker->glance_at_us))
 		broker_life_start(broker, false);
-}
-
-/* Those of a connection that has ended are nobody's. */
-void
-broker_outcome_discard_replies(Broker *broker)
-{
-	for (int i = broker->replies_at; i < broker->reply_count; i++)
-		broker_reply_free(&broker->replies[i]);
-	broker->reply_count = 0;
-	broker->replies_at = 0;
 }

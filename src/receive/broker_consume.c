@@ -4,7 +4,6 @@
  *	  there is room, acknowledges, and tells the server of work in progress. How it
  *	  begins is in broker_consume_open.c, and how messages come in broker_consume_receive.c.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -57,17 +56,6 @@ tell_progress(BrokerConsumer *consumer)
 	free(replies);
 }
 
-static bool
-is_over(BrokerConsumer *consumer)
-{
-	bool		over;
-
-	pthread_mutex_lock(&consumer->lock);
-	over = consumer->stop || consumer->dead;
-	pthread_mutex_unlock(&consumer->lock);
-	return over;
-}
-
 /* Receives and acknowledges until the connection ends. */
 static void
 run(BrokerConsumer *consumer)
@@ -109,7 +97,7 @@ run(BrokerConsumer *consumer)
 			broker_consume_look(consumer, now_us >= look_at_us);
 		if (now_us >= look_at_us)
 			look_at_us = broker_now_us() + LOOK_US;
-		if (room > 0 && !is_over(consumer))
+		if (room > 0 && !consumer->stop && !consumer->dead)
 			broker_consume_pull(consumer, room, PULL_MS);
 		if (now_us >= consumer->progress_at_us)
 		{
@@ -117,17 +105,6 @@ run(BrokerConsumer *consumer)
 			consumer->progress_at_us = now_us + progress_us;
 		}
 	}
-}
-
-static bool
-is_to_stop(BrokerConsumer *consumer)
-{
-	bool		stop;
-
-	pthread_mutex_lock(&consumer->lock);
-	stop = consumer->stop;
-	pthread_mutex_unlock(&consumer->lock);
-	return stop;
 }
 
 static void
@@ -151,7 +128,7 @@ try_server(void *argument, int index, char *error)
 	BrokerConsumer *consumer = argument;
 	bool opened;
 
-	if (is_to_stop(consumer))
+	if (consumer->stop)
 		return true;
 	opened = broker_consume_open(consumer, &consumer->settings->servers[index], error);
 	if (opened && broker_consume_recover(consumer))
@@ -159,7 +136,7 @@ try_server(void *argument, int index, char *error)
 		set_running(consumer);
 		run(consumer);
 	}
-	if (opened && is_to_stop(consumer))
+	if (opened && consumer->stop)
 		(void) natsConnection_FlushTimeout(consumer->nc, FLUSH_MS);
 	if (!opened && consumer->nc != NULL)
 		memcpy(consumer->refusal, error, BROKER_TEXT_SIZE);

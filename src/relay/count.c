@@ -8,12 +8,14 @@
  */
 #include "postgres.h"
 
+#include "common/hashfn.h"
+
 #include "relay/count.h"
 #include "runtime/clock.h"
 #include "runtime/meter.h"
 #include "runtime/relays.h"
 
-/* Groups that this process has met, by a hash of their kind and name. */
+/* Groups that this process has met, by a hash of their kind and name. With its 64 bits, no two names are taken for the same. */
 #define KNOWN_GROUPS 256
 
 static struct
@@ -29,21 +31,10 @@ outbox_count_forget(void)
 	memset(known, 0, sizeof(known));
 }
 
-/* FNV-1a. With its 64 bits, no two names in use are taken for the same. */
-static uint64
-hash_of(char kind, const char *name)
-{
-	uint64		hash = (UINT64CONST(14695981039346656037) ^ (uint8) kind) * UINT64CONST(1099511628211);
-
-	for (; *name != '\0'; name++)
-		hash = (hash ^ (uint8) *name) * UINT64CONST(1099511628211);
-	return hash;
-}
-
 static OutboxCounts *
 counts_of(OutboxRelay *relay, char kind, const char *name)
 {
-	uint64		hash = hash_of(kind, name);
+	uint64		hash = hash_bytes_extended((const unsigned char *) name, (int) strlen(name), kind);
 	int			place = hash % KNOWN_GROUPS;
 
 	if (known[place].group == NULL || known[place].hash != hash)
@@ -89,8 +80,8 @@ outbox_count_published(OutboxRelay *relay, const OutboxEvent *event, int64 now)
 		outbox_meter_time(relay->database->meters, OUTBOX_STAGE_ACK, now - event->committed_at, 1);
 }
 
-static void
-count_one(OutboxRelay *relay, const OutboxEvent *event, OutboxCounter counter)
+void
+outbox_count_one(OutboxRelay *relay, const OutboxEvent *event, OutboxCounter counter)
 {
 	OutboxCounts *all[3];
 	int			count = find_counts(relay, event, all);
@@ -108,7 +99,7 @@ outbox_count_failure(OutboxRelay *relay, const OutboxEvent *event, OutboxErrorCl
 	OutboxRelayStatus *status = &relay->self->status;
 	TimestampTz	now = GetCurrentTimestamp();
 
-	count_one(relay, event, OUTBOX_COUNT_FAILED);
+	outbox_count_one(relay, event, OUTBOX_COUNT_FAILED);
 	outbox_meter_flow(relay->database->meters, OUTBOX_FLOW_FAILED, now, 1);
 	pg_atomic_fetch_add_u64(&relay->database->meters->class_errors[class], 1);
 	LWLockAcquire(&relay->database->status_lock, LW_EXCLUSIVE);
@@ -133,13 +124,6 @@ outbox_count_duplicate(OutboxRelay *relay, const char *text)
 	LWLockAcquire(&relay->database->status_lock, LW_EXCLUSIVE);
 	outbox_meter_error(relay->database->meters, "JetStream", 0, OUTBOX_ERROR_NONE, text, GetCurrentTimestamp());
 	LWLockRelease(&relay->database->status_lock);
-}
-
-/* A verdict is on disk. */
-void
-outbox_count_dead(OutboxRelay *relay, const OutboxEvent *event)
-{
-	count_one(relay, event, OUTBOX_COUNT_DEAD);
 }
 
 /* What was acknowledged is on record now. Those that were taken together were so long on the way. */

@@ -10,10 +10,8 @@
 
 #include "access/htup_details.h"
 #include "access/transam.h"
-#include "access/xact.h"
 #include "access/xlog.h"
 #include "utils/memutils.h"
-#include "utils/resowner.h"
 
 #include "log/routes.h"
 #include "relay/destination.h"
@@ -57,8 +55,8 @@ outbox_reader_since(const OutboxReader *reader, const OutboxLogScan *scan)
  * knows, but for 32 transactions together, and the relay's own are among them:
  * so it is asked only about those that may be such.
  */
-void
-outbox_reader_note_commit(OutboxReader *reader, HeapTuple tuple)
+static void
+note_commit(OutboxReader *reader, HeapTuple tuple)
 {
 	TransactionId xid = HeapTupleHeaderGetXmin(tuple->t_data);
 	FullTransactionId before = FullTransactionIdFromU64(pg_atomic_read_u64(&outbox_shared->asynchronous_before));
@@ -95,40 +93,18 @@ is_about_row(int sqlerrcode)
 }
 
 static const char *
-read_carefully(Reading *reading, void (*step) (Reading *))
+read_carefully(Reading *reading, void (*step) (void *))
 {
-	MemoryContext caller = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
-	const char *volatile message = NULL;
+	ErrorData  *error = outbox_try(step, reading);
 
-	BeginInternalSubTransaction(NULL);
-	MemoryContextSwitchTo(caller);
-	PG_TRY();
-	{
-		step(reading);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		ErrorData  *error;
-
-		MemoryContextSwitchTo(caller);
-		error = CopyErrorData();
-		if (!is_about_row(error->sqlerrcode))
-			PG_RE_THROW();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		message = error->message;
-	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(caller);
-	CurrentResourceOwner = owner;
-	return message;
+	if (error != NULL && !is_about_row(error->sqlerrcode))
+		ReThrowError(error);
+	return error == NULL ? NULL : error->message;
 }
 
 /* Returns NULL, or the error that a careful relay has met. */
 static const char *
-read_row(Reading *reading, void (*step) (Reading *))
+read_row(Reading *reading, void (*step) (void *))
 {
 	if (reading->relay->careful)
 		return read_carefully(reading, step);
@@ -146,8 +122,9 @@ read_row(Reading *reading, void (*step) (Reading *))
 }
 
 static void
-find_route(Reading *reading)
+find_route(void *arg)
 {
+	Reading    *reading = arg;
 	MemoryContext caller = MemoryContextSwitchTo(reading->relay->row_context);
 
 	reading->route = outbox_routes_of_row(&reading->relay->routes, reading->scan, reading->tuple);
@@ -185,8 +162,9 @@ outbox_store_destination_at(OutboxRelay *relay, int64 position)
 }
 
 static void
-build_event(Reading *reading)
+build_event(void *arg)
 {
+	Reading    *reading = arg;
 	const OutboxRoute *route = reading->route;
 	const char *schedule_prefix = outbox_destinations_of_route(reading->relay, route)->schedule_prefix;
 	OutboxAddress address = {
@@ -208,7 +186,7 @@ outbox_reader_build(OutboxReader *reader, const OutboxLogScan *scan, const Outbo
 	const char *error;
 	OutboxEvent *event;
 
-	outbox_reader_note_commit(reader, tuple);
+	note_commit(reader, tuple);
 	error = read_row(&reading, build_event);
 	event = reading.event;
 	if (event == NULL || error != NULL)

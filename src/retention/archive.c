@@ -28,7 +28,6 @@
 #include "common/file_perm.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
-#include "pgstat.h"
 #include "storage/ipc.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -40,14 +39,11 @@
 #include "log/held.h"
 #include "log/log.h"
 #include "log/text.h"
-#include "runtime/extension.h"
 #include "runtime/lock_waits.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
 #include "wire/encode.h"
-
-#define MAX_CARRIED 10000
 
 /*
  * Whether row "o" of outbox.archives was written since this server came up. An older one may have come with a copy of

@@ -4,9 +4,7 @@
  */
 #include "retention/step.h"
 
-#include "access/xact.h"
 #include "executor/spi.h"
-#include "utils/snapmgr.h"
 
 #include "runtime/settings.h"
 
@@ -30,14 +28,6 @@ outbox_retire_commit(void)
 {
 	SPI_finish();
 	outbox_transaction_commit(true);
-}
-
-void
-outbox_retire_give_up(void)
-{
-	SPI_finish();
-	PopActiveSnapshot();
-	AbortCurrentTransaction();
 }
 
 bool

@@ -10,6 +10,9 @@
 #include "log/catalog.h"
 #include "runtime/shmem.h"
 
+/* Carried over from one child at most; more than that holds it up. */
+#define MAX_CARRIED 10000
+
 typedef struct OutboxRetention
 {
 	OutboxDatabase *database;
@@ -24,7 +27,6 @@ typedef struct OutboxRetention
 /* Transactions of the cleaner, with a snapshot and SPI. False: the extension is gone. */
 extern bool outbox_retire_begin(const OutboxRetention *retention);
 extern void outbox_retire_commit(void);
-extern void outbox_retire_give_up(void);
 
 /* Begins one, and raises an error if the extension is gone. */
 extern void outbox_retire_must_begin(const OutboxRetention *retention);
