@@ -37,11 +37,11 @@ usage() {
 		  --data DIR      OUTBOX_DATA     the sidecar's data directory; created if missing
 		  --keep TIME     OUTBOX_KEEP     how long the source keeps events; default "3 days"
 		  --config FILE   OUTBOX_CONFIG   further settings, in the format of postgresql.conf
-		  --check                         print a running sidecar's health; exit with 1 if it is not ready
+		  --check                         print a running sidecar's health; exit with 1 if not ready
 		  --help                          show this help
 		  --version                       show the version
 
-		To connect to a running sidecar, use "psql -h DIR -U postgres" or "outbox-top -h DIR -U postgres".
+		To connect to a running sidecar, give psql or outbox-top "-h DIR -U postgres".
 	TEXT
 }
 
