@@ -36,7 +36,7 @@ usage() {
 		  --nats URL      OUTBOX_NATS     the NATS servers, separated by commas
 		  --data DIR      OUTBOX_DATA     the sidecar's data directory; created if missing
 		  --keep TIME     OUTBOX_KEEP     how long the source keeps events; default "3 days"
-		  --config FILE   OUTBOX_CONFIG   further settings, in the format of postgresql.conf
+		  --config FILE   OUTBOX_CONFIG   settings as in postgresql.conf, except port, socket and addresses
 		  --check                         print a running sidecar's health; exit with 1 if it is not ready
 		  --help                          show this help
 		  --version                       show the version

@@ -136,7 +136,7 @@ first_snapshot(Top *top)
 		{
 			fprintf(stderr, "outbox-top: %s\n", top->state.trouble);
 			if (strstr(top->state.trouble, "permission denied") != NULL)
-				fprintf(stderr, "The user must be a member of pg_monitor: GRANT pg_monitor TO ...\n");
+				fprintf(stderr, "Grant the user access with SELECT outbox.grant_monitor('ROLE');\n");
 			return false;
 		}
 		wait_for(top, -1, false);

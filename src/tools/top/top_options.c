@@ -25,8 +25,8 @@ static const char help[] =
 	"      --ascii             use only ASCII characters\n"
 	"      --help, --version\n"
 	"\n"
-	"On a terminal, press \"?\" for help. In a pipe, it prints once, or --count times. The user must be\n"
-	"a member of pg_monitor. libpq's environment variables and password file are used.\n"
+	"On a terminal, press \"?\" for help. In a pipe, it prints once, or --count times. The user needs\n"
+	"outbox.grant_monitor(). libpq's environment variables and password file are used.\n"
 	"\n"
 	"Exit codes: 0 done, 1 wrong arguments, 2 no connection or no extension in the database, 130 interrupted.\n";
 

@@ -62,10 +62,10 @@ foreach my $wrong (
 ask('CREATE DATABASE bare');
 ask('CREATE ROLE stranger LOGIN; CREATE ROLE monitor LOGIN IN ROLE pg_monitor');
 foreach my $refused (
-	[ [ @there, 'bare' ], qr/^outbox-top: database "bare" has no extension outbox: CREATE EXTENSION outbox/ ],
+	[ [ @there, 'bare' ], qr/^outbox-top: database "bare" has no extension outbox.*sidecar.*CREATE EXTENSION/ ],
 	[ [ @there, 'missing' ], qr/database "missing" does not exist/ ],
 	[ [ '-h', $node->host, '-p', 1, $db ], qr/No such file|refused/ ],
-	[ [ @there, '-U', 'stranger', $db ], qr/permission denied.*must be a member of pg_monitor/s ],
+	[ [ @there, '-U', 'stranger', $db ], qr/permission denied.*grant_monitor/s ],
 	[ [ 'port=none' ], qr/invalid integer value "none"/ ])
 {
 	my ($code, $out, $err) = run_top(@{ $refused->[0] });
