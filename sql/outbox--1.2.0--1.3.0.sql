@@ -782,7 +782,7 @@ COMMENT ON COLUMN outbox.dead_letters.state IS
 '(they become dead letters too)';
 COMMENT ON COLUMN outbox.dead_letters.agg_hash IS 'the hash by which relays identify the aggregate';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+'whether an earlier attempt may have reached the stream. It is always true on a sidecar, because another one may have sent the event. Elsewhere it becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
 CALL outbox.copy_comments('outbox.dead_letters', 'outbox.discarded_events');
 COMMENT ON COLUMN outbox.discarded_events.discarded_at IS 'when the event was discarded';
 COMMENT ON COLUMN outbox.discarded_events.discarded_by IS 'the session user who discarded it';
@@ -1691,7 +1691,7 @@ BEGIN
                     THEN format('SELECT outbox.forget_loss(%L);', l.stream)
                     WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
                     THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
-                         'on the source, start an empty sidecar, and call outbox.verify() there.'
+                         'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
                     ELSE l.remedy END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.
@@ -1896,6 +1896,30 @@ BEGIN
         EXECUTE format('DROP TRIGGER IF EXISTS %I ON %s', t.tgname, t.target);
     END LOOP;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_remove(kind text, target regclass, name text)
+RETURNS bigint LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    old     record;
+    removed bigint;
+BEGIN
+    FOR old IN
+        SELECT r.id, false AS is_orphan FROM outbox.rules r WHERE r.kind = $1 AND r.target = $2 AND r.name = $3
+        UNION ALL
+        SELECT t.id, true FROM outbox.rule_triggers t WHERE t.kind = $1 AND t.target = $2 AND t.for_each_row
+        GROUP BY t.id HAVING NOT outbox.rule_is_defined($1, t.id, $2)
+    LOOP
+        PERFORM outbox.rule_drop_triggers(kind, old.id, target);
+        IF old.is_orphan THEN
+            RAISE WARNING 'dropped the triggers of a % of table % that had no definition', kind, target
+                USING HINT = 'If the table had several captures, repeat the original call for each of them.';
+        END IF;
+        removed := old.id;
+    END LOOP;
+    EXECUTE format('DELETE FROM outbox.%I s WHERE s.target = $1 AND s.name = $2
+                    OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = s.target)', kind || '_settings')
+        USING target, name;
+    RETURN removed;
+END $$;
 CREATE FUNCTION outbox.rule_virtual_column(target regclass, definition jsonb)
 RETURNS text LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT min(a.attname::text)
@@ -1905,11 +1929,22 @@ RETURNS text LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS
 $$;
 COMMENT ON FUNCTION outbox.rule_virtual_column(regclass, jsonb) IS
 'a virtual generated column whose value a capture or a guard needs, or null';
+CREATE FUNCTION outbox.capture_columns(target regclass, definition jsonb)
+RETURNS SETOF name LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a.attname FROM pg_attribute a, jsonb_populate_record(NULL::outbox.capture_settings, $2) s
+    WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+      AND (a.attname = ANY (s.key_columns || s.header_columns || s.subject_column || s.version_column)
+           OR s.projection IS NULL
+              AND (a.attname = ANY (s.columns) AND a.attname <> ALL (s.except_columns)) IS NOT FALSE)
+$$;
+COMMENT ON FUNCTION outbox.capture_columns IS 'the columns that a capture publishes, apart from its projection';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'capture_columns', NULL, '1.3.0');
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
     removed bigint;
+    exposed text;
     virtual text := outbox.rule_virtual_column(target, settings);
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
@@ -1946,6 +1981,13 @@ BEGIN
     ELSIF settings IS NOT NULL THEN
         RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
             HINT = 'Give a table or a partitioned table.';
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(c), ', ') INTO exposed FROM outbox.rules r, outbox.capture_columns($3, $5) c
+    WHERE $2 = 'capture' AND r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND c NOT IN (SELECT outbox.capture_columns($3, r.definition));
+    IF exposed IS NOT NULL THEN
+        RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
+            USING HINT = 'A call replaces all arguments. To hide columns, repeat it with except_columns or projection.';
     END IF;
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
     SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
@@ -2263,6 +2305,34 @@ END $$;
 COMMENT ON FUNCTION outbox.backfill_backlog IS
 'part of outbox.backfill(): the number of due events, or null if it is unknown; fails if the database is not armed';
 CALL outbox.fix_settings('outbox.backfill_basis');
+CREATE OR REPLACE FUNCTION outbox.backfill_capture(target regclass, name text, condition text)
+RETURNS outbox.captures LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    capture outbox.captures;
+BEGIN
+    PERFORM outbox.backfill_require_owner(to_regrole(quote_ident(current_user)), target);
+    SELECT * INTO capture FROM outbox.captures c WHERE c.captured = target AND c.name = name;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s has no capture "%s"', target, name),
+            HINT = 'Call outbox.capture() first. outbox.captures lists the names.';
+    ELSIF capture.state NOT IN ('enabled', 'enabled always') THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('capture "%s" of table %s is not enabled', name, target),
+                  DETAIL = format('Its state is "%s", so changes would have no events.', capture.state),
+                  HINT = 'Enable its triggers, or call outbox.capture() again with the arguments in outbox.captures.';
+    ELSIF capture.condition IS NOT NULL AND condition IS NULL THEN
+        RAISE invalid_parameter_value
+            USING MESSAGE = format('capture "%s" has a condition, and the backfill has none', name),
+                  DETAIL = 'A capture''s condition selects changes, and does not apply to a backfill.',
+                  HINT = 'Give a condition for the rows that may be published, or condition => ''true'' for all rows.';
+    ELSIF EXISTS (SELECT FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid
+                  WHERE i.inhparent = target AND NOT c.relispartition) THEN
+        RAISE WARNING 'the backfill leaves out the rows of tables that inherit from %', target
+            USING HINT = 'Capture and backfill each of them.';
+    END IF;
+    RETURN capture;
+END $$;
 CALL outbox.fix_settings('outbox.backfill_capture');
 CALL outbox.fix_settings('outbox.backfill_start');
 CREATE OR REPLACE FUNCTION outbox.backfill_room(job outbox.backfill_job, batch_size integer, rate integer)
@@ -2404,6 +2474,9 @@ SELECT 'producer', 'EXECUTE',
 CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
+DECLARE
+    again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
+    refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
 BEGIN
     -- outbox.health() calls it often: planning takes ten times as long as running it
     RETURN QUERY
@@ -2431,17 +2504,18 @@ BEGIN
     SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
            CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
            coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'),
-                    'Call outbox.' || r.kind || '() again.'), 'error'
+                    format(again, r.kind))
+               || CASE WHEN r.kind = 'capture' THEN format(refill, r.target, r.name) ELSE '' END, 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
     UNION ALL
     SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
            'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
-           'Call outbox.capture() again.', 'error'
+           format(again, 'capture') || format(refill, c.captured, c.name), 'error'
     FROM captures c WHERE c.replicated AND c.state = 'enabled'
     UNION ALL
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
-           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+           'Repeat the original call of outbox.' || o.kind || '(), or call outbox.un' || o.kind || '().', 'error'
     FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
           EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
     WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
@@ -2452,7 +2526,7 @@ BEGIN
     FROM outbox.rules r WHERE r.carrier IS NULL
     UNION ALL
     SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
-           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+           'Each set of triggers acts on every change.', format(again, r.kind), 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
     UNION ALL
     SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
@@ -2463,7 +2537,7 @@ BEGIN
     UNION ALL
     SELECT t.relid::text,
            'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
-           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+           'A TRUNCATE of the partition goes unnoticed.', format(again, r.kind), 'error'
     FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
     WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
       AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
@@ -2471,12 +2545,13 @@ BEGIN
     SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
            CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
                 ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
-           'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+           format(again, r.kind) || ' Replace or omit that column.',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
     FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
     WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
     UNION ALL
     SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
-           'Triggers see it as null.', format('Call outbox.%s() again with other columns.', r.kind), 'error'
+           'Triggers see it as null.', format(again, r.kind) || ' Replace or omit that column.', 'error'
     FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE v IS NOT NULL
     UNION ALL
     SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
@@ -2490,12 +2565,12 @@ BEGIN
     UNION ALL
     SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
            'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
-           'If it is wrong, call outbox.' || r.kind || '() again.', 'info'
+           'If it is wrong, change aggregate_id. ' || format(again, r.kind), 'info'
     FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
     UNION ALL
     SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
            'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
-           'Call outbox.' || r.kind || '() for the child, too.', 'warning'
+           format('Call outbox.%1$s() for the child, too, with the arguments in outbox.%1$ss.', r.kind), 'warning'
     FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
     WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
       -- TimescaleDB copies the row triggers to each chunk.
@@ -2503,7 +2578,9 @@ BEGIN
                       WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
     UNION ALL
     SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
-           'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
+           'Events have the payload null, and the header "outbox-drift".',
+           'Create it, or call outbox.capture() with another one and the other arguments in outbox.captures.'
+               || format(refill, s.captured, s.name), 'error'
     FROM captures s JOIN pg_class c ON c.oid = s.captured
     WHERE s.projection IS NOT NULL
       AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
@@ -2526,12 +2603,13 @@ BEGIN
                   WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f')
     UNION ALL
     SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
-           'Call outbox.guard() again.', 'info'
+           format(again, 'guard') || ' Replace or omit that role.', 'info'
     FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
     UNION ALL
     -- of a partition only: of the table itself outbox.captures tells
     SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
-           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), 'Call outbox.capture() again.'), 'error'
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), format(again, 'capture'))
+               || format(refill, s.captured, s.name), 'error'
     FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
     WHERE t.relid <> s.captured
       AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
@@ -2752,6 +2830,15 @@ COMMENT ON COLUMN outbox.subscriptions.lag IS
 COMMENT ON COLUMN outbox.subscriptions.waiting IS
 'messages that are known to wait, in the stream, in memory or for a retry';
 COMMENT ON COLUMN outbox.subscriptions.rate IS 'messages handled per second, over the last few seconds';
+CREATE OR REPLACE VIEW outbox.parked_messages AS
+SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
+       (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
+       p.attempts, p.error_code,
+       CASE WHEN p.last_error = 'an earlier message of its aggregate has failed' THEN p.last_error
+            ELSE outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence) END
+           COLLATE "default" AS last_error,
+       p.parked_at, p.retry
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;
 CALL outbox.copy_comments('outbox.message', 'outbox.parked_messages');
 COMMENT ON COLUMN outbox.parked_messages.id IS 'the id that outbox.retry_parked() and outbox.discard_parked() take';
 COMMENT ON COLUMN outbox.parked_messages.durable IS 'name of the durable consumer';
@@ -2851,7 +2938,8 @@ BEGIN
         paused = false
         WHERE outbox.owns_subscription(caller, s.run_as);
     IF NOT FOUND THEN
-        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
+            HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
     ELSIF subject IS NULL AND filter <> '' THEN
         RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
             USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
@@ -2862,6 +2950,22 @@ CALL outbox.fix_settings('outbox.subscribe_for');
 COMMENT ON FUNCTION outbox.subscribe IS
 'calls a function of this database for each message of a stream. The function''s changes and the inbox entry commit together, so each event has one effect.
 A second call changes these options and ends a pause. outbox.alter_subscription() has more options. See docs/consuming.md';
+CREATE OR REPLACE FUNCTION outbox.own_subscription(caller oid, stream text, durable text) RETURNS integer
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    s record;
+BEGIN
+    SELECT t.* INTO s FROM outbox.subscription t WHERE t.stream = stream AND t.durable = durable;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('there is no subscription of consumer "%s" to stream "%s"', durable, stream);
+    END IF;
+    IF NOT outbox.owns_subscription(caller, s.run_as) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
+            HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
+    END IF;
+    RETURN s.id;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -3059,12 +3163,26 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 -- ---- sql/install/consume/missed.sql
 
 COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
+CREATE OR REPLACE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE WHEN l.missed > 0 THEN 'messages_missed' ELSE 'messages_in_doubt' END,
+               format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
+                      CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
+                          ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               format('Unless a repair has sent all events again, run replay() in the publishing database, or '
+                      'backfill() for a capture. Replayed events arrive after newer ones, and overwrite them unless '
+                      'the handler already uses inbox_accept_version(). When the subscription has caught up, end '
+                      'this alarm with SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
+END $$;
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
-    remedy => 'Replay the messages from their source, and then clear the record.');
+    remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
 CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a subscription may have missed messages',
-    remedy => 'Replay the messages from their source, and then clear the record.');
+    remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
@@ -3275,6 +3393,15 @@ BEGIN
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
                                 'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
+                AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
+            UNION ALL
+            SELECT 'subscription_stopped',
+                   format('subscription %s/%s cannot start again: role "%s" was renamed or dropped, or can''t log in',
+                          s.stream, s.durable, s.run_as),
+                   format('As a superuser, replace ROLE by a login role in SELECT outbox.alter_subscription(%L, %L, '
+                          'run_as => ''ROLE'');', coalesce(s.route, s.stream), s.durable)
+            FROM outbox.subscription s
+            WHERE NOT s.paused AND s.run_as NOT IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin)
             UNION ALL
             SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
                                                   ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
@@ -3301,10 +3428,13 @@ BEGIN
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
-                   format('List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                   format(CASE WHEN max(p.attempts) = 0
+                          THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                          ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
                           'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
-                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest one instead, run '
-                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s);', s.stream, s.durable, min(p.id))
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
+                          s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
@@ -3312,7 +3442,7 @@ END $$;
 COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
     also_found_by => 'outbox.partition_findings',
-    section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
+    section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
@@ -3625,7 +3755,8 @@ BEGIN
 END $$;
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
-    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
+    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '
+              'To change the password or address of outbox-sidecar, restart it with a new OUTBOX_SOURCE.');
 CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');

@@ -37,7 +37,8 @@ BEGIN
     ELSIF finding->>'verdict' <> 'ok' THEN
         RETURN QUERY VALUES (finding->>'verdict', finding->>'reason',
             format('the sidecar (%s) says: %s; %s', latest.name, finding->>'detail', backlog),
-            'On the sidecar: ' || (finding->>'remedy'));
+            concat(CASE WHEN finding->>'remedy' !~ 'source_resend'
+                        THEN 'On the sidecar whose outbox.bridge_status is active: ' END, finding->>'remedy'));
     ELSIF waiting.oldest < clock_timestamp() - patience THEN
         RETURN QUERY VALUES ('warning', 'source_late', format('the sidecar (%s) is behind; %s', latest.name, backlog),
             'Call outbox.health() on the sidecar. See docs/managed.md.');
@@ -50,6 +51,6 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 COMMENT ON FUNCTION outbox.health() IS
 'reports whether this database''s events are published, in one row with the verdict ok, warning or critical.
-It passes on the worst finding of the sidecar''s outbox.health()';
+It passes on the worst finding of the sidecar''s outbox.health(), and names it by its `pg_control_system()` identifier';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');

@@ -43,7 +43,7 @@ find_rule(Relation table, int64 id)
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("changes of table \"%s\" are not captured", RelationGetRelationName(table)),
 				 errdetail("A trigger of the capture is missing or disabled."),
-				 errhint("Call outbox.capture() again.")));
+				 errhint("Call outbox.capture() again, keeping the arguments that outbox.captures shows.")));
 	/* Building the rule reads catalogs, which may free the table's description of its triggers. */
 	trigger = *found;
 	trigger.tgname = pstrdup(found->tgname);

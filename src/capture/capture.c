@@ -74,7 +74,8 @@ refuse_truncate(const OutboxRule *rule)
 			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 			 errmsg("cannot truncate table \"%s\" because its changes are captured", get_rel_name(rule->root)),
 			 errdetail("No event would tell which rows have gone."),
-			 errhint("Use DELETE, or call outbox.capture() with on_truncate => 'event' for one event of the whole table.")));
+			 errhint("Use DELETE, or call outbox.capture() with on_truncate => 'event' for one event of the whole table."
+					 " Keep the other arguments, which outbox.captures shows.")));
 }
 
 /*

@@ -114,7 +114,7 @@ leaves_out(const OutboxCapture *capture, const char *what, const char *complaint
 			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
 			 errmsg("captured event of \"%s\" is enqueued without its \"%s\"", capture->aggregate_type, what),
 			 errdetail("The column's value %s.", complaint),
-			 errhint("Correct the row. To refuse such rows, call outbox.capture() with on_drift => 'error'.")));
+			 errhint("Correct the row. To refuse such rows, call outbox.capture() with on_drift => 'error' and the other arguments in outbox.captures.")));
 	*drift = *drift == NULL ? psprintf("\"%s\" is not valid", what) : psprintf("%s, \"%s\" is not valid", *drift, what);
 	return true;
 }
@@ -251,7 +251,8 @@ outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 			(errcode(ERRCODE_UNDEFINED_COLUMN),
 			 errmsg("table \"%s\" is not what outbox.capture() was told", get_rel_name(rule->root)),
 			 errdetail("Its %s.%s", capture->drift, capture->fail_on_drift ? "" : " Events carry the header \"outbox-drift\"."),
-			 errhint("Call outbox.capture() again with what the table is now. See docs/failures.md, \"Captured table changed\".")));
+			 errhint("Call outbox.capture() again with what the table is now. Keep the other arguments, which outbox.captures shows."
+					 " See docs/failures.md, \"Captured table changed\".")));
 }
 
 static bool

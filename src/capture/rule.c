@@ -101,7 +101,7 @@ refuse_definition(const char *key)
 			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
 			 errmsg("definition of a capture or guard is not valid"),
 			 errdetail("Its \"%s\" is missing or of the wrong type.", key),
-			 errhint("Call outbox.capture() or outbox.guard() again.")));
+			 errhint("Repeat the original call of outbox.capture() or outbox.guard(), with all its arguments.")));
 }
 
 /* Returns NULL for a missing value or a null. Producers can write definitions by hand, so each type is checked. */
@@ -308,7 +308,7 @@ build(const Trigger *trigger, Relation relation, const char *kind, OutboxRuleLoa
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("trigger \"%s\" on \"%s\" has no definition", trigger->tgname, RelationGetRelationName(relation)),
 				 errdetail("The table has no TRUNCATE trigger with the definition of %s " INT64_FORMAT ".", kind, rule->id),
-				 errhint("Copy all triggers of the original table, or call outbox.%s() again.", kind)));
+				 errhint("Copy all triggers of the original table, or call outbox.%s() with all the original arguments.", kind)));
 	definition = DatumGetJsonbP(DirectFunctionCall1(jsonb_in, CStringGetDatum(text)));
 	if (!JB_ROOT_IS_OBJECT(definition) || outbox_rule_text(definition, "aggregate_type") == NULL)
 		refuse_definition("aggregate_type");

@@ -299,7 +299,8 @@ check_size(const OutboxNewEvent *event)
 				 errdetail("Its payload has %zu bytes and its headers %zu; \"outbox.max_payload\" is %d.",
 						   payload, headers, outbox_max_payload),
 				 errhint("Store the content elsewhere and publish a reference, or raise \"outbox.max_payload\""
-						 " and the max_payload of the NATS server. See docs/failures.md, \"Event too large\".")));
+						 " and the max_payload of the NATS server. A capture can leave out a column with except_columns."
+						 " See docs/failures.md, \"Event too large\".")));
 }
 
 /* The same as outbox_event_check(), for an event of any size. */

@@ -161,7 +161,8 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_findings() IS 'what is wrong with the source, for outbox.health()';
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
-    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying.');
+    remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '
+              'To change the password or address of outbox-sidecar, restart it with a new OUTBOX_SOURCE.');
 CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
     remedy => 'No action is needed. This sidecar takes over when the other one stops.');

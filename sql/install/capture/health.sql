@@ -4,6 +4,9 @@
 CREATE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
+DECLARE
+    again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
+    refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
 BEGIN
     -- outbox.health() calls it often: planning takes ten times as long as running it
     RETURN QUERY
@@ -31,17 +34,18 @@ BEGIN
     SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
            CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
            coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'),
-                    'Call outbox.' || r.kind || '() again.'), 'error'
+                    format(again, r.kind))
+               || CASE WHEN r.kind = 'capture' THEN format(refill, r.target, r.name) ELSE '' END, 'error'
     FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
     UNION ALL
     SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
            'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
-           'Call outbox.capture() again.', 'error'
+           format(again, 'capture') || format(refill, c.captured, c.name), 'error'
     FROM captures c WHERE c.replicated AND c.state = 'enabled'
     UNION ALL
     SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
            'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
-           'Call outbox.' || o.kind || '() again, or outbox.un' || o.kind || '().', 'error'
+           'Repeat the original call of outbox.' || o.kind || '(), or call outbox.un' || o.kind || '().', 'error'
     FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
           EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
     WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
@@ -52,7 +56,7 @@ BEGIN
     FROM outbox.rules r WHERE r.carrier IS NULL
     UNION ALL
     SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
-           'Each set of triggers acts on every change.', 'Call outbox.' || r.kind || '() again.', 'warning'
+           'Each set of triggers acts on every change.', format(again, r.kind), 'warning'
     FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
     UNION ALL
     SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
@@ -63,7 +67,7 @@ BEGIN
     UNION ALL
     SELECT t.relid::text,
            'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
-           'A TRUNCATE of the partition goes unnoticed.', 'Call outbox.' || r.kind || '() again.', 'error'
+           'A TRUNCATE of the partition goes unnoticed.', format(again, r.kind), 'error'
     FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
     WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
       AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
@@ -71,12 +75,13 @@ BEGIN
     SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
            CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
                 ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
-           'Call outbox.' || r.kind || '() again.', CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+           format(again, r.kind) || ' Replace or omit that column.',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
     FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
     WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
     UNION ALL
     SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
-           'Triggers see it as null.', format('Call outbox.%s() again with other columns.', r.kind), 'error'
+           'Triggers see it as null.', format(again, r.kind) || ' Replace or omit that column.', 'error'
     FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE v IS NOT NULL
     UNION ALL
     SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
@@ -90,12 +95,12 @@ BEGIN
     UNION ALL
     SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
            'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
-           'If it is wrong, call outbox.' || r.kind || '() again.', 'info'
+           'If it is wrong, change aggregate_id. ' || format(again, r.kind), 'info'
     FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
     UNION ALL
     SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
            'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
-           'Call outbox.' || r.kind || '() for the child, too.', 'warning'
+           format('Call outbox.%1$s() for the child, too, with the arguments in outbox.%1$ss.', r.kind), 'warning'
     FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
     WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
       -- TimescaleDB copies the row triggers to each chunk.
@@ -103,7 +108,9 @@ BEGIN
                       WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
     UNION ALL
     SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
-           'Events have the payload null, and the header "outbox-drift".', 'Create it, or call outbox.capture() again.', 'error'
+           'Events have the payload null, and the header "outbox-drift".',
+           'Create it, or call outbox.capture() with another one and the other arguments in outbox.captures.'
+               || format(refill, s.captured, s.name), 'error'
     FROM captures s JOIN pg_class c ON c.oid = s.captured
     WHERE s.projection IS NOT NULL
       AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
@@ -126,12 +133,13 @@ BEGIN
                   WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f')
     UNION ALL
     SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
-           'Call outbox.guard() again.', 'info'
+           format(again, 'guard') || ' Replace or omit that role.', 'info'
     FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
     UNION ALL
     -- of a partition only: of the table itself outbox.captures tells
     SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
-           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), 'Call outbox.capture() again.'), 'error'
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), format(again, 'capture'))
+               || format(refill, s.captured, s.name), 'error'
     FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
     WHERE t.relid <> s.captured
       AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));

@@ -338,7 +338,7 @@ BEGIN
         PERFORM outbox.rule_drop_triggers(kind, old.id, target);
         IF old.is_orphan THEN
             RAISE WARNING 'dropped the triggers of a % of table % that had no definition', kind, target
-                USING HINT = 'If the table had several captures, call outbox.capture() for each of them.';
+                USING HINT = 'If the table had several captures, repeat the original call for each of them.';
         END IF;
         removed := old.id;
     END LOOP;
@@ -360,11 +360,23 @@ $$;
 COMMENT ON FUNCTION outbox.rule_virtual_column(regclass, jsonb) IS
 'a virtual generated column whose value a capture or a guard needs, or null';
 
+CREATE FUNCTION outbox.capture_columns(target regclass, definition jsonb)
+RETURNS SETOF name LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a.attname FROM pg_attribute a, jsonb_populate_record(NULL::outbox.capture_settings, $2) s
+    WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+      AND (a.attname = ANY (s.key_columns || s.header_columns || s.subject_column || s.version_column)
+           OR s.projection IS NULL
+              AND (a.attname = ANY (s.columns) AND a.attname <> ALL (s.except_columns)) IS NOT FALSE)
+$$;
+COMMENT ON FUNCTION outbox.capture_columns IS 'the columns that a capture publishes, apart from its projection';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'capture_columns', NULL, '1.3.0');
+
 CREATE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
     removed bigint;
+    exposed text;
     virtual text := outbox.rule_virtual_column(target, settings);
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
@@ -401,6 +413,13 @@ BEGIN
     ELSIF settings IS NOT NULL THEN
         RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
             HINT = 'Give a table or a partitioned table.';
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(c), ', ') INTO exposed FROM outbox.rules r, outbox.capture_columns($3, $5) c
+    WHERE $2 = 'capture' AND r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND c NOT IN (SELECT outbox.capture_columns($3, r.definition));
+    IF exposed IS NOT NULL THEN
+        RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
+            USING HINT = 'A call replaces all arguments. To hide columns, repeat it with except_columns or projection.';
     END IF;
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
     SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;

@@ -20,6 +20,15 @@ BEGIN
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
                                 'create consumers on it. The subscription keeps trying.' END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
+                AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
+            UNION ALL
+            SELECT 'subscription_stopped',
+                   format('subscription %s/%s cannot start again: role "%s" was renamed or dropped, or can''t log in',
+                          s.stream, s.durable, s.run_as),
+                   format('As a superuser, replace ROLE by a login role in SELECT outbox.alter_subscription(%L, %L, '
+                          'run_as => ''ROLE'');', coalesce(s.route, s.stream), s.durable)
+            FROM outbox.subscription s
+            WHERE NOT s.paused AND s.run_as NOT IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin)
             UNION ALL
             SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
                                                   ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
@@ -46,10 +55,13 @@ BEGIN
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
             SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
-                   format('List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                   format(CASE WHEN max(p.attempts) = 0
+                          THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                          ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
                           'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
-                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest one instead, run '
-                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s);', s.stream, s.durable, min(p.id))
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
+                          s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;
@@ -57,7 +69,7 @@ END $$;
 COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
     also_found_by => 'outbox.partition_findings',
-    section => 'Consumer not connected', meaning => 'a subscription has no worker or no connection, or it hangs',
+    section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',

@@ -23,16 +23,19 @@ BEGIN
                format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
                       CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
                           ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
-               format('Replay the messages from their source, then run SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+               format('Unless a repair has sent all events again, run replay() in the publishing database, or '
+                      'backfill() for a capture. Replayed events arrive after newer ones, and overwrite them unless '
+                      'the handler already uses inbox_accept_version(). When the subscription has caught up, end '
+                      'this alarm with SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
 END $$;
 COMMENT ON FUNCTION outbox.loss_findings() IS 'messages that subscriptions have missed, for outbox.health()';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
-    remedy => 'Replay the messages from their source, and then clear the record.');
+    remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
 CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a subscription may have missed messages',
-    remedy => 'Replay the messages from their source, and then clear the record.');
+    remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');

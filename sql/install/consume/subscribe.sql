@@ -110,7 +110,8 @@ BEGIN
         paused = false
         WHERE outbox.owns_subscription(caller, s.run_as);
     IF NOT FOUND THEN
-        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
+            HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
     ELSIF subject IS NULL AND filter <> '' THEN
         RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
             USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
@@ -148,7 +149,8 @@ BEGIN
         RAISE undefined_object USING MESSAGE = format('there is no subscription of consumer "%s" to stream "%s"', durable, stream);
     END IF;
     IF NOT outbox.owns_subscription(caller, s.run_as) THEN
-        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role';
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
+            HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
     END IF;
     RETURN s.id;
 END $$;

@@ -110,7 +110,8 @@ CREATE VIEW outbox.parked_messages AS
 SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
        (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
        p.attempts, p.error_code,
-       outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence)
+       CASE WHEN p.last_error = 'an earlier message of its aggregate has failed' THEN p.last_error
+            ELSE outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence) END
            COLLATE "default" AS last_error,
        p.parked_at, p.retry
 FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits;

@@ -289,7 +289,7 @@ BEGIN
                     THEN format('SELECT outbox.forget_loss(%L);', l.stream)
                     WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
                     THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
-                         'on the source, start an empty sidecar, and call outbox.verify() there.'
+                         'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
                     ELSE l.remedy END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.

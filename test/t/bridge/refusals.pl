@@ -77,6 +77,10 @@ ok(wait_source($node, 'time'), 'discarded ones leave the source when they are ol
 put($node, 'again', 'again', ", event_id => '$used'");
 states('again', 'failed', 'an id is used again');
 wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+like($node->safe_psql('postgres', q{
+	SELECT col_description(attrelid, attnum) FROM outbox.dead_letters, pg_attribute
+	WHERE may_be_delivered AND attrelid = 'outbox.dead_letters'::regclass AND attname = 'may_be_delivered'}),
+	qr/sidecar/, 'another sidecar may have sent it, as the reference says');
 my $substitute = $node->safe_psql('postgres', 'SELECT event_id FROM outbox.dead_letters');
 $node->safe_psql('postgres', 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
 bridge_to($node, 'postgres', $node, '0');

@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use File::Basename;
 use OutboxHealth;
 use OutboxLife;
 use OutboxSql;
@@ -89,11 +90,34 @@ $logged = qr/is parked\n.*\n.*HINT: (.*)\n/;
 my ($listing) = remedy_statements(slurp_file($node->logfile, $log) =~ $logged);
 like(as_app($listing // ''), qr/$id/, "the log's hint shows the consumer its parked message");
 as_app(q{SELECT outbox.pause_subscription('OUTBOX', 'it''s')});
-like(cure('messages_parked'), qr/$id.*\n1\n1$/, 'the remedy lists, retries and discards it');
+like(cure('messages_parked'), qr/$id.*\n1\n1\n0$/, 'the remedy lists, retries and discards it');
 cure('subscription_paused');
+
+as_app(q{
+	CREATE OR REPLACE FUNCTION handle(outbox.message) RETURNS void LANGUAGE plpgsql
+	AS 'BEGIN ASSERT $1.event_type = $$good$$; END';
+	SELECT outbox.alter_subscription('OUTBOX', 'it''s', poison_policy => 'park');
+	SELECT outbox.enqueue('order', '1', type, '{}') FROM unnest('{bad, good}'::text[]) type});
+wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM outbox.parked_messages') or die 'not parked';
+like(follow_remedy(remedy('messages_parked'), qr/FROM/), qr/SQLSTATE.*\n.*earlier message/, 'only one has failed');
+follow_remedy(remedy('messages_parked'), qr/discard/);
+unlike(remedy('messages_parked'), qr/discard|repair/, 'a message that was not tried needs only a retry');
+cure('messages_parked');
+
+sql('ALTER ROLE "The App" RENAME TO renamed');
+like(sql('SELECT detail FROM outbox.health()'), qr/role "The App"/, 'a renamed role is reported at once');
+like(error_of(q{SET ROLE renamed; SELECT outbox.unsubscribe('OUTBOX', 'it''s')}), qr/HINT: .*run_as/, 'with a hint');
+$node->restart;
+follow_remedy(remedy('subscription_stopped') =~ s/'ROLE'/'renamed'/r);
+await('subscription_stopped', 0);
+sql(q{
+	ALTER ROLE renamed RENAME TO "The App";
+	SELECT outbox.alter_subscription('OUTBOX', 'it''s', run_as => 'The App')});
+
 foreach my $case ([ messages_missed => '1, 0' ], [ messages_in_doubt => '0, 1' ])
 {
 	sql("INSERT INTO outbox.subscription_loss SELECT id, $case->[1], 1, 1 FROM outbox.subscription");
+	like(remedy($case->[0]), qr/repair.*backfill.*inbox_accept_version.*forget_missed/, 'it warns of old events');
 	cure($case->[0]);
 }
 as_app(q{SELECT outbox.unsubscribe('OUTBOX', 'it''s', forget => true)});
@@ -112,8 +136,30 @@ as_app(q{
 foreach my $case ([ 'ONLY "Parts"', 'capture_broken' ], [ 'part', 'capture_broken' ], [ 'guarded', 'guard_broken' ])
 {
 	as_app("ALTER TABLE $case->[0] DISABLE TRIGGER USER");
+	my ($backfill) = remedy($case->[1]) =~ /(CALL .*?;)/;
 	cure($case->[1]);
+	is(defined $backfill, $case->[1] eq 'capture_broken', 'only a capture needs a backfill');
+	as_app($backfill) if $backfill;
 }
+
+as_app(q{
+	CREATE TABLE orders (id int PRIMARY KEY, secret text, gone int);
+	CREATE FUNCTION project(text, orders, orders) RETURNS jsonb RETURN jsonb '1';
+	SELECT outbox.capture('orders', except_columns => '{secret, gone}'); ALTER TABLE orders DROP gone});
+like($_, qr/arguments.*outbox\.captures/, 'advice to replace a capture says to keep its arguments')
+  foreach error_of('TRUNCATE orders'), sql(q{SELECT remedy FROM outbox.lint() WHERE problem ~ '"gone"'});
+foreach my $hiding (q{except_columns => '{secret}'}, q{columns => '{id}'}, q{projection => 'project'})
+{
+	foreach my $showing (q{on_truncate => 'event'}, q{columns => '{id}', subject_column => 'secret'})
+	{
+		is(($node->psql('postgres', "SELECT outbox.capture('orders', $hiding);" x 2))[2], '', "$hiding is quiet");
+		like(($node->psql('postgres', "SELECT outbox.capture('orders', $showing)"))[2],
+			qr/WARNING: .*: secret$/m, "$showing in its place warns");
+	}
+}
+
+my $page = slurp_file(dirname(__FILE__) . '/../../../docs/failures.md');
+follow_remedy($_) foreach $page =~ /^```sql\n(.*?)\n```/msg;
 
 my $session = $node->background_psql('postgres', extra_params => [ '-U', 'The App' ]);
 my $locker = $node->background_psql('postgres');
