@@ -144,8 +144,8 @@ take_result(TopLink *link, PGresult *result)
 	}
 	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK)
 	{
-		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox. If it has the kit, connect to its sidecar."
-				 " Otherwise run CREATE EXTENSION outbox, or name another database.", PQdb(link->connection));
+		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: connect to its sidecar if it has the kit, or else run CREATE EXTENSION outbox",
+				 PQdb(link->connection));
 		take_error(link, message);
 	}
 	PQclear(result);
