@@ -69,7 +69,7 @@ sub remedy_statements
 {
 	my ($remedy) = @_;
 	my $text = qr/'[^']*'|"[^"]*"|[^'";]/;
-	my $statement = qr/(?:SELECT|ALTER|COMMIT|ROLLBACK|SET) $text*;?/;
+	my $statement = qr/(?:SELECT|CALL|ALTER|COMMIT|ROLLBACK|SET) $text*;?/;
 
 	return map { /^[A-Z]/ ? $_ : "SELECT $_" } $remedy =~ /\b($statement|(?:outbox\.|pg_)\w+\($text*?\))/g;
 }

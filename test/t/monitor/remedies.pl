@@ -139,7 +139,6 @@ foreach my $case ([ 'ONLY "Parts"', 'capture_broken' ], [ 'part', 'capture_broke
 	my ($backfill) = remedy($case->[1]) =~ /(CALL .*?;)/;
 	cure($case->[1]);
 	is(defined $backfill, $case->[1] eq 'capture_broken', 'only a capture needs a backfill');
-	as_app($backfill) if $backfill;
 }
 
 as_app(q{
