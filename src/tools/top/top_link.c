@@ -144,7 +144,7 @@ take_result(TopLink *link, PGresult *result)
 	}
 	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK)
 	{
-		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: CREATE EXTENSION outbox, or name another database",
+		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: connect to its sidecar if it has the kit, or else run CREATE EXTENSION outbox",
 				 PQdb(link->connection));
 		take_error(link, message);
 	}
