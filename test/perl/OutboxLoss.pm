@@ -15,7 +15,8 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(watch_database create_roles sql events alarmed losses run_remedy has_looked marked back_up restore wipe foreign_messages);
+our @EXPORT = qw(watch_database create_roles sql events alarmed made_anew losses run_remedy has_looked marked
+  back_up restore wipe foreign_messages);
 
 my ($node, $db);
 
@@ -39,6 +40,14 @@ sub alarmed
 
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
 	return ok(wait_for_query($node, $db, $query, timeout => 15), $name) || diag(sql('SELECT * FROM outbox.health(); TABLE outbox.stream_mark'));
+}
+
+# The evidence when a relay has created a lost stream again. From 2.12 on, its sequences continue.
+sub made_anew
+{
+	my ($nats, $before) = @_;
+
+	return $nats->minor_version >= 12 ? 'it was created again' : ($before // '') . 'ended at sequence 0';
 }
 
 # Pastes the remedies of health(), as an operator.

@@ -29,7 +29,8 @@ is(losses(), '', 'nothing was lost');
 
 my $offset = -s $node->logfile;
 wipe($nats);
-alarmed('OUTBOX', 'acknowledged sequence 11, and then ended at sequence 0', 'an idle relay creates the missing stream, and raises the alarm');
+alarmed('OUTBOX', made_anew($nats, 'acknowledged sequence 11, and then '),
+	'an idle relay creates the missing stream, and raises the alarm');
 ok(wait_until(20, sub { slurp_file($node->logfile, $offset) =~ /WARNING:  stream "OUTBOX" may have lost events/ }), 'the log says so');
 is(sql(q{SET ROLE watcher; SELECT verdict || ' ' || reason FROM outbox.health() WHERE reason ~ 'lost'}), 'critical stream_lost_events', 'a monitor sees it');
 like(purge(), qr/^kept\|11\|stream OUTBOX may have lost some of its events/, 'purge keeps the events');
@@ -44,7 +45,7 @@ is(sql('SELECT verdict FROM outbox.health()'), 'ok', 'and ends the alarm');
 
 marked($nats, 'OUTBOX');
 wipe($nats);
-alarmed('OUTBOX', 'ended at sequence 0', 'a stream that has only repaired events is watched too');
+alarmed('OUTBOX', made_anew($nats), 'a stream that has only repaired events is watched too');
 is_deeply([ map { $_->[0] } sqlstates($node, $db, q{SET ROLE watcher; SELECT outbox.forget_loss('OUTBOX')}, 'SELECT outbox.forget_loss(NULL)') ],
 	[ '42501', '22004' ], 'forget_loss() needs an operator and a stream');
 is(sql(q{SET ROLE ops; SELECT outbox.forget_loss('OTHER'), outbox.forget_loss('OUTBOX'), outbox.forget_loss('OUTBOX')}), 'f|t|f', 'an operator ends the alarm');

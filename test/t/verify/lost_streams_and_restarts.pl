@@ -77,13 +77,13 @@ $node->stop;
 $nats->tool('delete', 'OUTBOX');
 $standby->promote;
 watch_database($standby, 'restored');
-alarmed('OUTBOX', 'ended at sequence 0', 'a promoted standby notices a loss');
+alarmed('OUTBOX', made_anew($nats), 'a promoted standby notices a loss');
 is(losses(), 'OUTBOX:1', 'and only that one');
 
 my $other = OutboxNats->start;
 sql("ALTER SYSTEM SET outbox.nats_url = '" . $other->url . "'");
 $standby->reload;
-alarmed($_, 'ended at sequence 0', "another server does not have the events of $_") foreach @partitions;
+alarmed($_, made_anew($nats), "another server does not have the events of $_") foreach @partitions;
 run_remedy();
 is(losses(), '', 'the remedies end all alarms');
 is($other->info('OUTBOX')->{messages} + $other->info($partitions[0])->{messages} + $other->info($partitions[1])->{messages}, 90, 'and bring all events there');

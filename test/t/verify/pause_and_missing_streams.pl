@@ -44,14 +44,15 @@ ok(never_within(1, sub { $nats->info('OUTBOX') }), 'it creates no stream either'
 
 operate(q{SELECT outbox.pause('invoice'), outbox.resume()});
 ok(states('BILLING stream unavailable, OUTBOX active'), 'the stream of a paused route stays away, and the other one is created');
-ok(wait_for_query($node, $db, "SELECT state = 'done' FROM outbox.replays WHERE batch_id = '$replay'"), 'the replay ends');
+ok(wait_for_query($node, $db, "SELECT state = 'done' FROM outbox.replays WHERE batch_id = '$replay'"), 'the replay ends')
+  or diag(sql('TABLE outbox.replays'));
 
 operate(q{SELECT outbox.pause(subject => 'billing.>'), outbox.resume('invoice'), outbox.pause('user'), outbox.route('user', 'USERS')});
 ok(states('BILLING stream unavailable, OUTBOX active, USERS active'), 'so does one whose subjects are paused, but not the new stream of a paused type');
 
 operate(q{SELECT outbox.resume(subject => 'billing.>')});
 ok(states('BILLING active, OUTBOX active, USERS active'), 'it is created when its pause ends');
-alarmed('BILLING', 'ended at sequence 0', 'and its loss is on record');
+alarmed('BILLING', made_anew($nats), 'and its loss is on record');
 
 check_no_crash($node);
 done_testing();
