@@ -54,5 +54,16 @@ operate(q{SELECT outbox.resume(subject => 'billing.>')});
 ok(states('BILLING active, OUTBOX active, USERS active'), 'it is created when its pause ends');
 alarmed('BILLING', made_anew($nats), 'and its loss is on record');
 
+# ------------------------------------------- a stream that only the replay creates
+
+operate('SELECT outbox.pause()');
+$replay = operate(q{SELECT batch_id
+	FROM outbox.replay(aggregate_type => 'order', target_stream => 'AGAIN', target_prefix => 'again')});
+wait_for_query($node, $db, "SELECT total = 5 FROM outbox.replays WHERE batch_id = '$replay'") or die 'no replay';
+ok(never_within(1, sub { $nats->info('AGAIN') }), 'a new target waits for the end of the pause');
+operate('SELECT outbox.resume()');
+wait_for_query($node, $db, q{SELECT bool_and(state IN ('done', 'stopped')) FROM outbox.replays}) or die 'no end';
+is(sql("SELECT state, done FROM outbox.replays WHERE batch_id = '$replay'"), 'done|5', 'and then gets its events');
+
 check_no_crash($node);
 done_testing();
