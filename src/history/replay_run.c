@@ -218,8 +218,6 @@ send_message(OutboxRun *run, const OutboxRunMessage *next, int64_t *wait_us)
 	OutboxPlayer *player = &run->player;
 	Broker	   *broker = player->brokers[next->target];
 
-	if (broker_awaits_creation(broker))
-		return false;
 	if (run->wider[0] != '\0' && broker_is_stray(broker, next->message.subject) && !broker_widen(broker, run->wider, &run->widening))
 		return false;
 	if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), wait_us) ||

@@ -178,6 +178,7 @@ broker_poll_within(const Broker *broker)
 /*
  * A stream that has appeared since the last look would store Nats-Expected-Stream, for which its mirrors refuse
  * a message, and would get no time to live. So while nothing is known of it, messages go out only just after a look.
+ * If a pause kept that look from creating the stream, they wait for the one that does.
  */
 static bool
 needs_look(const Broker *broker)
@@ -186,7 +187,7 @@ needs_look(const Broker *broker)
 
 	if (stream->facts.seen || stream->acks_unseen || broker->sight == BROKER_SIGHT_NO_API)
 		return false;
-	if (stream->leaderless && broker_now_us() - broker->online_since_us < REPLICA_START_US)
+	if (broker->is_put_off || (stream->leaderless && broker_now_us() - broker->online_since_us < REPLICA_START_US))
 		return true;
 	return stream->subjects.length == 0 && broker_now_us() - broker->looked_us > FRESH_US;
 }

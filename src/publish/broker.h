@@ -138,9 +138,6 @@ extern bool broker_widen(Broker *broker, const char *subjects, uint64_t *ticket)
 /* Whether a replay's target is known to drop a message of this subject, because no consumer has an interest in it. */
 extern bool broker_is_unwanted(const Broker *broker, const char *subject);
 
-/* Whether the stream is missing because of a pause. The first look after the pause creates it. */
-extern bool broker_awaits_creation(const Broker *broker);
-
 /* When the stream that was last seen was created; 0: unknown. */
 extern int64_t broker_stream_created_ns(const Broker *broker);
 

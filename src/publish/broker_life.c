@@ -157,12 +157,6 @@ broker_widen(Broker *broker, const char *subjects, uint64_t *ticket)
 }
 
 bool
-broker_awaits_creation(const Broker *broker)
-{
-	return broker->is_put_off;
-}
-
-bool
 broker_is_unwanted(const Broker *broker, const char *subject)
 {
 	const BrokerStream *stream = &broker->stream;
@@ -248,7 +242,6 @@ note_stream(Broker *broker, const BrokerAttempt *attempt)
 	OutboxStreamFacts *facts = &broker->stream.facts;
 
 	broker_mark_look(broker, attempt != NULL && attempt->error[0] == '\0' ? attempt : NULL);
-	broker->is_put_off = attempt != NULL && attempt->errand.paused && broker->sight == BROKER_SIGHT_ABSENT && broker->stream_text[0] != '\0';
 	facts->awaits_consumer = facts->interest_retention && broker->stream.extent.consumers == 0 && broker->mark != NULL &&
 		(broker->mark->alarmed || broker->mark->in_doubt);
 	if (facts->awaits_consumer)

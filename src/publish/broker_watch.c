@@ -81,6 +81,7 @@ broker_watch_note(Broker *broker, const BrokerAttempt *attempt)
 		memcpy(broker->stream_text, attempt->stream_text, BROKER_TEXT_SIZE);
 		broker->stream = attempt->stream;
 		broker->sight = attempt->sight;
+		broker->is_put_off = attempt->errand.paused && attempt->sight == BROKER_SIGHT_ABSENT && attempt->stream_text[0] != '\0';
 		broker->looks++;
 	}
 	if (answered)

@@ -168,6 +168,30 @@ test_stream_appears(void)
 	broker_destroy(broker, 2000);
 }
 
+/* The same would happen to a message that raced with the creation which a pause has put off. */
+static void
+test_pause_ends(void)
+{
+	BrokerConfig config = base_config(&server);
+	Broker	   *broker = broker_create();
+	int64_t		until_us = clock_us() + slack(10000000);
+	bool		paused = true;
+	BrokerStatus status;
+
+	config.stream = "PAUSED";
+	config.stream_subjects = "paused.>";
+	config.paused = &paused;
+	broker_configure(broker, &config);
+	ok(wait_text(broker, BROKER_ONLINE, "does not exist", 5000), "a stream is not created during a pause");
+	paused = false;
+	tally_reset();
+	while (publish(broker, "paused.a", NULL, NULL, 10) == BROKER_PUBLISH_FULL && clock_us() < until_us)
+		step(broker, 20);
+	broker_get_status(broker, &status);
+	ok(tally.published == 1 && status.facts.seen, "after the pause, it is created before it gets a message");
+	broker_destroy(broker, 2000);
+}
+
 static void
 expect_refusal(Broker *broker, const char *subject, int size, const char *what)
 {
@@ -351,6 +375,7 @@ test_basics(void)
 	test_unanswered_subject();
 	test_stream_limits();
 	test_stream_appears();
+	test_pause_ends();
 	test_headers();
 	test_refused_by_client();
 	test_window();
