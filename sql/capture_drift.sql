@@ -45,6 +45,20 @@ SELECT * FROM pg_temp.news();
 SELECT captured, aggregate_id, except_columns, header_columns FROM outbox.captures WHERE captured = '"S-1".paper'::regclass;
 SELECT DISTINCT headers FROM outbox.log l, seen WHERE aggregate_type = 'doc' ORDER BY 1;
 
+-- A column stays hidden if it is renamed through the table's type.
+CREATE TYPE login AS (id int, secret text);
+CREATE TABLE typed OF login (PRIMARY KEY (id));
+CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (typed);
+CREATE TABLE untyped (LIKE typed INCLUDING ALL);
+SELECT count(outbox.capture(t, except_columns => '{secret}')) FROM unnest('{typed, heir, untyped}'::regclass[]) t;
+ALTER TYPE login RENAME ATTRIBUTE secret TO hidden CASCADE;
+ALTER TYPE untyped RENAME ATTRIBUTE secret TO hidden;
+INSERT INTO typed VALUES (1, 's');
+INSERT INTO heir VALUES (2, 's');
+INSERT INTO untyped VALUES (3, 's');
+SELECT * FROM pg_temp.news();
+DROP TABLE typed, heir, untyped;
+
 -- another primary key: the aggregate stays what it was told to be
 ALTER TABLE "S-1".paper DROP CONSTRAINT doc_pkey, ADD PRIMARY KEY (number);
 UPDATE "S-1".paper SET name = 'h' WHERE number = 2;

@@ -2022,8 +2022,53 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              rule_enable, rule_write, rule_carry, rule_complete, rule_follow_trigger,
              rule_drop_triggers, rule_remove, rule_virtual_column, rule_save_for}'::name[]);
 
+-- ---- sql/update/1.3.0/follow_ddl.sql
+
+-- The commands of an event trigger cannot be altered.
+DROP EVENT TRIGGER outbox_follow_ddl;
+
 -- ---- sql/install/capture/follow_ddl.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- A column is renamed in all descendants, and in the tables of a composite type.
+    tables  regclass[] := ARRAY(
+        WITH RECURSIVE d (oid) AS (
+            SELECT relid
+            UNION SELECT c.oid FROM pg_type t JOIN pg_class c ON c.reloftype = t.oid WHERE t.typrelid = relid
+            UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT d.oid FROM d);
+    rule    outbox.rules;
+    renamed jsonb;
+BEGIN
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
+    LOOP
+        -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+        PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
+    RETURN 0;
+END $$;
+CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end WHEN TAG IN ('ALTER TABLE', 'ALTER TYPE', 'CREATE TABLE')
+    EXECUTE FUNCTION outbox.follow_ddl();
+ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
+    ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_follow_ddl IS 'makes captures and guards follow renamed columns and new partitions';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);
 
 -- ---- sql/install/capture/conditions.sql

@@ -138,7 +138,8 @@ outbox_follow_ddl(PG_FUNCTION_ARGS)
 		check_new_owner();
 	if (IsA(statement, CreateTrigStmt))
 		follow_new_trigger((CreateTrigStmt *) statement);
-	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_COLUMN)
+	else if (IsA(statement, RenameStmt) &&
+			 (((RenameStmt *) statement)->renameType == OBJECT_COLUMN || ((RenameStmt *) statement)->renameType == OBJECT_ATTRIBUTE))
 		rename_column((RenameStmt *) statement);
 	else if ((IsA(statement, CreateStmt) && ((CreateStmt *) statement)->partbound != NULL) ||
 			 (IsA(statement, AlterTableStmt) && has_subcommand((AlterTableStmt *) statement, AT_AttachPartition)))

@@ -3,10 +3,12 @@
 CREATE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- A column is renamed in all descendants, so a captured one may be further down.
+    -- A column is renamed in all descendants, and in the tables of a composite type.
     tables  regclass[] := ARRAY(
         WITH RECURSIVE d (oid) AS (
-            SELECT relid UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+            SELECT relid
+            UNION SELECT c.oid FROM pg_type t JOIN pg_class c ON c.reloftype = t.oid WHERE t.typrelid = relid
+            UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
         SELECT d.oid FROM d);
     rule    outbox.rules;
     renamed jsonb;
@@ -38,10 +40,11 @@ COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS
 
 CREATE FUNCTION outbox.follow_ddl() RETURNS event_trigger LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_follow_ddl';
 COMMENT ON FUNCTION outbox.follow_ddl() IS 'event trigger: settings follow renamed columns, and new partitions get their TRUNCATE triggers';
-CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end WHEN TAG IN ('ALTER TABLE', 'CREATE TABLE')
+CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end WHEN TAG IN ('ALTER TABLE', 'ALTER TYPE', 'CREATE TABLE')
     EXECUTE FUNCTION outbox.follow_ddl();
-ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS;
-COMMENT ON EVENT TRIGGER outbox_follow_ddl IS 'lets captures and guards follow renamed columns and new partitions';
+ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
+    ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_follow_ddl IS 'makes captures and guards follow renamed columns and new partitions';
 CREATE EVENT TRIGGER outbox_follow_triggers ON ddl_command_end WHEN TAG IN ('CREATE TRIGGER') EXECUTE FUNCTION outbox.follow_ddl();
 ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_triggers IS 'makes the condition of a new or restored capture run as the table''s owner';
