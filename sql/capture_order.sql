@@ -34,7 +34,7 @@ INSERT INTO bill VALUES (4), (-4);
 SELECT * FROM pg_temp.news();
 
 -- Another capture of the aggregate makes the added event, but only if the late event has told something outdated.
--- One that announces a change of certain columns does not repeat it.
+-- One that announces a change of certain columns repeats it only if no other capture can tell the row.
 SELECT outbox.capture('bill', insert_event => 'made');
 SELECT outbox.capture('bill', name => 'numbered', update_event => 'numbered', changed => '{number}');
 SELECT outbox.capture('bill', name => 'changed', update_event => 'changed');
@@ -44,7 +44,10 @@ SELECT * FROM pg_temp.news();
 SELECT outbox.capture('bill', insert_event => 'made', columns => '{id}');
 INSERT INTO bill VALUES (7);
 SELECT * FROM pg_temp.news();
-SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'changed'), outbox.uncapture('bill', 'audit');
+SELECT outbox.capture('bill', insert_event => 'made'), outbox.uncapture('bill', 'changed');
+INSERT INTO bill VALUES (8);
+SELECT * FROM pg_temp.news();
+SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'audit');
 
 -- A projection may count changes, so it is called only for those that happened.
 CREATE FUNCTION operation(text, bill, bill) RETURNS jsonb RETURN to_jsonb($1);

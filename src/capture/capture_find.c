@@ -57,13 +57,17 @@ outbox_capture_covers(const OutboxRule *rule, Oid relid)
 	return relid == rule->relid || list_member_oid(get_partition_ancestors(relid), rule->root);
 }
 
-/* The captures without a projection that report this operation on a table, under the rule's aggregate type. */
+/*
+ * The captures without a projection that report this operation on a table, under the rule's aggregate type. Those with
+ * "changed" come last, because their event announces a certain change.
+ */
 List *
 outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation)
 {
 	TriggerData	data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
 	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
 	List	   *peers = NIL;
+	int			general = 0;
 
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
@@ -73,7 +77,7 @@ outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operatio
 		other = outbox_capture_fires(data.tg_trigger, operation) ? outbox_capture_rule(&data) : NULL;
 		if (other != NULL && !other->calls_function &&
 			strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, ((const OutboxCapture *) other->detail)->aggregate_type) == 0)
-			peers = lappend(peers, (void *) other);
+			peers = list_insert_nth(peers, ((const OutboxCapture *) other->detail)->has_changed ? list_length(peers) : general++, (void *) other);
 	}
 	table_close(data.tg_relation, NoLock);
 	return peers;

@@ -98,8 +98,7 @@ correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *
 		TupleConversionMap *map = is_ours ? NULL : convert_tuples_by_name(rule->desc, other->desc);
 		OutboxRowData theirs = *row;
 
-		/* A capture with "changed" would announce a change again. */
-		if (is_ours && (other->id == rule->id || other->root != rule->root || ((const OutboxCapture *) other->detail)->has_changed))
+		if (is_ours && (other->id == rule->id || other->root != rule->root))
 			continue;
 		if (map != NULL)
 			outbox_rule_read_row(other, NULL, execute_attr_map_tuple(row->tuple, map), &theirs);

@@ -43,7 +43,8 @@ sub draw
 
 	$self->{virtual} = chance(0.5) && $version >= 18;
 	$self->{odd_values} = one_of(qw(none none label doc shape));
-	$self->{payload} = one_of(qw(row row row old_values columns changed projection), $self->{lines} ? ('sum') x 5 : ());
+	$self->{payload} = one_of(qw(row row row old_values columns changed changed projection),
+		$self->{lines} ? ('sum') x 5 : ());
 	$self->{columns} = [ split(/, /, $COLUMNS), 'parent', $self->{virtual} ? () : qw(twice number) ];
 	push @{ $self->{columns} }, 'surrogate' if $self->{constraint} =~ /surrogate/;
 	$self->{columns} = [qw(id zone n)] if $self->{payload} =~ /columns|changed|projection/;
@@ -51,7 +52,10 @@ sub draw
 	# Several captures can share the operations, and only then can a condition name the row.
 	$self->{parts} = [ split(/, /, one_of(('insert update delete') x 7,
 		'insert, update, delete', 'insert update, delete', 'delete, update insert', 'update delete, insert')) ];
-	$self->{parts} = ['insert update delete'] if $self->{payload} eq 'changed';
+	# With "changed", they can also share the columns.
+	$self->{parts} = [ split(/, /, one_of('insert, update, delete', 'insert update, delete', 'update delete, insert')) ]
+	  if $self->{payload} eq 'changed' && chance(0.5);
+	$self->{watches_n_apart} = $self->{payload} eq 'changed' && chance(0.4);
 	$self->{is_split} = @{ $self->{parts} } > 1;
 	$self->{filter} = $self->{is_split} && $self->{payload} ne 'sum' && chance(0.5) ? 'id % 2 = 0' : undef;
 	$self->{keeps_old_ids} = $self->{payload} !~ /sum|projection/ && !$self->{filter} && chance(0.15);
@@ -181,10 +185,11 @@ sub triggers { my ($self) = @_; return map { $self->_trigger($_) } 1 .. one_of(0
 sub capture
 {
 	my ($self, @tables) = @_;
+	my $n = one_of(qw(n twice));
 	my %payload = (
 		old_values => 'old_values => true',
 		columns => q{columns => '{id,zone,n}'},
-		changed => q[columns => '{id,zone,n}', changed => '{id,zone,basket,] . one_of(qw(n twice)) . q[}'],
+		changed => q[columns => '{id,zone,n}', changed => '{id,zone,basket] . ($self->{watches_n_apart} ? "}'" : ",$n}'"),
 		map { $_ => "projection => '$self->{home}.$_'" } qw(projection sum));
 	my @options = grep { chance(0.2) } 'unchanged_updates => true', q{subject_column => 'label'},
 	  'header_columns => ' . one_of((q{'{"label": "label"}'}) x 4, q{'{}'}, q{'{"a": "n", "A": "n"}'}),
@@ -196,6 +201,9 @@ sub capture
 
 	my @calls = map { "outbox.capture(c, 't', '{$key}', $arguments" . $self->_part($_) . ')' } @{ $self->{parts} };
 
+	push @calls, "outbox.capture(c, 't', '{$key}', name => 'n', update_event => 't.counted', changed => '{$n}', "
+	  . "columns => '{id,zone,n}'" . ($self->{filter} ? ", condition => 'NEW.$self->{filter}')" : ')')
+	  if $self->{watches_n_apart};
 	return 'SELECT ' . join(', ', @calls) . " FROM unnest('{" . join(',', @tables) . "}'::regclass[]) c";
 }
 
