@@ -1163,6 +1163,58 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, run
 
 -- ---- sql/install/retention/ranges.sql
 
+CREATE FUNCTION outbox.replay_trouble(child integer, before timestamptz) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT format('replay %s has not passed it yet', j.batch_id)
+            FROM outbox.replay_job j LEFT JOIN outbox.ring r ON r.child = $1
+            WHERE j.source = 'log' AND j.state IN ('queued', 'running')
+              AND j.requested_at <@ outbox.stamps_since(before)
+              AND (j.from_position <= r.last_position AND j.position_reached < r.last_position) IS NOT FALSE
+            ORDER BY j.requested_at LIMIT 1);
+END $$;
+COMMENT ON FUNCTION outbox.replay_trouble IS 'which replay keeps a range from being removed; null: none';
+CREATE OR REPLACE FUNCTION outbox.range_survey(
+    child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
+    OUT newest timestamptz, OUT kept bigint, OUT reason text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    closed timestamptz;
+    sealed boolean;
+    positions bigint[];
+    size bigint;
+    recent tstzmultirange := outbox.stamps_since(before);
+    young timestamptz;
+BEGIN
+    SELECT r.closed_at, r.last_position IS NOT NULL INTO closed, sealed FROM outbox.ring r WHERE r.child = child;
+    EXECUTE format('SELECT max(settled_at), max(settled_at) FILTER (WHERE settled_at <@ $1) FROM outbox.ledger_%s', child) INTO newest, young USING recent;
+    newest := coalesce(young, newest);
+    -- A range that has published nothing waits as well, or its events would be carried over again and again.
+    IF newest IS NULL AND (closed <@ recent) IS NOT FALSE AND NOT outbox.range_has_expired(child, before, dead_before) THEN
+        young := coalesce(closed, clock_timestamp());
+    END IF;
+    IF closed IS NULL AND NOT as_if_closed THEN
+        reason := 'it takes new events';
+    ELSIF before IS NULL THEN
+        reason := 'outbox.retention is off';
+    ELSIF young IS NOT NULL THEN
+        reason := CASE WHEN newest IS NULL THEN 'none of its events is published, and it took new events until '
+                       ELSE 'its newest event was published at ' END || young;
+    ELSIF NOT sealed AND NOT as_if_closed THEN
+        reason := coalesce(outbox.range_trouble(child), 'the cleaner has not got its lock yet');
+    ELSE
+        reason := coalesce(outbox.loss_trouble(child), outbox.replay_trouble(child, before));
+    END IF;
+    IF reason IS NULL THEN
+        SELECT array_agg(k) INTO positions FROM outbox.range_keeps(child, before, dead_before, max_kept) k;
+        kept := coalesce(cardinality(positions), 0);
+        EXECUTE format('SELECT sum(octet_length(payload)) FROM outbox.log_%s WHERE position = ANY ($1)', child) INTO size USING positions;
+        IF kept >= max_kept OR size > 67108864 THEN
+            reason := format('too much of it must be kept: %s events that are pending, blocked or dead letters', CASE WHEN kept >= max_kept THEN kept || ' or more' ELSE kept::text END);
+        END IF;
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.ranges');
 CREATE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -1193,7 +1245,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              retention_cutoffs}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'retention_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{retention_findings, replay_trouble}'::name[]), '1.3.0';
 
 -- ---- sql/install/retention/purge.sql
 

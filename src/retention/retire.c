@@ -318,7 +318,7 @@ count_settled(Datum kept)
 /*
  * Whether it is still right to keep just these: nothing that was to go was
  * redriven, nothing that stays was published, and nothing at all was published
- * or erased since the range was archived. No stream has been found to have lost its events.
+ * or erased since the range was archived. No stream has been found to have lost its events, and no replay wants them.
  */
 static bool
 is_still_right(const OutboxRetention *retention, int child, const OutboxArchived *archived, Datum kept, int settled)
@@ -331,7 +331,7 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 	if (count_settled(kept) != settled)
 		return false;
 	return is_true("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
-				   " AND outbox.loss_trouble($2) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
+				   " AND outbox.loss_trouble($2) IS NULL AND outbox.replay_trouble($2, $3) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
 				   lengthof(types), types, values);
 }
 

@@ -76,6 +76,19 @@ END $$;
 COMMENT ON FUNCTION outbox.range_trouble(integer) IS
 'what keeps the cleaner from removing a range that is due; null: nothing can be seen';
 
+-- A job ages like an event, so one that hangs cannot fill the disk.
+CREATE FUNCTION outbox.replay_trouble(child integer, before timestamptz) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT format('replay %s has not passed it yet', j.batch_id)
+            FROM outbox.replay_job j LEFT JOIN outbox.ring r ON r.child = $1
+            WHERE j.source = 'log' AND j.state IN ('queued', 'running')
+              AND j.requested_at <@ outbox.stamps_since(before)
+              AND (j.from_position <= r.last_position AND j.position_reached < r.last_position) IS NOT FALSE
+            ORDER BY j.requested_at LIMIT 1);
+END $$;
+COMMENT ON FUNCTION outbox.replay_trouble IS 'which replay keeps a range from being removed; null: none';
+
 CREATE FUNCTION outbox.range_survey(
     child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
     OUT newest timestamptz, OUT kept bigint, OUT reason text)
@@ -106,7 +119,7 @@ BEGIN
     ELSIF NOT sealed AND NOT as_if_closed THEN
         reason := coalesce(outbox.range_trouble(child), 'the cleaner has not got its lock yet');
     ELSE
-        reason := outbox.loss_trouble(child);
+        reason := coalesce(outbox.loss_trouble(child), outbox.replay_trouble(child, before));
     END IF;
     IF reason IS NULL THEN
         SELECT array_agg(k) INTO positions FROM outbox.range_keeps(child, before, dead_before, max_kept) k;
@@ -184,4 +197,5 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              retention_cutoffs}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'retention_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{retention_findings, replay_trouble}'::name[]), '1.3.0';

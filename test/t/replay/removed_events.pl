@@ -126,5 +126,29 @@ $command->signal('CONT');
 $command->finish;
 like(($? >> 8) . ": $err", qr/^2: .*between positions \d+ and \d+/, 'it fails, and says what is missing');
 
+# ------------------------------------------------- retention waits for a replay
+
+sub purge_says
+{
+	my ($expected) = @_;
+	my $purge = q{SELECT action, reason FROM outbox.purge(older_than => '1 day')};
+
+	return wait_until(20, sub { $node->safe_psql($db, $purge) =~ $expected });
+}
+
+my %releases = (
+	'it has ended' => sub { cancel($id); is(resume($id), 'done|', 'it finds all events') },
+	'it is older than the retention' =>
+	  sub { $node->safe_psql($db, q{UPDATE outbox.replay_job SET requested_at = now() - interval '25 h'}) });
+foreach my $case (sort keys %releases)
+{
+	publish_events($node, $db, 'old', 3000);
+	$node->safe_psql($db, q{UPDATE outbox.ledger SET settled_at = now() - interval '2 days'});
+	$id = start_slowly('d', '');
+	ok(purge_says(qr/^kept\|replay $id /), 'an expired range stays for it');
+	$releases{$case}->();
+	ok(purge_says(qr/^removed/), "until $case");
+}
+
 check_no_crash($node);
 done_testing();
