@@ -182,7 +182,7 @@ BEGIN
     -- UNLISTED: a volume of 1.2.0 may ask again if an answer was lost, but not after another sidecar has worked.
     ELSIF request->'unlisted' IS NOT NULL AND latest.claim IS NOT NULL
         AND (shown IN (latest.at, latest.follows)) IS NOT TRUE
-        AND (latest.name = request->>'name' AND latest.top = 0 AND latest.follows IS NULL) IS NOT TRUE THEN
+        AND (latest.name ^@ (request->>'name') AND latest.top = 0 AND latest.follows IS NULL) IS NOT TRUE THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'this sidecar has unfinished events from version 1.2.0 that another one may have published',
             HINT = 'Start a sidecar with an empty directory. If you enqueued events on this one, enqueue them again.';
@@ -209,8 +209,8 @@ BEGIN
     IF latest::text IS DISTINCT FROM (SELECT r::text FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1) THEN
         RETURN NULL;  -- Another call came first.
     END IF;
-    SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar', request->>'name',
-           NULL, NULL
+    SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar',
+           concat_ws(' on host ', request->>'name', request->>'host'), NULL, NULL
     INTO c.id, c.xid, c.at, c.sidecar, c.name, c.open, c.follows;
     -- The receipt before the latest is valid too, because an answer can get lost.
     IF is_native AND (shown = latest.at OR is_own AND shown = latest.follows) THEN

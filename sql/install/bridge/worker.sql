@@ -32,7 +32,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         'sidecar', encode(substr(sha256(concat_ws(' ', i.system, i.database, directory, coalesce(
             pg_read_file('/proc/sys/kernel/random/boot_id', 0, 36, true), pg_postmaster_start_time()::text))::bytea),
             1, 16), 'hex'),
-        'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system))
+        'name', format('%s in cluster %s', regexp_replace(current_database(), '[^ -~]', '?', 'g'), i.system),
+        'host', encode(rtrim(pg_read_binary_file('/proc/sys/kernel/hostname', 0, 64, true), E'\n'), 'escape'))
     FROM outbox.identity i
 $$;
 COMMENT ON FUNCTION outbox.bridge_sidecar IS 'for the bridge''s worker: how the source tells this sidecar from others';

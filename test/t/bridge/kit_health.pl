@@ -5,6 +5,7 @@ use warnings;
 use OutboxBridge;
 use OutboxSource;
 use OutboxTest;
+use Sys::Hostname;
 use Test::More;
 
 my $nats = OutboxNats->start;
@@ -46,6 +47,7 @@ $nats->stop;
 put($node, 1, 'stuck');
 ok(wait_until(60, sub { health() =~ /^critical\|not_connected\|.*unpublished events: 1; unread events: 0/ }),
 	'the source says that an event is not published, and why') or diag(health());
+like(health(), qr/the sidecar \([^)]* on host \Q${\ hostname()}\E\)/, 'and where the sidecar runs');
 $nats->restart;
 ok(wait_until(60, sub { health() eq 'ok||' }), 'and when that is over') or diag(health());
 
