@@ -23,9 +23,9 @@ BEGIN
                format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
                       CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
                           ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
-               format('Unless a repair has sent all events again, run replay() in the publishing database, or '
-                      'backfill() for a capture. Replayed events arrive after newer ones, and overwrite them unless '
-                      'the handler already uses inbox_accept_version(). When the subscription has caught up, end '
+               format('Unless a repair has sent all events again, backfill() a capture, or follow "A consumer needs '
+                      'old events again" in docs/replay.md. Replayed events arrive after newer ones, and overwrite '
+                      'them unless the handler already uses inbox_accept_version(). When they are handled, end '
                       'this alarm with SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
 END $$;

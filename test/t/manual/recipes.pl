@@ -92,6 +92,18 @@ $node->safe_psql($db, q{SELECT count(outbox.inbox_accept('billing', event_id)) F
 is($node->safe_psql($db, "SELECT true = ANY (outbox.inbox_accept_many('billing', '{$ids}')),
 	true = ALL (outbox.inbox_accept_many('$inbox', '{$ids}'))"), 'f|t', "they are new only under the recipe's inbox name");
 
+my ($share) = grep { /outbox\.subscribe/ } map { $_->{text} } blocks('docs/replay.md');
+$node->safe_psql($db, <<"SQL");
+CREATE TABLE handled (id uuid);
+CREATE FUNCTION write_invoice(m outbox.message) RETURNS void BEGIN ATOMIC INSERT INTO handled VALUES (m.event_id); END;
+SELECT outbox.inbox_accept('OUTBOX/billing', event_id) FROM outbox.events WHERE payload_text NOT IN ('710', '790');
+$share
+SQL
+wait_for_query($node, $db, 'SELECT position FROM outbox.subscriptions', expected => scalar(keys %tuesday));
+is($node->safe_psql($db, 'SELECT payload_text FROM handled JOIN outbox.events ON event_id = id ORDER BY 1'),
+	"710\n790", 'a subscription that shares the inbox handles only what was missed');
+$node->safe_psql($db, q{SELECT outbox.unsubscribe('TUESDAY', 'billing')});
+
 # ---------------------------------------------------------------- from the archive to live
 
 $nats->tool('create', 'LIVE', 'live.>');    # stands for a consumer that is durable: nothing it wants gets lost
