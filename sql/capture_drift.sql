@@ -52,7 +52,11 @@ CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (typed);
 CREATE TABLE untyped (LIKE typed INCLUDING ALL);
 SELECT count(outbox.capture(t, except_columns => '{secret}')) FROM unnest('{typed, heir, untyped}'::regclass[]) t;
 ALTER TYPE login RENAME ATTRIBUTE secret TO hidden CASCADE;
-ALTER TYPE untyped RENAME ATTRIBUTE secret TO hidden;
+ALTER TYPE untyped RENAME ATTRIBUTE secret TO a;
+-- PostgreSQL accepts these commands for a table, too.
+ALTER VIEW untyped RENAME a TO b;
+ALTER MATERIALIZED VIEW untyped RENAME b TO c;
+ALTER FOREIGN TABLE untyped RENAME c TO hidden;
 INSERT INTO typed VALUES (1, 's');
 INSERT INTO heir VALUES (2, 's');
 INSERT INTO untyped VALUES (3, 's');

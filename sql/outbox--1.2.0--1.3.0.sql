@@ -2117,7 +2117,9 @@ BEGIN
     END LOOP;
     RETURN 0;
 END $$;
-CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end WHEN TAG IN ('ALTER TABLE', 'ALTER TYPE', 'CREATE TABLE')
+CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end
+    WHEN TAG IN ('CREATE TABLE', 'ALTER TABLE',
+                 'ALTER FOREIGN TABLE', 'ALTER MATERIALIZED VIEW', 'ALTER TYPE', 'ALTER VIEW')
     EXECUTE FUNCTION outbox.follow_ddl();
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
     ENABLE ALWAYS;
