@@ -58,16 +58,26 @@ outbox_capture_covers(const OutboxRule *rule, Oid relid)
 }
 
 /*
- * The captures without a projection that report this operation on a table, under the rule's aggregate type. Those with
- * "changed" come last, because their event announces a certain change.
+ * Ranks a capture that could speak for another, from 0 for the best to 3. It should have all of that one's columns,
+ * and preferably no "changed", with which its event announces a certain change.
  */
+static int
+rank_peer(const OutboxCapture *capture, const OutboxCapture *peer)
+{
+	int			shared = 0;
+
+	for (int i = 0; i < peer->column_count && shared < capture->column_count; i++)
+		shared += strcmp(peer->columns[i].name, capture->columns[shared].name) == 0;
+	return (shared < capture->column_count ? 2 : 0) + peer->has_changed;
+}
+
+/* The captures without a projection that report this operation on a table, under the rule's aggregate type. The best is first. */
 List *
 outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation)
 {
 	TriggerData	data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
 	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	List	   *peers = NIL;
-	int			general = 0;
+	List	   *peers[4] = {NIL};
 
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
@@ -77,10 +87,14 @@ outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operatio
 		other = outbox_capture_fires(data.tg_trigger, operation) ? outbox_capture_rule(&data) : NULL;
 		if (other != NULL && !other->calls_function &&
 			strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, ((const OutboxCapture *) other->detail)->aggregate_type) == 0)
-			peers = list_insert_nth(peers, ((const OutboxCapture *) other->detail)->has_changed ? list_length(peers) : general++, (void *) other);
+		{
+			int			rank = rank_peer(rule->detail, other->detail);
+
+			peers[rank] = lappend(peers[rank], (void *) other);
+		}
 	}
 	table_close(data.tg_relation, NoLock);
-	return peers;
+	return list_concat(list_concat(peers[0], peers[1]), list_concat(peers[2], peers[3]));
 }
 
 /* --------------------------------------------------------------- searching */

@@ -186,10 +186,11 @@ sub capture
 {
 	my ($self, @tables) = @_;
 	my $n = one_of(qw(n twice));
+	my $watched = join(',', qw(id zone basket), $self->{watches_n_apart} ? () : $n);
 	my %payload = (
 		old_values => 'old_values => true',
 		columns => q{columns => '{id,zone,n}'},
-		changed => q[columns => '{id,zone,n}', changed => '{id,zone,basket] . ($self->{watches_n_apart} ? "}'" : ",$n}'"),
+		changed => qq[columns => '{id,zone,n}', changed => '{$watched}'],
 		map { $_ => "projection => '$self->{home}.$_'" } qw(projection sum));
 	my @options = grep { chance(0.2) } 'unchanged_updates => true', q{subject_column => 'label'},
 	  'header_columns => ' . one_of((q{'{"label": "label"}'}) x 4, q{'{}'}, q{'{"a": "n", "A": "n"}'}),
@@ -204,6 +205,10 @@ sub capture
 	push @calls, "outbox.capture(c, 't', '{$key}', name => 'n', update_event => 't.counted', changed => '{$n}', "
 	  . "columns => '{id,zone,n}'" . ($self->{filter} ? ", condition => 'NEW.$self->{filter}')" : ')')
 	  if $self->{watches_n_apart};
+	# The copy ignores the events of this capture, which lack a column.
+	unshift @calls, "outbox.capture(c, 't', '{$key}', name => 'brief', update_event => 'brief', columns => '{id,n}', "
+	  . q{on_truncate => 'event'} . one_of(')', q{, changed => '{n}')})
+	  if $self->{is_split} && $self->{payload} !~ /sum|projection/ && chance(0.6);
 	return 'SELECT ' . join(', ', @calls) . " FROM unnest('{" . join(',', @tables) . "}'::regclass[]) c";
 }
 

@@ -119,7 +119,7 @@ sub compare_copy
 	my $removes = $app->{keeps_old_ids} ? 'false' : 'true';
 	my $difference = must('postgres', 'judge', <<"SQL");
 WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events
-           WHERE aggregate_type = 't' AND event_type <> 'raised'),
+           WHERE aggregate_type = 't' AND event_type NOT IN ('raised', 'brief')),
      copy AS ($copy), stored AS ($table)
 SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d WHERE $removes
 UNION ALL SELECT 'only in the table', * FROM (TABLE stored EXCEPT ALL TABLE copy) d
