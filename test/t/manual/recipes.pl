@@ -92,17 +92,31 @@ $node->safe_psql($db, q{SELECT count(outbox.inbox_accept('billing', event_id)) F
 is($node->safe_psql($db, "SELECT true = ANY (outbox.inbox_accept_many('billing', '{$ids}')),
 	true = ALL (outbox.inbox_accept_many('$inbox', '{$ids}'))"), 'f|t', "they are new only under the recipe's inbox name");
 
-my ($share) = grep { /outbox\.subscribe/ } map { $_->{text} } blocks('docs/replay.md');
-$node->safe_psql($db, <<"SQL");
-CREATE TABLE handled (id uuid);
-CREATE FUNCTION write_invoice(m outbox.message) RETURNS void BEGIN ATOMIC INSERT INTO handled VALUES (m.event_id); END;
-SELECT outbox.inbox_accept('OUTBOX/billing', event_id) FROM outbox.events WHERE payload_text NOT IN ('710', '790');
-$share
+# ---------------------------------------------------------------- missed by a subscription
+
+$nats->tool('purge', 'OUTBOX');
+my $since = $node->safe_psql($db, <<'SQL') =~ s/.*\n//sr;
+CREATE TABLE handled (id uuid, subject text);
+CREATE FUNCTION handle(m outbox.message) RETURNS void
+BEGIN ATOMIC INSERT INTO handled VALUES (m.event_id, m.subject); END;
+SELECT outbox.subscribe('OUTBOX', 'billing', 'public.handle', subject => 'outbox.order.7.>', from_now => true);
+SELECT now();
 SQL
-wait_for_query($node, $db, 'SELECT position FROM outbox.subscriptions', expected => scalar(keys %tuesday));
-is($node->safe_psql($db, 'SELECT payload_text FROM handled JOIN outbox.events ON event_id = id ORDER BY 1'),
-	"710\n790", 'a subscription that shares the inbox handles only what was missed');
-$node->safe_psql($db, q{SELECT outbox.unsubscribe('TUESDAY', 'billing')});
+my $handled = q{SELECT string_agg(payload_text || ' ' || h.subject, ', ' ORDER BY position)
+                FROM handled h JOIN outbox.events ON event_id = id};
+wait_for_query($node, $db, q{SELECT state = 'active' FROM outbox.subscriptions}) or die 'not active';
+events($node, 10);
+wait_for_query($node, $db, 'SELECT count(*) = 1 FROM handled') or die 'not handled';
+$node->safe_psql($db, q{SELECT outbox.pause_subscription('OUTBOX', 'billing')});
+wait_for_query($node, $db, q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'outbox consumer'});
+events($node, 10);
+$nats->tool('purge', 'OUTBOX');
+$node->safe_psql($db, q{SELECT outbox.resume_subscription('OUTBOX', 'billing')});
+my ($missed) = page_text('docs/replay.md') =~ /^SELECT outbox\.replay\((.*target_stream => 'OUTBOX'.*)\);/m;
+replay($missed =~ s/2026-03-03/$since/r);
+ok(wait_for_query($node, $db, $handled, expected => '957 outbox.order.7.placed, 967 outbox.order.7.placed'),
+	'a subscription handles what it has missed, and nothing else');
+$node->safe_psql($db, q{SELECT outbox.unsubscribe('OUTBOX', 'billing')});
 
 # ---------------------------------------------------------------- from the archive to live
 
