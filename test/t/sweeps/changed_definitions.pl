@@ -106,11 +106,15 @@ like(beside_crowd($node, 'postgres', $migration, ['SELECT count(*) FROM orders']
 
 # The cycle closes when the command has waited for a while, and PostgreSQL's own check of that wait is over.
 my $later = q{DO $$ BEGIN PERFORM pg_sleep(1.2); %s; END $$};
+is(beside_crowd($node, 'postgres', 'DROP EXTENSION outbox CASCADE', [], [ sprintf($later, 'UPDATE orders SET note = 2 WHERE id = 1') ],
+		first => ['SELECT FROM orders']),
+	'', 'a drop waits for a reader of a captured table that writes late');
+$node->safe_psql('postgres', q{CREATE VIEW hashed AS SELECT outbox.aggregate_hash('order', '1')});
 foreach my $case (
 	[ q{UPDATE ruleless SET note = 1 WHERE id = 1; SELECT outbox.capture('orders')}, 'DELETE FROM orders WHERE false',
 		'UPDATE ruleless SET note = 2 WHERE id = 1' ],
 	[ q{SELECT outbox.capture('ruleless'); ALTER TABLE orders ADD more text}, 'SELECT FROM orders', 'DELETE FROM ruleless WHERE false' ],
-	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM orders', 'UPDATE orders SET note = 2 WHERE id = 1' ])
+	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM hashed', 'UPDATE orders SET note = 2 WHERE id = 1' ])
 {
 	my ($command, $first, $then) = @$case;
 

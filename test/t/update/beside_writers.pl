@@ -59,7 +59,14 @@ foreach my $release (sort keys %installs)
 	is(errors_beside($node, $update, \@reads), '', "from $release");
 	is($node->safe_psql('postgres', "BEGIN; SET LOCAL lock_timeout = '1min'; $update; SHOW lock_timeout; SHOW deadlock_timeout; COMMIT"),
 		"1min\n1s", '... and the transaction keeps its settings');
-	is(errors_beside($node, 'DROP EXTENSION outbox CASCADE', \@reads), '', 'DROP EXTENSION') if $release eq '1.2.0';
+	if ($release eq '1.2.0')
+	{
+		my $drop = 'DROP EXTENSION outbox CASCADE';
+
+		is(errors_beside($node, $drop, \@reads), '', 'DROP EXTENSION');
+		is(beside_crowd($node, 'postgres', $drop, [], \@writes, first => ["SELECT count(*) FROM $_"]),
+			'', "... beside a transaction that has only read $_") foreach qw(orders messages);
+	}
 	check_no_crash($node);
 	$node->stop;
 }
