@@ -56,7 +56,7 @@ object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, 
 	else if (access == OAT_POST_ALTER && class_id == ExtensionRelationId && updating)
 	{
 		/* PostgreSQL has made its checks, and runs an update script next. */
-		outbox_give_way_until_commit(false);
+		outbox_give_way_until_commit();
 		outbox_standing_note_update();
 	}
 	if (name != NULL && strcmp(name, OUTBOX_EXTENSION) == 0)

@@ -210,7 +210,7 @@ outbox_give_way_before(Node *statement, bool top_level)
 	if (XactReadOnly)
 		return false;
 	if (drops_extension(statement))
-		outbox_give_way_until_commit(((DropStmt *) statement)->behavior == DROP_CASCADE);
+		outbox_give_way_until_commit();
 	dboid = database_wanted(statement, top_level);
 	if (!OidIsValid(dboid))
 		return false;
@@ -235,7 +235,7 @@ outbox_give_way_end(void)
  * All locks are taken here, because a command locks our objects in another order than the application does.
  */
 void
-outbox_give_way_until_commit(bool drops_triggers)
+outbox_give_way_until_commit(void)
 {
 	PG_TRY();
 	{
@@ -244,7 +244,7 @@ outbox_give_way_until_commit(bool drops_triggers)
 		send_away(MyDatabaseId);
 		catalog = outbox_database_catalog(true);
 		if (catalog != NULL)
-			outbox_lock_extension(catalog->sequence, drops_triggers);
+			outbox_lock_extension(catalog->sequence);
 	}
 	PG_CATCH();
 	{

@@ -14,11 +14,8 @@
 #include "access/htup_details.h"
 #include "access/table.h"
 #include "access/xact.h"
-#include "catalog/dependency.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_inherits.h"
-#include "catalog/pg_proc.h"
-#include "catalog/pg_trigger.h"
 #include "miscadmin.h"
 #include "storage/latch.h"
 #include "storage/lmgr.h"
@@ -169,37 +166,13 @@ outbox_lock_together(List *relations, LOCKMODE mode)
 	start_checks(CHECK_MS);
 }
 
-/* The application's relations whose triggers call a function of ours, or one that depends on us, as that of adopt() does. */
-static List *
-relations_with_triggers(Oid schema, Oid extension)
-{
-	Relation triggers = table_open(TriggerRelationId, AccessShareLock);
-	SysScanDesc scan = systable_beginscan(triggers, InvalidOid, false, NULL, 0, NULL);
-	List *relations = NIL;
-	HeapTuple tuple;
-
-	while ((tuple = systable_getnext(scan)) != NULL)
-	{
-		Form_pg_trigger trigger = (Form_pg_trigger) GETSTRUCT(tuple);
-		bool is_ours = get_func_namespace(trigger->tgfoid) == schema ||
-			list_member_oid(getAutoExtensionsOfObject(ProcedureRelationId, trigger->tgfoid), extension);
-
-		if (is_ours && get_rel_namespace(trigger->tgrelid) != schema)
-			relations = list_append_unique_oid(relations, trigger->tgrelid);
-	}
-	systable_endscan(scan);
-	table_close(triggers, AccessShareLock);
-	return relations;
-}
-
-/* A statement locks its own table or a view before it enqueues, and enqueue locks the sequence before the tables. */
+/* A statement locks a view before it enqueues, and enqueue locks the sequence before the tables. */
 void
-outbox_lock_extension(Oid sequence, bool drops_triggers)
+outbox_lock_extension(Oid sequence)
 {
 	Oid schema = get_rel_namespace(sequence);
 	Relation classes = table_open(RelationRelationId, AccessShareLock);
 	SysScanDesc scan = systable_beginscan(classes, InvalidOid, false, NULL, 0, NULL);
-	List *first = drops_triggers ? relations_with_triggers(schema, getExtensionOfObject(RelationRelationId, sequence)) : NIL;
 	List *views = NIL;
 	List *tables = NIL;
 	HeapTuple tuple;
@@ -217,7 +190,7 @@ outbox_lock_extension(Oid sequence, bool drops_triggers)
 	table_close(classes, AccessShareLock);
 	list_sort(views, list_oid_cmp);
 	list_sort(tables, list_oid_cmp);
-	outbox_lock_together(list_concat(lappend_oid(list_concat(first, views), sequence), tables), AccessExclusiveLock);
+	outbox_lock_together(list_concat(lappend_oid(views, sequence), tables), AccessExclusiveLock);
 }
 
 /* outbox.lock_table_tree(target regclass, mode integer), with a mode of storage/lockdefs.h */

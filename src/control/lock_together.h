@@ -13,10 +13,7 @@
 /* The list of OIDs is in the most likely order of other transactions. The locks last until the transaction ends. */
 extern void outbox_lock_together(List *relations, LOCKMODE mode);
 
-/*
- * All tables and views of the extension, and the sequence of positions, exclusively.
- * With drops_triggers, also the application's tables that have our triggers.
- */
-extern void outbox_lock_extension(Oid sequence, bool drops_triggers);
+/* All tables and views of the extension, and the sequence of positions, exclusively. */
+extern void outbox_lock_extension(Oid sequence);
 
 #endif /* OUTBOX_LOCK_TOGETHER_H */

@@ -47,9 +47,9 @@ outbox_reset_begin(PG_FUNCTION_ARGS)
 	PreventCommandIfReadOnly("outbox.reset()");
 	/* Without the preloaded library there are no workers to send away, so only writers must wait. */
 	if (outbox_shared != NULL)
-		outbox_give_way_until_commit(false);
+		outbox_give_way_until_commit();
 	else
-		outbox_lock_extension(outbox_database_catalog(false)->sequence, false);
+		outbox_lock_extension(outbox_database_catalog(false)->sequence);
 	/* Sessions must look at outbox.resets again. */
 	CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->id_key);
 	database = outbox_database_attach(outbox_database_catalog(false));

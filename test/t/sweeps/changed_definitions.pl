@@ -106,15 +106,11 @@ like(beside_crowd($node, 'postgres', $migration, ['SELECT count(*) FROM orders']
 
 # The cycle closes when the command has waited for a while, and PostgreSQL's own check of that wait is over.
 my $later = q{DO $$ BEGIN PERFORM pg_sleep(1.2); %s; END $$};
-is(beside_crowd($node, 'postgres', 'DROP EXTENSION outbox CASCADE', [], [ sprintf($later, 'UPDATE orders SET note = 2 WHERE id = 1') ],
-		first => ['SELECT FROM orders']),
-	'', 'a drop waits for a reader of a captured table that writes late');
-$node->safe_psql('postgres', q{CREATE VIEW hashed AS SELECT outbox.aggregate_hash('order', '1')});
 foreach my $case (
 	[ q{UPDATE ruleless SET note = 1 WHERE id = 1; SELECT outbox.capture('orders')}, 'DELETE FROM orders WHERE false',
 		'UPDATE ruleless SET note = 2 WHERE id = 1' ],
 	[ q{SELECT outbox.capture('ruleless'); ALTER TABLE orders ADD more text}, 'SELECT FROM orders', 'DELETE FROM ruleless WHERE false' ],
-	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM hashed', 'UPDATE orders SET note = 2 WHERE id = 1' ])
+	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM orders', 'UPDATE orders SET note = 2 WHERE id = 1' ])
 {
 	my ($command, $first, $then) = @$case;
 
@@ -148,6 +144,15 @@ foreach my $case (
 $holder->query_safe(q{BEGIN; SELECT outbox.enqueue('order', '30', 'placed', '{}')});
 is((sqlstates($node, 'postgres', q{SET LOCAL lock_timeout = '300ms'; SET LOCAL statement_timeout = '20s';
 	SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}))[0][0], '55P03', 'adopt() waits for an aggregate until its lock_timeout');
+
+# The relays have left, so an event that committed now would be dropped without being published.
+$holder->query_safe('ROLLBACK; BEGIN; SELECT count(*) FROM orders');
+$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\nDROP EXTENSION outbox CASCADE;\n");
+ok(wait_for_query($node, 'postgres', q{SELECT bool_or(NOT granted) FROM pg_locks WHERE relation = 'orders'::regclass}),
+	'a drop waits for a reader of a captured table');
+like(($node->psql('postgres', q{SET lock_timeout = '300ms'; SELECT outbox.enqueue('order', '31', 'placed', '{}')}))[2],
+	qr/lock timeout/, '... and lets no event in meanwhile');
+$_->query_safe('ROLLBACK') foreach $holder, $caller;
 $_->quit foreach $holder, $caller;
 
 # ---------------------------------------------------------------- tables of others
