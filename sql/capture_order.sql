@@ -180,6 +180,19 @@ UPDATE item SET zone = 1 - zone WHERE basket = 8;
 COMMIT;
 SELECT event, count(*) FROM pg_temp.news() GROUP BY 1 ORDER BY 1;
 
+-- The capture with the same columns adds an event, whatever their order in its partition.
+CREATE TABLE box (id int, zone int, n int, PRIMARY KEY (id, zone)) PARTITION BY LIST (zone);
+CREATE TABLE box_0 PARTITION OF box FOR VALUES IN (0);
+CREATE TABLE box_1 (n int, zone int NOT NULL, id int NOT NULL);
+ALTER TABLE box ATTACH PARTITION box_1 DEFAULT;
+CREATE FUNCTION move_box() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN UPDATE box SET zone = 1; RETURN NULL; END';
+CREATE TRIGGER a_move AFTER INSERT ON box_0 FOR EACH ROW EXECUTE FUNCTION move_box();
+SELECT outbox.capture('box_1', 'box', '{id}', name => 'fewer', insert_event => 'fewer', columns => '{id}'),
+       outbox.capture('box_1', 'box', '{id}', name => 'more', insert_event => 'more');
+SELECT count(outbox.capture(t, 'box', '{id}', except_columns => '{n}')) FROM unnest('{box_0, box_1}'::regclass[]) t;
+INSERT INTO box VALUES (1, 0, 5);
+SELECT * FROM pg_temp.news();
+
 -- Without an index, the table is not scanned for each row.
 CREATE TABLE heap AS SELECT generate_series(1, 2000) id;
 SELECT outbox.capture('heap', 'heap', '{id}');

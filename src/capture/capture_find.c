@@ -58,7 +58,7 @@ outbox_capture_covers(const OutboxRule *rule, Oid relid)
 }
 
 /*
- * Ranks a capture that could speak for another, from 0 for the best to 3. It should have all of that one's columns,
+ * Ranks a capture that could speak for another, from 0 for the best to 5. It should have the same columns, or else more,
  * and preferably no "changed", with which its event announces a certain change.
  */
 static int
@@ -66,9 +66,16 @@ rank_peer(const OutboxCapture *capture, const OutboxCapture *peer)
 {
 	int			shared = 0;
 
-	for (int i = 0; i < peer->column_count && shared < capture->column_count; i++)
-		shared += strcmp(peer->columns[i].name, capture->columns[shared].name) == 0;
-	return (shared < capture->column_count ? 2 : 0) + peer->has_changed;
+	for (int i = 0; i < capture->column_count; i++)
+	{
+		bool		is_found = false;
+
+		/* A partition can order its columns differently, but mostly does not. */
+		for (int n = 0; n < peer->column_count && !is_found; n++)
+			is_found = strcmp(capture->columns[i].name, peer->columns[(i + n) % peer->column_count].name) == 0;
+		shared += is_found;
+	}
+	return (shared < capture->column_count ? 4 : shared < peer->column_count ? 2 : 0) + peer->has_changed;
 }
 
 /* The captures without a projection that report this operation on a table, under the rule's aggregate type. The best is first. */
@@ -77,7 +84,7 @@ outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operatio
 {
 	TriggerData	data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
 	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	List	   *peers[4] = {NIL};
+	List	   *peers[6] = {NIL};
 
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
@@ -94,7 +101,9 @@ outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operatio
 		}
 	}
 	table_close(data.tg_relation, NoLock);
-	return list_concat(list_concat(peers[0], peers[1]), list_concat(peers[2], peers[3]));
+	for (size_t rank = 1; rank < lengthof(peers); rank++)
+		peers[0] = list_concat(peers[0], peers[rank]);
+	return peers[0];
 }
 
 /* --------------------------------------------------------------- searching */

@@ -205,10 +205,11 @@ sub capture
 	push @calls, "outbox.capture(c, 't', '{$key}', name => 'n', update_event => 't.counted', changed => '{$n}', "
 	  . "columns => '{id,zone,n}'" . ($self->{filter} ? ", condition => 'NEW.$self->{filter}')" : ')')
 	  if $self->{watches_n_apart};
-	# The copy ignores the events of this capture, which lack a column.
-	unshift @calls, "outbox.capture(c, 't', '{$key}', name => 'brief', update_event => 'brief', columns => '{id,n}', "
-	  . q{on_truncate => 'event'} . one_of(')', q{, changed => '{n}')})
-	  if $self->{is_split} && $self->{payload} !~ /sum|projection/ && chance(0.6);
+	# The copy ignores the events of this capture, which have fewer or more columns.
+	unshift @calls, "outbox.capture(c, 't', '{$key}', name => 'brief', update_event => 'brief', on_truncate => 'event'"
+	  . one_of(q{, columns => '{id,n}'}, q{, columns => '{id,zone,basket,n}'})
+	  . one_of(')', q{, changed => '{n}')}, q{, insert_event => 'brief')})
+	  if ($self->{is_split} || @tables > 1) && $self->{payload} !~ /sum|projection/ && chance(0.6);
 	return 'SELECT ' . join(', ', @calls) . " FROM unnest('{" . join(',', @tables) . "}'::regclass[]) c";
 }
 

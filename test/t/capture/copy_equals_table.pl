@@ -135,7 +135,7 @@ sub fresh_id { return 100 * ++$app->{fresh_ids} + 100 }
 
 sub events_of_one_insert
 {
-	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 't'};
+	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 't' AND event_type <> 'brief'};
 	my $before = must('postgres', 'judge', $events);
 
 	write_both('a', 'INSERT INTO t (id, zone, basket, n) VALUES (' . fresh_id() . ', 0, 0, 1)');
