@@ -173,6 +173,12 @@ UPDATE parts SET id = id + 1;
 TRUNCATE parts_2;
 RESET session_replication_role;
 SELECT id, event FROM pg_temp.news();
+-- A partition can also come with a schema.
+CREATE SCHEMA tenant CREATE TABLE parts_3 PARTITION OF parts DEFAULT;
+TRUNCATE tenant.parts_3;
+SELECT id, event FROM pg_temp.news();
+DROP TABLE tenant.parts_3;
+DROP SCHEMA tenant;
 ALTER TABLE role DISABLE TRIGGER ALL;
 INSERT INTO role VALUES (4);
 SELECT * FROM pg_temp.news();

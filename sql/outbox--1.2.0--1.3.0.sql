@@ -2118,7 +2118,7 @@ BEGIN
     RETURN 0;
 END $$;
 CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end
-    WHEN TAG IN ('CREATE TABLE', 'ALTER TABLE',
+    WHEN TAG IN ('CREATE SCHEMA', 'CREATE TABLE', 'ALTER TABLE',
                  'ALTER FOREIGN TABLE', 'ALTER MATERIALIZED VIEW', 'ALTER TYPE', 'ALTER VIEW')
     EXECUTE FUNCTION outbox.follow_ddl();
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.

@@ -142,6 +142,7 @@ outbox_follow_ddl(PG_FUNCTION_ARGS)
 			 (((RenameStmt *) statement)->renameType == OBJECT_COLUMN || ((RenameStmt *) statement)->renameType == OBJECT_ATTRIBUTE))
 		rename_column((RenameStmt *) statement);
 	else if ((IsA(statement, CreateStmt) && ((CreateStmt *) statement)->partbound != NULL) ||
+			 (IsA(statement, CreateSchemaStmt) && ((CreateSchemaStmt *) statement)->schemaElts != NIL) ||
 			 (IsA(statement, AlterTableStmt) && has_subcommand((AlterTableStmt *) statement, AT_AttachPartition)))
 		(void) outbox_rule_query("SELECT outbox.rule_complete()", 0, NULL);
 	PG_RETURN_NULL();

@@ -42,7 +42,7 @@ CREATE FUNCTION outbox.follow_ddl() RETURNS event_trigger LANGUAGE c AS 'MODULE_
 COMMENT ON FUNCTION outbox.follow_ddl() IS 'event trigger: settings follow renamed columns, and new partitions get their TRUNCATE triggers';
 -- Each of these ALTER commands can rename a table's column.
 CREATE EVENT TRIGGER outbox_follow_ddl ON ddl_command_end
-    WHEN TAG IN ('CREATE TABLE', 'ALTER TABLE',
+    WHEN TAG IN ('CREATE SCHEMA', 'CREATE TABLE', 'ALTER TABLE',
                  'ALTER FOREIGN TABLE', 'ALTER MATERIALIZED VIEW', 'ALTER TYPE', 'ALTER VIEW')
     EXECUTE FUNCTION outbox.follow_ddl();
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
