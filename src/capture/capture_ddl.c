@@ -76,6 +76,20 @@ has_subcommand(const AlterTableStmt *statement, AlterTableType type)
 	return false;
 }
 
+static bool
+creates_partition(Node *statement)
+{
+	List	   *parts = IsA(statement, CreateSchemaStmt) ? ((CreateSchemaStmt *) statement)->schemaElts : list_make1(statement);
+	ListCell   *cell;
+
+	foreach(cell, parts)
+	{
+		if (IsA(lfirst(cell), CreateStmt) && lfirst_node(CreateStmt, cell)->partbound != NULL)
+			return true;
+	}
+	return false;
+}
+
 #define NEW_TRIGGER " FROM pg_event_trigger_ddl_commands() d JOIN pg_trigger t ON t.tableoid = d.classid AND t.oid = d.objid"
 
 /*
@@ -141,8 +155,7 @@ outbox_follow_ddl(PG_FUNCTION_ARGS)
 	else if (IsA(statement, RenameStmt) &&
 			 (((RenameStmt *) statement)->renameType == OBJECT_COLUMN || ((RenameStmt *) statement)->renameType == OBJECT_ATTRIBUTE))
 		rename_column((RenameStmt *) statement);
-	else if ((IsA(statement, CreateStmt) && ((CreateStmt *) statement)->partbound != NULL) ||
-			 (IsA(statement, CreateSchemaStmt) && ((CreateSchemaStmt *) statement)->schemaElts != NIL) ||
+	else if (creates_partition(statement) ||
 			 (IsA(statement, AlterTableStmt) && has_subcommand((AlterTableStmt *) statement, AT_AttachPartition)))
 		(void) outbox_rule_query("SELECT outbox.rule_complete()", 0, NULL);
 	PG_RETURN_NULL();
