@@ -75,7 +75,9 @@ rank_peer(const OutboxCapture *capture, const OutboxCapture *peer)
 			is_found = strcmp(capture->columns[i].name, peer->columns[(i + n) % peer->column_count].name) == 0;
 		shared += is_found;
 	}
-	return (shared < capture->column_count ? 4 : shared < peer->column_count ? 2 : 0) + peer->has_changed;
+	if (shared < capture->column_count)
+		return 4 + peer->has_changed;
+	return (shared < peer->column_count ? 2 : 0) + peer->has_changed;
 }
 
 /* The captures without a projection that report this operation on a table, under the rule's aggregate type. The best is first. */
