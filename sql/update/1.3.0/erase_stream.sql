@@ -1,2 +1,0 @@
--- It has a new result column.
-DROP FUNCTION outbox.erase_stream;

@@ -1,2 +1,0 @@
--- The commands of an event trigger cannot be altered.
-DROP EVENT TRIGGER outbox_follow_ddl;

@@ -1,1 +1,0 @@
-ALTER TABLE outbox.replay_job ADD COLUMN stored text;
