@@ -1,5 +1,4 @@
 -- Which events a capture adds when triggers fire out of order, and that it adds none when they don't.
--- test/t/capture/copy_equals_table.pl judges only the end of each sequence.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
 \i :srcdir/test/regress/begin.psql
@@ -27,27 +26,6 @@ COPY bill (id) FROM stdin (FREEZE);
 \.
 COMMIT;
 SELECT * FROM pg_temp.news();
-
--- An added event passes the capture's filters like any other.
-SELECT outbox.capture('bill', insert_event => 'made', update_event => 'changed', condition => 'NEW.number IS NULL');
-INSERT INTO bill VALUES (4), (-4);
-SELECT * FROM pg_temp.news();
-
--- Another capture of the aggregate makes the added event, but only if the late event has told something outdated.
--- One that announces a change of certain columns repeats it only if no other capture can tell the row.
-SELECT outbox.capture('bill', insert_event => 'made');
-SELECT outbox.capture('bill', name => 'numbered', update_event => 'numbered', changed => '{number}');
-SELECT outbox.capture('bill', name => 'changed', update_event => 'changed');
-SELECT outbox.capture('bill', 'audit', name => 'audit', update_event => 'audited');
-INSERT INTO bill VALUES (6);
-SELECT * FROM pg_temp.news();
-SELECT outbox.capture('bill', insert_event => 'made', columns => '{id}');
-INSERT INTO bill VALUES (7);
-SELECT * FROM pg_temp.news();
-SELECT outbox.capture('bill', insert_event => 'made'), outbox.uncapture('bill', 'changed');
-INSERT INTO bill VALUES (8);
-SELECT * FROM pg_temp.news();
-SELECT outbox.uncapture('bill', 'numbered'), outbox.uncapture('bill', 'audit');
 
 -- A projection may count changes, so it is called only for those that happened.
 CREATE FUNCTION operation(text, bill, bill) RETURNS jsonb RETURN to_jsonb($1);

@@ -14,7 +14,6 @@
 
 #include "access/table.h"
 #include "access/tableam.h"
-#include "catalog/pg_trigger.h"
 #include "miscadmin.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"

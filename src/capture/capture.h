@@ -7,6 +7,7 @@
 
 #include "postgres.h"
 
+#include "catalog/pg_trigger.h"
 #include "executor/spi.h"
 
 #include "capture/rule.h"
@@ -23,6 +24,8 @@ typedef enum OutboxOperation
 	OUTBOX_OP_COUNT
 } OutboxOperation;
 
+static const int outbox_trigger_events[OUTBOX_OP_COUNT] = {TRIGGER_TYPE_INSERT, TRIGGER_TYPE_UPDATE, TRIGGER_TYPE_DELETE};
+
 /* A column of the payload. */
 typedef struct OutboxCaptureColumn
 {
@@ -33,6 +36,7 @@ typedef struct OutboxCaptureColumn
 /* What tells the rows of a table or a partition apart. */
 typedef struct OutboxIdentity
 {
+	Bitmapset  *key;			/* the columns of the aggregate id */
 	Bitmapset  *columns;		/* of the aggregate id and of a unique index; NULL if rows can't be looked up */
 	bool		unique;			/* there is such an index */
 	bool		deferrable;
@@ -50,7 +54,7 @@ typedef enum OutboxFound
 	OUTBOX_FOUND_UNKNOWN,
 	OUTBOX_FOUND_NONE,
 	OUTBOX_FOUND_SAME,
-	OUTBOX_FOUND_OTHER /* agrees only in the unenforced columns, or belongs to another capture */
+	OUTBOX_FOUND_OTHER /* a row of the same aggregate that may have replaced it */
 } OutboxFound;
 
 typedef struct OutboxCapture
@@ -58,10 +62,13 @@ typedef struct OutboxCapture
 	const char *aggregate_type;
 	const char *event_types[OUTBOX_OP_COUNT]; /* NULL: no event of that operation */
 	const char *table_json;		/* of a truncate event */
+	List	   *key_names;		/* String nodes */
+	bool		has_all_operations;
 	OutboxIdentity identity;
 
 	OutboxCaptureColumn *columns; /* that the payload has */
 	int			column_count;
+	List	   *sorted_names;	/* of these columns, whose order can differ between partitions */
 	bool		depends;		/* one of the values depends on settings */
 	bool		has_cast;		/* one of them has a cast to json */
 	int		   *changed;		/* an update counts only if one of these differs */
@@ -117,6 +124,9 @@ extern void outbox_capture_read(const OutboxRule *rule, Relation table, HeapTupl
 extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 								  const OutboxRowData *old, const OutboxRowData *new);
 
+/* capture_copy.c */
+extern List *outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation);
+
 /* capture_identity.c */
 extern int	outbox_capture_column(const OutboxRule *rule, Relation table, int attnum);
 extern List *outbox_capture_indexes(Relation table);
@@ -127,7 +137,6 @@ extern void outbox_capture_identify(const OutboxRule *rule, Relation table, Outb
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
 extern bool outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
-extern List *outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 
 /* capture_owner.c */
@@ -138,7 +147,6 @@ extern const char *outbox_capture_search_path(const OutboxRule *rule);
 /* capture_condition.c */
 extern bool outbox_condition_is_confined(const char *when);
 extern void outbox_condition_confine(Oid table, const char *name);
-extern bool outbox_capture_fires(const Trigger *trigger, OutboxOperation operation);
 extern bool outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool heed_disabled,
 								   const OutboxRowData *old, const OutboxRowData *new);
 extern int outbox_capture_trigger_depth(void);

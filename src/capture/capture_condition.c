@@ -21,7 +21,6 @@
 #include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/pg_collation.h"
-#include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -43,8 +42,6 @@ PG_FUNCTION_INFO_V1(outbox_confine_conditions);
 
 /* Dumps and the view outbox.captures have this text, too. */
 #define MARK "outbox evaluates this as the owner of the table"
-
-static const int events[OUTBOX_OP_COUNT] = {TRIGGER_TYPE_INSERT, TRIGGER_TYPE_UPDATE, TRIGGER_TYPE_DELETE};
 
 static Node *
 make_mark(void)
@@ -242,16 +239,6 @@ evaluate(const OutboxRule *rule, Node *when, const OutboxRowData *old, const Out
 	return result;
 }
 
-/* Whether this is a capture's trigger for that operation, and is enabled for this session. */
-bool
-outbox_capture_fires(const Trigger *trigger, OutboxOperation operation)
-{
-	char role = SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA ? TRIGGER_FIRES_ON_REPLICA : TRIGGER_FIRES_ON_ORIGIN;
-
-	return (trigger->tgtype & events[operation]) != 0 && (trigger->tgenabled == role || trigger->tgenabled == TRIGGER_FIRES_ALWAYS) &&
-		trigger->tgfoid == outbox_rule_function("capture_row");
-}
-
 /*
  * Whether the condition of the trigger for that operation holds; false if there is no
  * such trigger. It is taken from the captured table itself, because a partition's
@@ -261,7 +248,7 @@ bool
 outbox_condition_holds(const OutboxRule *rule, OutboxOperation operation, bool heed_disabled, const OutboxRowData *old, const OutboxRowData *new)
 {
 	Relation root = table_open(rule->root, AccessShareLock);
-	const Trigger *trigger = outbox_rule_trigger(root, outbox_rule_function("capture_row"), rule->id, 1, events[operation]);
+	const Trigger *trigger = outbox_rule_trigger(root, outbox_rule_function("capture_row"), rule->id, 1, outbox_trigger_events[operation]);
 	bool found = trigger != NULL && !(heed_disabled && trigger->tgenabled == TRIGGER_DISABLED);
 	Node *when = found && trigger->tgqual != NULL ? stringToNode(trigger->tgqual) : NULL;
 	Node *expanded = outbox_expand_virtual_columns(outbox_expand_virtual_columns(when, root, PRS2_OLD_VARNO), root, PRS2_NEW_VARNO);

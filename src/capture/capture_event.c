@@ -123,7 +123,7 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 {
 	JsonbParseState *state = NULL;
 
-	if (capture->header_count == 0 && drift == NULL)
+	if (capture->header_count == 0 && drift == NULL && !row->is_correction)
 		return NULL;
 	pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
 	for (int i = 0; i < capture->header_count; i++)
@@ -140,6 +140,8 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 	}
 	if (drift != NULL)
 		push_header(&state, "outbox-drift", drift);
+	if (row->is_correction)
+		push_header(&state, "outbox-correction", "true");
 	return JsonbValueToJsonb(pushJsonbValue(&state, WJB_END_OBJECT, NULL));
 }
 
@@ -310,9 +312,7 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out = {0};
 
-	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes &&
-		capture->event_types[OUTBOX_OP_INSERT] != NULL && capture->event_types[OUTBOX_OP_DELETE] != NULL &&
-		!outbox_key_same(&rule->key, rule->desc, old, new))
+	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes && capture->has_all_operations && !outbox_key_same(&rule->key, rule->desc, old, new))
 	{
 		outbox_capture_event(rule, OUTBOX_OP_DELETE, old, NULL, &out);
 		out.removals = out.count;

@@ -57,57 +57,6 @@ outbox_capture_covers(const OutboxRule *rule, Oid relid)
 	return relid == rule->relid || list_member_oid(get_partition_ancestors(relid), rule->root);
 }
 
-/*
- * Ranks a capture that could speak for another, from 0 for the best to 5. It should have the same columns, or else more,
- * and preferably no "changed", with which its event announces a certain change.
- */
-static int
-rank_peer(const OutboxCapture *capture, const OutboxCapture *peer)
-{
-	int			shared = 0;
-
-	for (int i = 0; i < capture->column_count; i++)
-	{
-		bool		is_found = false;
-
-		/* A partition can order its columns differently, but mostly does not. */
-		for (int n = 0; n < peer->column_count && !is_found; n++)
-			is_found = strcmp(capture->columns[i].name, peer->columns[(i + n) % peer->column_count].name) == 0;
-		shared += is_found;
-	}
-	if (shared < capture->column_count)
-		return 4 + peer->has_changed;
-	return (shared < peer->column_count ? 2 : 0) + peer->has_changed;
-}
-
-/* The captures without a projection that report this operation on a table, under the rule's aggregate type. The best is first. */
-List *
-outbox_capture_peers(const OutboxRule *rule, Oid relid, OutboxOperation operation)
-{
-	TriggerData	data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
-	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	List	   *peers[6] = {NIL};
-
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
-	{
-		const OutboxRule *other;
-
-		data.tg_trigger = &triggers->triggers[i];
-		other = outbox_capture_fires(data.tg_trigger, operation) ? outbox_capture_rule(&data) : NULL;
-		if (other != NULL && !other->calls_function &&
-			strcmp(((const OutboxCapture *) rule->detail)->aggregate_type, ((const OutboxCapture *) other->detail)->aggregate_type) == 0)
-		{
-			int			rank = rank_peer(rule->detail, other->detail);
-
-			peers[rank] = lappend(peers[rank], (void *) other);
-		}
-	}
-	table_close(data.tg_relation, NoLock);
-	for (size_t rank = 1; rank < lengthof(peers); rank++)
-		peers[0] = list_concat(peers[0], peers[rank]);
-	return peers[0];
-}
-
 /* --------------------------------------------------------------- searching */
 
 /* Computes an expression of an index for the row. */
@@ -269,7 +218,7 @@ search_partitions(Search *search, Oid top)
 		if (!outbox_holds_lock(&tag, RowExclusiveLock))
 			continue;
 		if (top != search->rule->root && !outbox_capture_covers(search->rule, lfirst_oid(cell)) &&
-			outbox_capture_peers(search->rule, lfirst_oid(cell), OUTBOX_OP_INSERT) == NIL)
+			outbox_capture_copy(search->rule, lfirst_oid(cell), OUTBOX_OP_INSERT) == NIL)
 			continue;
 		table = table_open(lfirst_oid(cell), NoLock);
 		if (table->rd_tableam == GetHeapamTableAmRoutine())
@@ -288,7 +237,7 @@ search_partitions(Search *search, Oid top)
 	return credit >= 0;
 }
 
-/* Follows the updates of a stored row, which needs no index. Sets *moved if the row has left for another partition. */
+/* Follows the updates of a stored row, which needs no index. Sets *moved if it has left for another partition. */
 static bool
 follow_updates(const Search *search, Relation table, bool *moved)
 {
@@ -304,6 +253,7 @@ follow_updates(const Search *search, Relation table, bool *moved)
 
 		CHECK_FOR_INTERRUPTS();
 		is_found = is_live && agrees(search, search->rule->map, tuple, search->found);
+		search->found->relid = RelationGetRelid(table);
 		*moved = !is_live && HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
 		if (is_live || *moved || ItemPointerEquals(&address, &tuple->t_data->t_ctid))
 			break;
@@ -322,7 +272,8 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	Search		search = {rule, row, identity->columns, present};
 	bool		moved = false;
 
-	if (!removed && follow_updates(&search, table, &moved))
+	/* A row stays the same whatever changes in it, as long as it stays in its aggregate. */
+	if (!removed && follow_updates(&(Search) {rule, row, identity->key, present}, table, &moved))
 		search.count = 1;
 	else if (by_key && identity->unique && table->rd_tableam == GetHeapamTableAmRoutine())
 		search_table(&search, table, true);
@@ -334,7 +285,14 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 		return OUTBOX_FOUND_NONE;
 	if (!search_partitions(&search, identity->top) || (moved && is_ambiguous(&search)))
 		return OUTBOX_FOUND_UNKNOWN;
+	/* A moved row has no link to its next version, and its unique columns may have changed. */
+	if (moved && search.count == 0 && !bms_equal(search.columns, identity->key))
+	{
+		search = (Search) {rule, row, identity->key, present};
+		(void) search_partitions(&search, identity->top);
+		moved = false;
+	}
 	if (search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId)
 		return OUTBOX_FOUND_NONE;
-	return moved && outbox_capture_covers(rule, present->relid) ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
+	return moved ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
 }

@@ -101,6 +101,7 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 		best = Max(best, rank);
 		index_close(index, AccessShareLock);
 	}
+	identity->key = key;
 	identity->top = table->rd_rel->relispartition ? llast_oid(lcons_oid(rule->relid, get_partition_ancestors(rule->relid))) : rule->relid;
 	moving = bms_difference(outbox_capture_columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))

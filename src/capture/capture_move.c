@@ -133,7 +133,6 @@ keep(const OutboxRule *rule, const TriggerData *trigger, int depth)
 	move = palloc(sizeof(Move));
 	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), row};
 	outbox_rule_read_row(rule, NULL, heap_form_tuple(rule->desc, row.values, row.nulls), &move->old);
-	HeapTupleHeaderSetMovedPartitions(move->old.tuple->t_data);
 	moves = lappend(moves, move);
 	MemoryContextSwitchTo(caller);
 }

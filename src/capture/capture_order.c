@@ -1,15 +1,15 @@
 /*
  * capture_order.c
- *	  Makes sure that a row's last event tells the row as it is.
+ *	  Makes sure that a row's last event in a whole copy tells the row as it is.
  *
  * AFTER triggers don't always fire in the order of the changes. Those of a nested
  * statement fire before those of the outer one, and without an immediate unique
  * index, a row can take a key before another gives it up. So if a change may have
- * been overtaken, its event is followed by one with the row's present state.
+ * been overtaken, its event is followed by a correction with the row's present state.
  *
  * A row that has changed again is not reason enough: a foreign key's action queues
  * its events behind ours, and they will set it right. What counts is whether a
- * later command has had its event already, from any capture of the table.
+ * later command has had its event already.
  */
 #include "capture/capture.h"
 
@@ -24,6 +24,7 @@ typedef struct Reported
 {
 	FullTransactionId transaction;
 	int64		any;
+	int64		removed;		/* of the deletes */
 	int64		stored;			/* of the inserts and updates */
 	int64		stored_at;		/* the position of that command's first such event */
 	bool		joined;			/* a row has come into the aggregate */
@@ -43,6 +44,7 @@ outbox_capture_read(const OutboxRule *rule, Relation table, HeapTuple tuple, boo
 	/* A row of COPY FREEZE does not tell its command. */
 	row->command = command == InvalidCommandId ? FirstCommandId : command;
 	row->relid = rule->relid;
+	row->has_moved = removed && HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
 }
 
 /* Notes a change, and returns what was noted before it. */
@@ -50,61 +52,37 @@ static Reported
 note(Oid table, const OutboxNewEvent *event, CommandId command, OutboxOperation operation)
 {
 	Reported   *entry = &reported[(event->agg_hash + table) % lengthof(reported)];
-	Reported	before = {GetTopFullTransactionId(), -1, -1};
+	Reported	before = {GetTopFullTransactionId(), -1, -1, -1};
 
 	if (FullTransactionIdEquals(entry->transaction, before.transaction))
 		before = *entry;
 	entry->transaction = before.transaction;
 	entry->any = Max(before.any, command);
+	entry->removed = operation == OUTBOX_OP_DELETE ? Max(before.removed, command) : before.removed;
 	entry->stored = operation == OUTBOX_OP_DELETE ? before.stored : Max(before.stored, command);
 	entry->stored_at = entry->stored > before.stored ? event->position : before.stored_at;
 	entry->joined = before.joined || operation == OUTBOX_OP_INSERT;
 	return before;
 }
 
-/*
- * The step from the reported row to the present one has had its events. So an added update names the present row as the
- * old one, too: no condition or consumer that compares the two counts a change again.
- */
-static bool
-add_event(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
-{
-	bool		is_update = operation == OUTBOX_OP_UPDATE;
-	OutboxCaptured out;
-
-	if (is_update && !(outbox_capture_tells_apart(rule, old, new) && outbox_capture_wants_update(rule, old, new)))
-		return false;
-	old = is_update ? new : old;
-	if (!outbox_condition_holds(rule, operation, true, old, new))
-		return false;
-	out = outbox_capture_events(rule, operation, old, new);
-	outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
-	return true;
-}
-
-/* Several captures can divide a table's changes or its partitions. If this one can't add the event, the first that can does. */
+/* A correction of an update has the present row as the old one too, so that no consumer counts a change again. */
 static void
-correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *row)
 {
-	const OutboxRowData *row = old != NULL ? old : new;
-	bool		is_ours = old != NULL || outbox_capture_covers(rule, row->relid);
 	ListCell   *cell;
 
-	if (is_ours && add_event(rule, operation, old, new))
-		return;
-	foreach(cell, outbox_capture_peers(rule, row->relid, operation))
+	foreach(cell, outbox_capture_copy(rule, row->relid, operation))
 	{
-		const OutboxRule *other = lfirst(cell);
-		TupleConversionMap *map = is_ours ? NULL : convert_tuples_by_name(rule->desc, other->desc);
-		OutboxRowData theirs = *row;
+		const OutboxRule *sender = lfirst(cell);
+		TupleConversionMap *map = sender->root == rule->root ? NULL : convert_tuples_by_name(rule->desc, sender->desc);
+		OutboxRowData shown = *row;
+		OutboxCaptured out;
 
-		if (is_ours && (other->id == rule->id || other->root != rule->root))
-			continue;
 		if (map != NULL)
-			outbox_rule_read_row(other, NULL, execute_attr_map_tuple(row->tuple, map), &theirs);
-		if (strcmp(outbox_key_text(&other->key, &theirs), outbox_key_text(&rule->key, row)) == 0 &&
-			add_event(other, operation, old, is_ours ? new : &theirs))
-			return;
+			outbox_rule_read_row(sender, NULL, execute_attr_map_tuple(row->tuple, map), &shown);
+		shown.is_correction = true;
+		out = outbox_capture_events(sender, operation, operation == OUTBOX_OP_INSERT ? NULL : &shown, operation == OUTBOX_OP_DELETE ? NULL : &shown);
+		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	}
 }
 
@@ -124,26 +102,28 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 	if (identity->columns == NULL || (event->follows == 0 && outbox_shared != NULL))
 		return;
 	/* One of an aggregate's several rows has left a partition with a capture of its own. Its insert comes next. */
-	is_leaving = removed && HeapTupleHeaderIndicatesMovedPartitions(row->tuple->t_data) && bms_num_members(identity->unenforced) > rule->key.count;
+	is_leaving = row->has_moved && bms_num_members(identity->unenforced) > rule->key.count;
 	may_be_replaced = (identity->deferrable && before.joined) || before.stored > row->command ||
 		(identity->unenforced != NULL && before.stored == row->command && !is_leaving &&
 		 (event->follows == 0 || event->follows >= before.stored_at));
-	if (removed ? !may_be_replaced : before.any <= row->command)
+	if ((removed ? !may_be_replaced : before.any <= row->command) || outbox_capture_copy(rule, row->relid, operation) == NIL)
 		return;
 
 	found = outbox_capture_find(rule, row, removed, may_be_replaced, &present);
 	if (found == OUTBOX_FOUND_UNKNOWN)
 		return;
-	if (!removed && found == OUTBOX_FOUND_SAME)
+	/* That a row is not found does not prove it deleted. A correction only repeats a delete that has been reported. */
+	if (!removed && found != OUTBOX_FOUND_SAME && before.removed > row->command)
 	{
-		if (outbox_capture_tells_apart(rule, row, &present))
-			correct(rule, OUTBOX_OP_UPDATE, row, &present);
-		return;
+		correct(rule, OUTBOX_OP_DELETE, row);
+		removed = true;
 	}
-	if (!removed)
-		correct(rule, OUTBOX_OP_DELETE, row, NULL);
-	if (found != OUTBOX_FOUND_NONE)
-		correct(rule, OUTBOX_OP_INSERT, NULL, &present);
+	if (found == OUTBOX_FOUND_NONE)
+		return;
+	if (removed)
+		correct(rule, OUTBOX_OP_INSERT, &present);
+	else if (outbox_capture_tells_apart(rule, row, &present) && outbox_capture_wants_update(rule, row, &present))
+		correct(rule, OUTBOX_OP_UPDATE, &present);
 }
 
 /* Enqueues the events of a change, whose rows come from outbox_capture_read(). */
@@ -159,8 +139,8 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 	out = outbox_capture_events(rule, operation, old, new);
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
-	/* A projection may count changes, or write. So it is called only for those that happened. */
-	if (rule->calls_function)
+	/* These captures are in no copy, so their events must not count as having overtaken one of a copy. */
+	if (rule->calls_function || rule->when != NULL)
 		return;
 	if (out.removals > 0)
 		settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);

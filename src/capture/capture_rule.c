@@ -61,6 +61,12 @@ is_readable(Form_pg_attribute att)
 	return !att->attisdropped && (att->attgenerated == '\0' || att->attgenerated == ATTRIBUTE_GENERATED_STORED);
 }
 
+static int
+compare_names(const ListCell *one, const ListCell *other)
+{
+	return strcmp(strVal(lfirst(one)), strVal(lfirst(other)));
+}
+
 static void
 load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
@@ -84,7 +90,9 @@ load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 		capture->depends = capture->depends || column->value.depends;
 		capture->has_cast = capture->has_cast || column->value.has_cast;
 		capture->column_count++;
+		capture->sorted_names = lappend(capture->sorted_names, makeString((char *) name));
 	}
+	list_sort(capture->sorted_names, compare_names);
 }
 
 static void
@@ -212,6 +220,10 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->aggregate_type = outbox_rule_text(definition, "aggregate_type");
 	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
+	capture->has_all_operations = capture->event_types[OUTBOX_OP_INSERT] != NULL && capture->event_types[OUTBOX_OP_UPDATE] != NULL &&
+		capture->event_types[OUTBOX_OP_DELETE] != NULL;
+	for (int i = 0; i < rule->key.count && rule->key.missing == NULL; i++)
+		capture->key_names = lappend(capture->key_names, makeString(SPI_fname(rule->desc, rule->key.values[i].attnum)));
 	capture->table_json = table_json(rule->relid);
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->unchanged_updates = outbox_rule_bool(definition, "unchanged_updates");

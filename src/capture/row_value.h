@@ -39,11 +39,13 @@ typedef struct OutboxRowData
 	HeapTuple	tuple;
 	Datum	   *values;
 	bool	   *nulls;
+	bool		is_correction;	/* its event tells its present state, and no change */
 
 	/* Only outbox_capture_read() sets these. */
 	Oid			relid;
 	ItemPointerData address;
 	CommandId	command;
+	bool		has_moved;		/* to another partition */
 } OutboxRowData;
 
 extern int outbox_value_attnum(TupleDesc desc, const char *name);

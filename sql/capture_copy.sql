@@ -1,0 +1,108 @@
+-- An event reports a change that happened, once. Only a whole copy gets corrections, and a header marks them.
+\getenv srcdir PG_ABS_SRCDIR
+\set ECHO none
+\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/regress/capture.psql
+-- A trigger with this function runs its argument as a statement, with the row as $1.
+CREATE FUNCTION run() RETURNS trigger LANGUAGE plpgsql
+AS 'BEGIN EXECUTE TG_ARGV[0] USING coalesce(NEW, OLD); RETURN NULL; END';
+CREATE FUNCTION pg_temp.uncorrected() RETURNS SETOF text LANGUAGE sql
+AS $$SELECT problem || E'\n  ' || remedy FROM outbox.lint() WHERE problem ~ 'whole copy'$$;
+\set ECHO all
+
+-- Business events are not repeated when a trigger overtakes them.
+CREATE TABLE sale (id int PRIMARY KEY, status text, card text);
+SELECT FROM outbox.capture('sale', name => 'placed', insert_event => 'placed', except_columns => '{card}');
+SELECT FROM outbox.capture('sale', name => 'paid', update_event => 'paid', except_columns => '{card}',
+                           changed => '{status}', condition => $$NEW.status = 'paid'$$);
+SELECT FROM outbox.capture('sale', name => 'gone', delete_event => 'gone', except_columns => '{card}');
+SELECT * FROM pg_temp.uncorrected();
+CREATE TRIGGER a_pay AFTER INSERT ON sale FOR EACH ROW WHEN (NEW.status = 'new')
+EXECUTE FUNCTION run($$UPDATE sale SET status = 'paid' WHERE id = $1.id$$);
+INSERT INTO sale VALUES (1, 'new');
+SELECT * FROM pg_temp.marked_news();
+BEGIN;
+CREATE TABLE unkeyed (id int, n int);
+INSERT INTO unkeyed VALUES (1, 1);
+SELECT FROM outbox.capture('unkeyed', 'row', '{id}', name => 'in', insert_event => 'in');
+SELECT FROM outbox.capture('unkeyed', 'row', '{id}', name => 'out', delete_event => 'out');
+WITH d AS (DELETE FROM unkeyed) INSERT INTO unkeyed VALUES (1, 2);
+SELECT * FROM pg_temp.marked_news();
+ROLLBACK;
+
+-- lint() gives the call for a copy, which publishes no further column. The business events beside it stay single.
+SELECT * FROM pg_temp.uncorrected();
+SELECT substring(u FROM 'SELECT.*') FROM pg_temp.uncorrected() u \gexec
+SELECT * FROM pg_temp.uncorrected();
+INSERT INTO sale VALUES (2, 'new');
+SELECT * FROM pg_temp.marked_news();
+
+-- A condition prevents corrections. "changed" does not, if its capture has all three operations.
+SELECT count(outbox.uncapture(captured, name)) FROM outbox.captures WHERE captured = 'sale'::regclass;
+SELECT FROM outbox.capture('sale', condition => 'true');
+INSERT INTO sale VALUES (3, 'new');
+SELECT * FROM pg_temp.marked_news();
+SELECT count(*) FROM pg_temp.uncorrected();
+SELECT FROM outbox.capture('sale', changed => '{status}');
+INSERT INTO sale VALUES (4, 'new');
+SELECT * FROM pg_temp.marked_news();
+SELECT count(*) FROM pg_temp.uncorrected();
+
+-- Several captures are a copy if they have the same aggregate and columns, all operations, and no "changed".
+SELECT FROM outbox.capture('sale', insert_event => 'made', delete_event => 'gone');
+CREATE FUNCTION with_updates(arguments text) RETURNS TABLE (corrections text, findings bigint) LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM outbox.uncapture('sale', 'updates');
+    EXECUTE format('SELECT outbox.capture(''sale'', name => ''updates'', update_event => ''changed'', %s)', arguments);
+    INSERT INTO sale SELECT max(id) + 1, 'new' FROM sale;
+    RETURN QUERY SELECT string_agg(n.event, ' '), (SELECT count(*) FROM pg_temp.uncorrected())
+                 FROM pg_temp.marked_news() n WHERE n.headers IS NOT NULL;
+END $$;
+SELECT a, w.* FROM unnest(ARRAY['old_values => true', $$columns => '{card,status,id}'$$, $$columns => '{id,status}'$$,
+                                $$changed => '{status}'$$, $$condition => 'true'$$, $$aggregate_type => 'other'$$,
+                                $$aggregate_id => '{id,card}'$$]) a, with_updates(a) w;
+
+-- A row that lives is not deleted, whichever of its unique columns a trigger changes.
+CREATE TABLE visit (id int, day int, PRIMARY KEY (id, day));
+CREATE TRIGGER a_delay AFTER INSERT ON visit FOR EACH ROW
+EXECUTE FUNCTION run('UPDATE visit SET day = day + 1 WHERE id = $1.id');
+SELECT FROM outbox.capture('visit', 'visit', '{id}');
+INSERT INTO visit VALUES (1, 1);
+SELECT * FROM pg_temp.marked_news();
+CREATE TABLE ticket (id int, code text NOT NULL UNIQUE);
+CREATE TRIGGER a_code AFTER INSERT ON ticket FOR EACH ROW
+EXECUTE FUNCTION run('UPDATE ticket SET code = upper(code) WHERE id = $1.id');
+SELECT FROM outbox.capture('ticket', 'ticket', '{id}');
+INSERT INTO ticket VALUES (1, 'a');
+SELECT * FROM pg_temp.marked_news();
+
+-- That also holds if the row moves to another partition at the same time.
+CREATE TABLE stay (gone int, id int, code text, day int, PRIMARY KEY (code, day)) PARTITION BY LIST (day);
+ALTER TABLE stay DROP gone;
+CREATE TABLE stay_1 PARTITION OF stay FOR VALUES IN (1);
+CREATE TABLE stay_2 PARTITION OF stay FOR VALUES IN (2);
+CREATE TRIGGER a_move AFTER INSERT ON stay_1 FOR EACH ROW
+EXECUTE FUNCTION run('UPDATE stay SET code = upper(code), day = 2 WHERE id = $1.id');
+SELECT FROM outbox.capture('stay', 'stay', '{id}');
+INSERT INTO stay VALUES (1, 'a', 1);
+SELECT * FROM pg_temp.marked_news();
+
+-- These partitions lack the dropped column, so their rows are converted.
+BEGIN;
+UPDATE stay SET code = 'B';
+DELETE FROM stay;
+COMMIT;
+SELECT * FROM pg_temp.marked_news();
+
+-- A new aggregate id deletes the old one only if the change itself does.
+CREATE TRIGGER a_code_and_id AFTER INSERT ON ticket FOR EACH ROW
+EXECUTE FUNCTION run('UPDATE ticket SET id = -id WHERE id = $1.id');
+INSERT INTO ticket VALUES (2, 'B');
+SELECT * FROM pg_temp.marked_news();
+SELECT FROM outbox.capture('ticket', 'ticket', '{id}', on_key_change => 'update');
+INSERT INTO ticket VALUES (3, 'C');
+SELECT * FROM pg_temp.marked_news();
+
+\set ECHO none
+SET client_min_messages = error;
+DROP SCHEMA capture_test CASCADE;

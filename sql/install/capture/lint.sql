@@ -1,0 +1,54 @@
+-- ------------------------ captures that work, but may not do what is expected
+
+-- src/capture/capture_copy.c has the same rule of what a whole copy is.
+CREATE FUNCTION outbox.lint_copies(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    WITH captures AS (
+        SELECT c.captured, c.name, c.aggregate_type, c.aggregate_id, c.changed,
+               c.insert_event, c.update_event, c.delete_event,
+               num_nulls(c.insert_event, c.update_event, c.delete_event) = 0 AS has_all_operations,
+               c.columns IS NULL AND c.except_columns IS NULL AS has_all_columns,
+               -- Printing the condition would wait for a lock on the captured table.
+               EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                       WHERE t.kind = 'capture' AND t.id = c.id AND t.target = c.captured
+                         AND g.tgqual IS NOT NULL) AS has_condition,
+               ARRAY(SELECT a.attname FROM pg_attribute a
+                     WHERE a.attrelid = c.captured AND a.attnum > 0 AND NOT a.attisdropped
+                       AND (a.attname = ANY (c.columns) AND a.attname <> ALL (c.except_columns)) IS NOT FALSE
+                     ORDER BY a.attnum) AS payload
+        FROM outbox.captures c
+        WHERE c.projection IS NULL),
+    copied AS (
+        SELECT c.captured, c.aggregate_type, c.aggregate_id FROM captures c
+        WHERE c.has_all_operations AND NOT c.has_condition
+        UNION
+        SELECT c.captured, c.aggregate_type, c.aggregate_id FROM captures c
+        WHERE NOT c.has_condition AND c.changed IS NULL
+        GROUP BY c.captured, c.aggregate_type, c.aggregate_id, c.payload
+        HAVING count(c.insert_event) > 0 AND count(c.update_event) > 0 AND count(c.delete_event) > 0),
+    filtered AS (
+        SELECT c.captured, c.aggregate_type, c.aggregate_id,
+               string_agg(DISTINCT format('"%s"', c.name), ', ') AS names,
+               CASE WHEN NOT bool_or(c.has_all_columns)
+                    THEN format(', columns => %L', array_remove(array_agg(DISTINCT p.name), NULL)) END AS columns
+        FROM captures c LEFT JOIN LATERAL unnest(c.payload) p (name) ON true
+        WHERE (c.captured, c.aggregate_type, c.aggregate_id) NOT IN (TABLE copied)
+        GROUP BY c.captured, c.aggregate_type, c.aggregate_id)
+    SELECT f.captured::text, 'has AFTER triggers, and captures that are no whole copy: ' || f.names,
+           'They get no corrections. If a trigger changes the table, a row''s last event can show an earlier state.',
+           format('Business events need nothing. For a copy of all rows, let its consumers read this capture instead: '
+                  'SELECT outbox.capture(%L, %L, %L%s, name => %L);',
+                  f.captured, f.aggregate_type, f.aggregate_id, f.columns, f.aggregate_type || '_copy'),
+           'info'
+    FROM filtered f
+    -- The low two bits of tgtype are ROW and BEFORE.
+    WHERE EXISTS (SELECT FROM outbox.rule_tables(f.captured) t (relid) JOIN pg_trigger g ON g.tgrelid = t.relid
+                  WHERE g.tgtype & 3 = 1 AND NOT g.tgisinternal AND NOT starts_with(g.tgname, 'outbox_'));
+END $$;
+COMMENT ON FUNCTION outbox.lint_copies() IS
+'part of outbox.lint(): captures that get no corrections, on tables whose triggers may need them';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_copies', '1.4.0');
