@@ -13,7 +13,6 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
-#include "catalog/partition.h"
 #include "catalog/pg_inherits.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -54,7 +53,7 @@ outbox_capture_command(HeapTupleHeader version, bool removed)
 bool
 outbox_capture_covers(const OutboxRule *rule, Oid relid)
 {
-	return relid == rule->relid || list_member_oid(get_partition_ancestors(relid), rule->root);
+	return relid == rule->relid || list_member_oid(outbox_rule_lineage(relid), rule->root);
 }
 
 /* --------------------------------------------------------------- searching */
@@ -204,11 +203,12 @@ search_partitions(Search *search, Oid top)
 {
 	static FullTransactionId credited;
 	static FullTransactionId warned;
+	Oid			own = search->rule->relid; /* which the list of partitions omits while it is being detached */
 	ListCell   *cell;
 
 	credit = FullTransactionIdEquals(credited, GetTopFullTransactionId()) ? Max(credit, 0) + SEARCH_CREDIT : FIRST_CREDIT;
 	credited = GetTopFullTransactionId();
-	foreach(cell, top != search->rule->relid ? find_all_inheritors(top, NoLock, NULL) : list_make1_oid(top))
+	foreach(cell, top != own ? list_append_unique_oid(find_all_inheritors(top, NoLock, NULL), own) : list_make1_oid(own))
 	{
 		LOCKTAG		tag;
 		Relation	table;

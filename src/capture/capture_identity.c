@@ -8,7 +8,6 @@
 
 #include "access/genam.h"
 #include "access/tableam.h"
-#include "catalog/partition.h"
 #include "catalog/pg_am.h"
 #include "optimizer/optimizer.h"
 #include "utils/partcache.h"
@@ -102,7 +101,7 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 		index_close(index, AccessShareLock);
 	}
 	identity->key = key;
-	identity->top = table->rd_rel->relispartition ? llast_oid(lcons_oid(rule->relid, get_partition_ancestors(rule->relid))) : rule->relid;
+	identity->top = llast_oid(outbox_rule_lineage(rule->relid));
 	moving = bms_difference(outbox_capture_columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))
 		identity->unenforced = bms_difference(identity->columns, moving);

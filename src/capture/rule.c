@@ -32,6 +32,7 @@
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/inval.h"
+#include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
@@ -220,11 +221,25 @@ outbox_rule_query(const char *query, int count, const char *const *parameters)
 	return result;
 }
 
+/*
+ * Returns a table and the tables above it, the nearest first. get_partition_ancestors() would stop at a pending
+ * detach, although the partition still has its parent's triggers then.
+ */
+List *
+outbox_rule_lineage(Oid relid)
+{
+	List	   *tables = list_make1_oid(relid);
+
+	while (get_rel_relispartition(llast_oid(tables)))
+		tables = lappend_oid(tables, get_partition_parent(llast_oid(tables), true));
+	return tables;
+}
+
 /* The definition that the table or its nearest ancestor has for the rule, or NULL. Sets rule->root. */
 static char *
 find_definition(OutboxRule *rule, const char *kind)
 {
-	List	   *tables = lcons_oid(rule->relid, get_partition_ancestors(rule->relid));
+	List	   *tables = outbox_rule_lineage(rule->relid);
 	Oid			function = outbox_rule_function(psprintf("%s_truncate", kind));
 	char	   *text = NULL;
 

@@ -39,6 +39,7 @@ extern const char *outbox_rule_text(Jsonb *definition, const char *key);
 extern bool outbox_rule_bool(Jsonb *definition, const char *key);
 extern char **outbox_rule_texts(Jsonb *definition, const char *key, int *count);
 
+extern List *outbox_rule_lineage(Oid relid);
 extern Oid outbox_rule_function(const char *name);
 extern const Trigger *outbox_rule_trigger(Relation table, Oid function, int64 id, int arguments, int events);
 extern char *outbox_rule_query(const char *query, int count, const char *const *parameters);
