@@ -960,7 +960,23 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.lint_copies() IS
 'part of outbox.lint(): captures that get no corrections, on tables whose triggers may need them';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_copies', '1.4.0');
+CREATE FUNCTION outbox.lint_projections(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT c.captured::text, format('capture "%s" has the VOLATILE projection %s', c.name, c.projection),
+           'It runs under the lock of the row''s aggregate, so even a write without an event may wait.',
+           format('If it has no side effects: ALTER FUNCTION %s STABLE;', p.oid::regprocedure), 'info'
+    FROM outbox.captures c JOIN pg_class t ON t.oid = c.captured
+         JOIN pg_proc p ON p.pronargs = 3 AND p.proargtypes[0] = 'text'::regtype
+                       AND p.proargtypes[1] = t.reltype AND p.proargtypes[2] = t.reltype
+         JOIN pg_namespace n ON n.oid = p.pronamespace
+    WHERE format('%I.%I', n.nspname, p.proname) = c.projection AND p.provolatile = 'v';
+END $$;
+COMMENT ON FUNCTION outbox.lint_projections() IS 'part of outbox.lint(): projections that make writers wait';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lint_copies, lint_projections}'::name[]), '1.4.0';
 
 -- ---- sql/update/conditions.sql
 
@@ -1388,7 +1404,8 @@ BEGIN
                    UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
                    UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
-                   UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()) f
+                   UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
+                   UNION ALL SELECT * FROM outbox.lint_projections()) f
     -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
     WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
        OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')

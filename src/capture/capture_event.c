@@ -328,21 +328,6 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 	return out;
 }
 
-/* Locks the aggregates of both rows. One of them may be NULL. */
-static void
-lock_rows(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
-{
-	const OutboxCapture *capture = rule->detail;
-	OutboxNewEvent names[2] = {{.aggregate_type = capture->aggregate_type}, {.aggregate_type = capture->aggregate_type}};
-	int			count = 0;
-
-	if (old != NULL)
-		names[count++].aggregate_id = outbox_key_text(&rule->key, old);
-	if (new != NULL)
-		names[count++].aggregate_id = outbox_key_text(&rule->key, new);
-	(void) outbox_append_lock(names, count);
-}
-
 /* Two calls return the same unless the transaction has written or locked rows between them. */
 CommandId
 outbox_capture_next_command(void)
@@ -352,18 +337,13 @@ outbox_capture_next_command(void)
 }
 
 /*
- * A projection must see what the aggregate's previous writer has committed. A volatile one runs under the lock of the
- * row's aggregate. Other aggregates are known only after the call, which is repeated if a writer of one came between.
+ * The aggregates that a projection names are known only after the call, which is repeated if a writer of one came between.
  * A call that has written stands: undoing it would take a subtransaction for each row, and reverse the order of its locks.
  */
-OutboxCaptured
-outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+static OutboxCaptured
+make_current_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
 {
-	const OutboxCapture *capture = rule->detail;
-
-	if (capture->locks_first)
-		lock_rows(rule, old, new);
-	for (int calls = 1; capture->locks_later && calls < MAX_CALLS; calls++)
+	for (int calls = 1; ((const OutboxCapture *) rule->detail)->locks_later && calls < MAX_CALLS; calls++)
 	{
 		OutboxLockMark mark = outbox_aggregate_lock_mark();
 		CommandId	command = outbox_capture_next_command();
@@ -375,4 +355,22 @@ outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const O
 			return out;
 	}
 	return make_events(rule, operation, old, new);
+}
+
+/* A projection must see what the aggregate's previous writer has committed. So a volatile one runs under its lock. */
+OutboxCaptured
+outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
+{
+	const OutboxCapture *capture = rule->detail;
+	const char *id;
+	OutboxBorrowed borrowed;
+	OutboxCaptured out;
+
+	if (!capture->locks_first)
+		return make_current_events(rule, operation, old, new);
+	id = outbox_key_text(&rule->key, old != NULL ? old : new);
+	borrowed = outbox_borrow(capture->aggregate_type, id, old != NULL && new != NULL ? outbox_key_text(&rule->key, new) : id);
+	out = make_current_events(rule, operation, old, new);
+	outbox_give_back(&borrowed, out.count > 0);
+	return out;
 }

@@ -84,4 +84,15 @@ extern void outbox_append_end(OutboxAppend *append);
 extern void outbox_append_name_of(void *arg, int index, OutboxEventName *name);
 extern void outbox_append_events(OutboxNewEvent *events, int count, OutboxOnConflict on_conflict);
 
+/* The locks that outbox_borrow() has taken, without those that the transaction had before. */
+typedef struct OutboxBorrowed
+{
+	int			count;
+	uint64		keys[2];
+} OutboxBorrowed;
+
+/* borrow.c */
+extern OutboxBorrowed outbox_borrow(const char *aggregate_type, const char *one_id, const char *other_id);
+extern void outbox_give_back(const OutboxBorrowed *borrowed, bool has_events);
+
 #endif							/* OUTBOX_EVENT_H */

@@ -57,6 +57,7 @@ typedef struct Holder
 {
 	uint64 top; /* full id of the top transaction; 0: nobody */
 	TransactionId taker; /* the top transaction or subtransaction that took the key */
+	bool borrows; /* the limit is checked only if it keeps the key */
 } Holder;
 
 typedef struct Entry
@@ -288,7 +289,7 @@ take_if_room(uint64 key, Holder self, uint64 gone_holder, Holder *holder)
 		pg_atomic_write_u64(&table->freed_at[bucket % STAMPS], pg_atomic_read_u64(&table->marks));
 	if (entry != NULL && entry->holder.top != gone_holder)
 		*holder = entry->holder;
-	else if (entry != NULL || (entry = insert(bucket, key, self, held_count < RESERVED_KEYS)) != NULL)
+	else if (entry != NULL || (entry = insert(bucket, key, self, held_count < RESERVED_KEYS || self.borrows)) != NULL)
 	{
 		*entry = (Entry) {.key = key, .holder = self, .dboid = MyDatabaseId, .next = entry->next, .held_before = held_last};
 		held_last = entry - entries;
@@ -535,6 +536,53 @@ release_last(void)
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);
 	remove_entry(bucket, index);
 	LWLockRelease(partition_of(bucket));
+}
+
+/*
+ * Takes a key that the caller may give back early, and returns false if the transaction has it already. A waiter for
+ * our transaction's lock would not notice the release. So we keep the key's queue until then, and others wait there.
+ */
+bool
+outbox_aggregate_lock_borrow(uint64 key)
+{
+	Holder self = {U64FromFullTransactionId(GetTopFullTransactionId()), GetCurrentTransactionId(), true};
+
+	if (table != NULL && own_entry(key) != NULL)
+		return false;
+	(void) take_from_lock_manager(key, ExclusiveLock);
+	if (table != NULL && try_take(key, self, 0).top != self.top)
+		wait_and_take(key, self);
+	return true;
+}
+
+static bool
+is_over_limit(void)
+{
+	return held_count > RESERVED_KEYS && table->used > (uint32) outbox_max_open_aggregates;
+}
+
+/*
+ * Ends a borrowing, the latest first. The key is kept like any other if the caller says so, or if the transaction has
+ * enqueued since: it has then made an event under this key, or taken another one.
+ */
+void
+outbox_aggregate_lock_give_back(uint64 key, bool keep)
+{
+	LOCKTAG tag;
+
+	/* Without the table, the queue is the lock itself, and an enqueue has taken it once more. */
+	if (table == NULL && keep)
+		return;
+	if (table != NULL && !keep && entries[held_last].key == key && !TransactionIdIsCurrentTransactionId(entries[held_last].enqueuer))
+		release_last();
+	else if (table != NULL && is_over_limit())
+	{
+		outbox_aggregate_lock_sweep();
+		if (is_over_limit())
+			report_full(U64FromFullTransactionId(GetTopFullTransactionId()));
+	}
+	set_queue_tag(&tag, key);
+	LockRelease(&tag, ExclusiveLock, false);
 }
 
 /* Gives back all keys of the current transaction. For commit and abort callbacks: can't fail. */

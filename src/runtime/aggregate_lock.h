@@ -21,6 +21,8 @@ extern void outbox_aggregate_lock_shmem_init(int tranche);
 extern bool outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 										  const char *(*describe)(void *arg, int index), void *arg);
 extern bool outbox_aggregate_lock_try(uint64 key, bool wait);
+extern bool outbox_aggregate_lock_borrow(uint64 key);
+extern void outbox_aggregate_lock_give_back(uint64 key, bool keep);
 extern OutboxLockMark outbox_aggregate_lock_mark(void);
 extern bool outbox_aggregate_lock_overtaken(OutboxLockMark mark);
 extern int64 outbox_aggregate_lock_note_event(uint64 key, int64 position);

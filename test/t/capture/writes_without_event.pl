@@ -1,0 +1,109 @@
+# A volatile projection runs under its aggregate's lock. If it makes no event, the write meets no limit of
+# enqueueing and keeps no lock, with and without the preloaded library.
+
+use strict;
+use warnings;
+
+use OutboxPsql;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $node = new_cluster('main', nats => OutboxNats->start, extra => 'outbox.max_open_aggregates = 1000');
+use_node($node);
+my $user = sql('SELECT user');
+
+# The projection waits while another session has the advisory lock of the line's id.
+sql(<<'SQL');
+CREATE TABLE lines (id int PRIMARY KEY, basket int, n int DEFAULT 0, note text);
+INSERT INTO lines SELECT i, i / 2 FROM generate_series(0, 59999) i;
+CREATE FUNCTION project(text, old lines, new lines) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_advisory_lock_shared(new.id), pg_advisory_unlock_shared(new.id) WHERE new.note = 'slow';
+    PERFORM outbox.enqueue('basket', new.basket::text, 'own', '{}') WHERE new.note = 'enqueues';
+    RETURN CASE WHEN new.n <> old.n THEN to_jsonb(new.n) END;
+END $$;
+SELECT outbox.capture('lines', 'basket', '{basket}', projection => 'project');
+SQL
+
+sub session { return OutboxPsql::session($node, user => $user, database => 'postgres', client_min_messages => 'error') }
+
+sub error_in
+{
+	my ($session, $query) = @_;
+
+	$session->start($query);
+	return ($session->finish)[1];
+}
+
+sub wait_for_waiters
+{
+	my ($count) = @_;
+
+	return wait_for_query($node, 'postgres', "SELECT count(*) = $count FROM pg_locks WHERE NOT granted");
+}
+
+sub is_locked
+{
+	my ($basket) = @_;
+
+	return error_of("SET lock_timeout = '50ms'; SELECT outbox.enqueue('basket', '$basket', 'other', '{}')")
+	  =~ /lock timeout/;
+}
+
+sub check_locks
+{
+	my ($server) = @_;
+	my ($writer, $other, $brake) = map { session() } 1 .. 3;
+
+	is(error_in($writer, 'UPDATE lines SET note = random()'), '', "$server: a bulk update without events succeeds");
+
+	error_in($writer, q{BEGIN; UPDATE lines SET note = 'a' WHERE id = 0; UPDATE lines SET basket = 7 WHERE id = 2});
+	ok(!is_locked(0) && !is_locked(1) && !is_locked(7), '... a write without an event keeps no lock');
+	error_in($writer, q{UPDATE lines SET n = n + 1 WHERE id = 0; UPDATE lines SET note = 'b' WHERE id = 1});
+	ok(is_locked(0), '... a write with an event keeps it, also after a later one without');
+	error_in($writer, q{UPDATE lines SET note = 'enqueues' WHERE id = 4});
+	ok(is_locked(2), '... and so does a projection that enqueues by itself');
+	error_in($writer, 'ROLLBACK');
+
+	error_in($brake, 'SELECT pg_advisory_lock(0)');
+	$writer->start(q{BEGIN; UPDATE lines SET note = 'slow' WHERE id = 0});
+	wait_for_waiters(1) or die 'the projection does not wait';
+	$other->start(q{BEGIN; UPDATE lines SET n = n + 1 WHERE id = 1});
+	ok(wait_for_waiters(2), '... another writer of the aggregate waits while the projection runs');
+	error_in($brake, 'SELECT pg_advisory_unlock(0)');
+	$writer->finish;
+	ok(wait_until(30, sub { $other->has_answer }), '... and goes on when it has returned no event');
+	error_in($writer, 'COMMIT');
+	$other->finish;
+
+	$writer->start(q{UPDATE lines SET note = 'c' WHERE id = 0});
+	ok(wait_for_waiters(1), '... a projection waits for the aggregate\'s writer');
+	error_in($other, 'COMMIT');
+	is(($writer->finish)[1], '', '... and then runs');
+	return;
+}
+
+check_locks('preloaded');
+
+like(error_of('UPDATE lines SET n = n + 1'), qr/too many aggregates/, 'writes with events still meet the limit');
+is(error_of(q{BEGIN; UPDATE lines SET n = n + 1 WHERE id < 2000; UPDATE lines SET note = 'd' WHERE id > 59000; COMMIT}),
+	'', 'a transaction that has reached the limit can write without events');
+
+my $limited = 'SET outbox.max_pending = 1; UPDATE lines SET';
+wait_drained($node, 'postgres') or die 'the events are not published';
+sql('SELECT outbox.pause()');
+ok(wait_until(30, sub { error_of("$limited n = n + 1 WHERE id = 0") =~ /too many outbox events/ }),
+	'a backlog refuses an event');
+is(error_of("$limited note = 'e' WHERE id = 0"), '', '... but no write without one');
+
+my $finding = q{SELECT remedy FROM outbox.lint() WHERE problem ~ 'VOLATILE'};
+my ($remedy) = sql($finding) =~ /(ALTER FUNCTION.*)/ or die "lint() does not list the projection";
+is(sql("BEGIN; $remedy $finding; ROLLBACK"), '', 'lint() lists a volatile projection until its remedy is followed');
+
+$node->append_conf('postgresql.conf', "shared_preload_libraries = ''");
+$node->restart;
+check_locks('not preloaded');
+
+check_no_crash($node);
+done_testing();
