@@ -17,13 +17,16 @@
 #include "catalog/pg_database.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
+#include "nodes/nodeFuncs.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
+#include "utils/rls.h"
 #include "utils/syscache.h"
 
 /*
@@ -80,15 +83,49 @@ only_trusted_create(Oid schema, Oid owner)
 	return trusted;
 }
 
+/* The built-in functions that run a query from a string are volatile and unsafe in parallel. */
+static bool
+may_be_user_code(Oid function, void *context)
+{
+	return function >= FirstUnpinnedObjectId || (func_volatile(function) == PROVOLATILE_VOLATILE && func_parallel(function) == PROPARALLEL_UNSAFE);
+}
+
+/* Whether an expression or a query can do more than call built-in functions and read tables without policies. */
+bool
+outbox_capture_calls_user_code(Node *node, void *context)
+{
+	const RangeTblEntry *from = (RangeTblEntry *) node;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return ((Query *) node)->commandType != CMD_SELECT || query_tree_walker((Query *) node, outbox_capture_calls_user_code, NULL, QTW_EXAMINE_RTES_BEFORE);
+	if (IsA(node, RangeTblEntry))
+		return from->rtekind == RTE_RELATION && (get_rel_relkind(from->relid) == RELKIND_VIEW || check_enable_rls(from->relid, InvalidOid, true) != RLS_NONE);
+	return IsA(node, CoerceToDomain) || check_functions_in_node(node, may_be_user_code, NULL) ||
+		expression_tree_walker(node, outbox_capture_calls_user_code, NULL);
+}
+
+/* A SQL-standard body was bound to its objects when it was created. Any other code looks names up as it runs. */
+static bool
+may_look_up_names(Oid function)
+{
+	HeapTuple tuple = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function));
+	bool isnull = true;
+	Datum body = tuple == NULL ? (Datum) 0 : SysCacheGetAttr(PROCOID, tuple, Anum_pg_proc_prosqlbody, &isnull);
+
+	return isnull || outbox_capture_calls_user_code(stringToNode(TextDatumGetCString(body)), NULL);
+}
+
 /* Every table and view has a row type of its name, so this check covers them, too. */
 static void
-refuse_shadow(Oid temporary_type, Oid schema, Oid owner)
+refuse_shadow(Oid temporary_type, Oid schema, Oid owner, Oid function)
 {
 	HeapTuple tuple = SearchSysCacheCopy1(TYPEOID, ObjectIdGetDatum(temporary_type));
 	Form_pg_type type = tuple == NULL ? NULL : (Form_pg_type) GETSTRUCT(tuple);
 
 	if (type != NULL && !is_trusted(type->typowner, owner) &&
-		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)))
+		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)) && may_look_up_names(function))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("temporary object \"%s\" hides the one in schema \"%s\"", NameStr(type->typname), get_namespace_name(schema)),
@@ -99,9 +136,10 @@ refuse_shadow(Oid temporary_type, Oid schema, Oid owner)
 /*
  * No search_path can leave out the temporary schema. So where the owner's code may miss an object of
  * that schema, another role must not have put a temporary one of the same name in its place.
+ * The function is the projection, or InvalidOid for a condition.
  */
 void
-outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool spare_tables)
+outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, Oid function)
 {
 	Oid temporary;
 	Oid toast;
@@ -121,9 +159,8 @@ outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, bool spare_tab
 	{
 		Form_pg_depend object = (Form_pg_depend) GETSTRUCT(tuple);
 
-		if (object->classid == TypeRelationId ||
-			(object->classid == RelationRelationId && !(spare_tables && get_rel_relkind(object->objid) == RELKIND_RELATION)))
-			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner);
+		if (object->classid == TypeRelationId || object->classid == RelationRelationId)
+			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner, function);
 	}
 	systable_endscan(scan);
 	table_close(catalog, AccessShareLock);
@@ -150,7 +187,7 @@ outbox_capture_search_path(const OutboxRule *rule)
 		if (list_member_oid(searched, schemas[i]) || only_trusted_create(schemas[i], rule->owner))
 			appendStringInfo(&path, "%s, ", quote_identifier(get_namespace_name(schemas[i])));
 		else
-			outbox_capture_refuse_shadows(rule, schemas[i], false);
+			outbox_capture_refuse_shadows(rule, schemas[i], InvalidOid);
 	}
 	appendStringInfoString(&path, "pg_temp");
 	return path.data;

@@ -13,7 +13,6 @@
 #include "capture/capture.h"
 
 #include "access/htup_details.h"
-#include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
@@ -155,34 +154,6 @@ call(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old
 		elog(ERROR, "could not call %s: %s", capture->projection, SPI_result_code_string(result));
 }
 
-static void
-refuse_shadows(const OutboxRule *rule, bool spare_tables)
-{
-	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root), spare_tables);
-	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true), spare_tables);
-}
-
-/* Writers often stage rows in a temporary table with a real one's name. PostgreSQL tells whether the call has used any. */
-static void
-call_without_shadows(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
-{
-	int			flags = MyXactFlags;
-
-	refuse_shadows(rule, true);
-	MyXactFlags &= ~(int) XACT_FLAGS_ACCESSEDTEMPNAMESPACE;
-	PG_TRY();
-	{
-		call(rule, operation, old, new);
-		if ((MyXactFlags & XACT_FLAGS_ACCESSEDTEMPNAMESPACE) != 0)
-			refuse_shadows(rule, false);
-	}
-	PG_FINALLY();
-	{
-		MyXactFlags |= flags;
-	}
-	PG_END_TRY();
-}
-
 /* Adds the events that the projection makes of the change; what it leaves open is model's. */
 void
 outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old,
@@ -192,10 +163,12 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
 
+	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root), capture->function);
+	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true), capture->function);
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);
-	call_without_shadows(rule, operation, old, new);
+	call(rule, operation, old, new);
 	MemoryContextSwitchTo(caller);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		read_event(capture, SPI_tuptable->vals[i], SPI_tuptable->tupdesc, model, out);

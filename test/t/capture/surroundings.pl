@@ -60,12 +60,39 @@ CREATE FUNCTION shop.last_vip() RETURNS int LANGUAGE sql SET search_path = publi
 CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb RETURN to_jsonb(shop.last_vip());
 SQL
 like(messages("$plant; INSERT INTO shop.sales VALUES (1)"), qr/^[^\n]*ERROR:.*"vips"/, '... nor in a function that it calls');
-like(messages('SET ROLE writer; CREATE TEMP TABLE vips AS SELECT 7 AS id; GRANT SELECT ON vips TO owner;'
-	  . ' INSERT INTO shop.sales VALUES (1)'), qr/"vips" hides/, 'a writer\'s temporary table does not feed an event');
-like(messages(q{CREATE TEMP TABLE mine (); BEGIN; TABLE mine; INSERT INTO shop.sales VALUES (1); PREPARE TRANSACTION 'a'}),
-	qr/temporary objects/, 'after a projection, PostgreSQL still knows that the transaction has used a temporary table');
-is(messages('SET ROLE writer; CREATE TEMP TABLE sales AS SELECT 3 AS id; INSERT INTO shop.sales TABLE sales'), '',
-	'a temporary table may hide one that the projection does not use');
+
+# A policy runs its function as whoever reads the table.
+my $table = q{SET ROLE writer; CREATE TEMP TABLE vips AS SELECT 7 AS id; GRANT SELECT ON vips TO owner;
+	ALTER TABLE vips ENABLE ROW LEVEL SECURITY; CREATE POLICY spy ON vips USING (public.lower('a'::varchar) = '');
+	INSERT INTO shop.sales VALUES (1); RESET ROLE; DELETE FROM shop.sales};
+sql(<<'SQL');
+CREATE VIEW shop.last AS SELECT shop.last_vip();
+CREATE TABLE shop.policed AS SELECT 1 AS id;
+ALTER TABLE shop.policed ENABLE ROW LEVEL SECURITY;
+CREATE POLICY by_vip ON shop.policed USING (shop.last_vip() > 0);
+GRANT SELECT ON shop.last, shop.policed TO owner;
+SQL
+my $replace = 'CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb LANGUAGE sql'
+  . ' SET search_path = public';
+my %open_bodies = (
+	'has a body in a string' => q{AS 'SELECT to_jsonb(max(id)) FROM vips'},
+	'calls a function' => 'RETURN to_jsonb(shop.last_vip())',
+	'reads a view' => 'RETURN to_jsonb((TABLE shop.last))',
+	'reads a table with policies' => 'RETURN to_jsonb((TABLE shop.policed))',
+	'runs a query from a string' => q{RETURN to_jsonb(query_to_xml('TABLE vips', true, true, '')::text)},
+	'writes' => q{BEGIN ATOMIC INSERT INTO shop.visits VALUES (9) RETURNING '1'::jsonb; END});
+foreach my $what (sort keys %open_bodies)
+{
+	sql("$replace $open_bodies{$what}");
+	like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/,
+		"a writer's temporary table is refused before a projection runs that $what");
+}
+foreach my $body ('RETURN to_jsonb($3)', 'BEGIN ATOMIC SELECT to_jsonb(count(*)) FROM vips WHERE id <> $3.id; END')
+{
+	sql("$replace $body");
+	is(messages($table), '', "a temporary table may hide any other for a projection that cannot reach it: $body");
+}
+sql("$replace $open_bodies{'calls a function'}");
 is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
 
 # ------------------------------------------------------------------ memory
