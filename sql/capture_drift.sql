@@ -63,6 +63,29 @@ INSERT INTO untyped VALUES (3, 's');
 SELECT * FROM pg_temp.news();
 DROP TABLE typed, heir, untyped;
 
+-- A column stays hidden if it has a listed name or has had one: in a rename aside, and in a swap of names.
+CREATE TABLE key (id int PRIMARY KEY, token text);
+SELECT outbox.capture('key', except_columns => '{token}');
+INSERT INTO key VALUES (1, 'secret');
+ALTER TABLE key RENAME token TO token_old;
+SELECT except_columns FROM outbox.captures WHERE captured = 'key'::regclass;
+SELECT problem FROM outbox.lint() WHERE object = 'capture_test.key';
+ALTER TABLE key ADD token text;
+UPDATE key SET token = token_old, id = 2;
+ALTER TABLE key ADD token_new text;
+ALTER TABLE key RENAME token TO aside;
+ALTER TABLE key RENAME token_new TO token;
+UPDATE key SET token = aside, id = 3;
+ALTER TABLE key RENAME token TO swapped;
+ALTER TABLE key RENAME aside TO token;
+UPDATE key SET id = 4;
+SELECT * FROM pg_temp.news();
+SELECT except_columns FROM outbox.captures WHERE captured = 'key'::regclass;
+-- What the view shows can be given again. A call without the name publishes its column.
+SELECT outbox.capture(captured, except_columns => array_remove(except_columns, 'token'))
+FROM outbox.captures WHERE captured = 'key'::regclass;
+DROP TABLE key;
+
 -- another primary key: the aggregate stays what it was told to be
 ALTER TABLE "S-1".paper DROP CONSTRAINT doc_pkey, ADD PRIMARY KEY (number);
 UPDATE "S-1".paper SET name = 'h' WHERE number = 2;

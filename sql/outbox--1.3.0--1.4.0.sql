@@ -782,6 +782,49 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/capture/follow_ddl.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- A column is renamed in all descendants, and in the tables of a composite type.
+    tables  regclass[] := ARRAY(
+        WITH RECURSIVE d (oid) AS (
+            SELECT relid
+            UNION SELECT c.oid FROM pg_type t JOIN pg_class c ON c.reloftype = t.oid WHERE t.typrelid = relid
+            UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT d.oid FROM d);
+    rule    outbox.rules;
+    renamed jsonb;
+    excluded text[];
+BEGIN
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
+    LOOP
+        -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+        PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        -- A migration may give the old name to a column with the same secret, so that name stays excluded, too.
+        excluded := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'except_columns'));
+        IF old_name = ANY (excluded) THEN
+            renamed := renamed || jsonb_build_object(
+                'except_columns', array_replace(array_remove(excluded, new_name), old_name, new_name) || old_name,
+                'former_names', (coalesce(renamed -> 'former_names', '[]') - old_name) || to_jsonb(old_name));
+        END IF;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
+    RETURN 0;
+END $$;
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
     ENABLE ALWAYS;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);
@@ -793,8 +836,57 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/capture/capture.sql
 
+COMMENT ON FUNCTION outbox.capture IS
+'turns changes of a table''s rows into events, by triggers. The table''s owner calls it. See docs/capture.md.
+
+- `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+- `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
+- `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
+- `changed` ignores updates that leave these columns unchanged.
+- `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
+  A column stays out if it has a name of `except_columns`, or has had one in this table.
+- `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
+  Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
+  A NULL payload creates no event, and any other NULL keeps the capture''s value.
+- `old_values` makes the payload `{"old": {...}, "new": {...}}`.
+- `unchanged_updates` creates an event even if an update leaves the payload unchanged.
+- `subject_column` and `version_column` name the columns that hold the event''s subject and aggregate_version.
+- `header_columns` is an object that maps header names to columns.
+- `dataschema` is the URI of the payload''s schema.
+- `on_key_change` decides what an update of the aggregate id creates: a delete event and an insert event (`split`), or one update event (`update`).
+- `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
+  The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
+- `replicated` also captures rows that arrive by logical replication.
+- `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped,
+  and if the value of a column is not a valid subject or header.
+- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
+CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS
+SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
+       s.insert_event, s.update_event, s.delete_event, s.truncate_event,
+       (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
+                                         '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
+        FROM outbox.rule_triggers t JOIN pg_catalog.pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
+        WHERE t.kind = r.kind AND t.id = r.id AND g.tgrelid = r.target LIMIT 1) AS condition,
+       s.changed_columns AS changed, s.columns,
+       -- The former name of a renamed column is shown only if another column has it, so capture() accepts the list.
+       CASE WHEN s.except_columns IS NOT NULL THEN ARRAY(
+           SELECT e.name FROM pg_catalog.unnest(s.except_columns) e (name)
+           WHERE (r.definition -> 'former_names' ? e.name) IS NOT TRUE
+              OR EXISTS (SELECT FROM pg_catalog.pg_attribute a WHERE a.attrelid = r.target AND a.attname = e.name))
+       END AS except_columns,
+       s.projection, s.old_values, s.unchanged_updates,
+       s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
+       CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
+       CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
+       CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
+       outbox.rule_state('capture', r.id, r.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
+                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
+WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
 COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
 COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';

@@ -183,6 +183,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
 - `changed` ignores updates that leave these columns unchanged.
 - `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
+  A column stays out if it has a name of `except_columns`, or has had one in this table.
 - `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
   Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
   A NULL payload creates no event, and any other NULL keeps the capture''s value.
@@ -244,7 +245,14 @@ SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregat
                                          '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
         FROM outbox.rule_triggers t JOIN pg_catalog.pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
         WHERE t.kind = r.kind AND t.id = r.id AND g.tgrelid = r.target LIMIT 1) AS condition,
-       s.changed_columns AS changed, s.columns, s.except_columns, s.projection, s.old_values, s.unchanged_updates,
+       s.changed_columns AS changed, s.columns,
+       -- The former name of a renamed column is shown only if another column has it, so capture() accepts the list.
+       CASE WHEN s.except_columns IS NOT NULL THEN ARRAY(
+           SELECT e.name FROM pg_catalog.unnest(s.except_columns) e (name)
+           WHERE (r.definition -> 'former_names' ? e.name) IS NOT TRUE
+              OR EXISTS (SELECT FROM pg_catalog.pg_attribute a WHERE a.attrelid = r.target AND a.attname = e.name))
+       END AS except_columns,
+       s.projection, s.old_values, s.unchanged_updates,
        s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
        CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
        CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,

@@ -12,6 +12,7 @@ DECLARE
         SELECT d.oid FROM d);
     rule    outbox.rules;
     renamed jsonb;
+    excluded text[];
 BEGIN
     FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
     LOOP
@@ -23,6 +24,13 @@ BEGIN
             WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
             ELSE e.value END) INTO renamed
         FROM jsonb_each(rule.definition) e;
+        -- A migration may give the old name to a column with the same secret, so that name stays excluded, too.
+        excluded := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'except_columns'));
+        IF old_name = ANY (excluded) THEN
+            renamed := renamed || jsonb_build_object(
+                'except_columns', array_replace(array_remove(excluded, new_name), old_name, new_name) || old_name,
+                'former_names', (coalesce(renamed -> 'former_names', '[]') - old_name) || to_jsonb(old_name));
+        END IF;
         CONTINUE WHEN renamed = rule.definition;
         IF rule.carrier IS NOT NULL THEN
             PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
