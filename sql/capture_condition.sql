@@ -33,6 +33,25 @@ SELECT outbox.capture('carton', delete_event => 'nine', condition => 'sums_to_ni
 DELETE FROM carton;
 SELECT * FROM pg_temp.news();
 
+-- An update that leaves the event's columns unchanged makes no event, so a condition on other columns gets a warning.
+\set SHOW_CONTEXT never
+CREATE TABLE post (id int PRIMARY KEY, visible boolean, title text);
+INSERT INTO post VALUES (1, true);
+\set hidden 'update_event => ''hidden'', condition => ''OLD.visible AND NOT NEW.visible'''
+SELECT outbox.capture('post', :hidden, except_columns => '{visible}');
+SELECT outbox.capture('post', :hidden, columns => '{id}');
+SELECT outbox.capture('post', :hidden, columns => '{id}', unchanged_updates => true);
+UPDATE post SET visible = false;
+SELECT * FROM pg_temp.news() WHERE event = 'hidden';
+-- These need no warning.
+SET client_min_messages = warning;
+SELECT outbox.uncapture('post'), outbox.capture('post', :hidden);
+SELECT outbox.uncapture('post'), outbox.capture('post', :hidden, columns => '{id}', changed => '{visible}');
+SELECT outbox.uncapture('post'), outbox.capture('post', :hidden, columns => '{id}', subject_column => 'visible');
+SELECT outbox.uncapture('post'), outbox.capture('post', :hidden, columns => '{}');
+SELECT outbox.uncapture('post'),
+       outbox.capture('post', insert_event => 'shown', condition => 'NEW.visible', columns => '{id}');
+
 \set ECHO none
 SET client_min_messages = error;
 DROP SCHEMA capture_test CASCADE;

@@ -87,6 +87,35 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.capture_check(jsonb, text, text, text, jsonb) IS 'part of outbox.capture(): refuses arguments that make no sense';
 
+-- PostgreSQL records the columns of a trigger's condition as its dependencies.
+CREATE FUNCTION outbox.capture_check_condition(target regclass, trigger_name text, settings jsonb)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given  jsonb := jsonb_strip_nulls(settings);
+    unseen text;
+BEGIN
+    -- With any of these, an update counts even if its event has not changed.
+    IF given ?| '{changed_columns, projection}' OR given @> '{"unchanged_updates": true}'
+       OR given -> 'columns' = '[]' THEN
+        RETURN;
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(a.attname), ', ') INTO unseen
+    FROM pg_trigger t
+         JOIN pg_depend d ON d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
+         JOIN pg_attribute a ON a.attrelid = d.refobjid AND a.attnum = d.refobjsubid
+    WHERE t.tgrelid = target AND t.tgname = trigger_name AND a.attrelid = target AND a.attnum > 0
+      AND (NOT given -> 'columns' ? a.attname OR given -> 'except_columns' ? a.attname)
+      AND NOT EXISTS (SELECT FROM unnest('{key_columns, header_columns, subject_column, version_column}'::text[]) k
+                      WHERE given -> k ? a.attname);
+    IF unseen IS NOT NULL THEN
+        RAISE WARNING 'the condition uses columns that the event does not carry: %', unseen
+            USING DETAIL = 'An update that changes only these columns creates no event, even if it meets the condition.',
+                  HINT = 'To get its event, give unchanged_updates => true. Or name the columns that count in changed.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.capture_check_condition(regclass, text, jsonb) IS
+'part of outbox.capture(): warns if an update can meet the condition and create no event';
+
 -- outbox_settings_money_locale() is the same for triggers, and says why.
 CREATE FUNCTION outbox.money_locale()
 RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lc_monetary = 'C' AS $$
@@ -174,6 +203,8 @@ BEGIN
                                       pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
         END IF;
     END LOOP;
+    PERFORM outbox.capture_check_condition(
+        target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
 'turns changes of a table''s rows into events, by triggers. The table''s owner calls it. See docs/capture.md.
@@ -188,7 +219,7 @@ COMMENT ON FUNCTION outbox.capture IS
   Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
   A NULL payload creates no event, and any other NULL keeps the capture''s value.
 - `old_values` makes the payload `{"old": {...}, "new": {...}}`.
-- `unchanged_updates` creates an event even if an update leaves the payload unchanged.
+- `unchanged_updates` creates an event even if an update leaves the payload unchanged. A condition on columns that the event does not carry needs this or `changed`.
 - `subject_column` and `version_column` name the columns that hold the event''s subject and aggregate_version.
 - `header_columns` is an object that maps header names to columns.
 - `dataschema` is the URI of the payload''s schema.
@@ -307,3 +338,4 @@ INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'rule_state', NULL,
        header_columns, version_column, dataschema, on_key_change, on_truncate, on_drift, replicated, state, id}',
      '1.2.0');
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'money_locale', NULL, '1.2.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_condition', NULL, '1.4.0');
