@@ -130,6 +130,26 @@ INSERT INTO drawing VALUES (3);
 COMMIT;
 SELECT payload FROM outbox.events WHERE event_type = 'drawing.deleted' ORDER BY position;
 
+-- A row that was too large before it was captured can be deleted and shortened. Its event then has only its key.
+SELECT count(*) > 0 FROM pg_temp.news();
+CREATE TABLE scan (folder int, id int PRIMARY KEY, tenant text, image text);
+INSERT INTO scan SELECT 7, i, 'acme', repeat('x', 1200000) FROM generate_series(1, 6) i;
+SELECT outbox.capture('scan', 'scan', '{folder}', header_columns => '{"tenant": "tenant"}');
+DELETE FROM scan WHERE id = 1;
+UPDATE scan SET folder = 8, image = 'small' WHERE id = 2;
+DELETE FROM scan WHERE id = 2;
+SELECT * FROM pg_temp.marked_news();
+SELECT left(pg_temp.attempt('UPDATE scan SET folder = 8 WHERE id = 3'), 25);
+SELECT outbox.capture('scan', old_values => true);
+DELETE FROM scan WHERE id = 3;
+UPDATE scan SET image = 'small' WHERE id = 4;
+SELECT * FROM pg_temp.marked_news();
+SELECT left(pg_temp.attempt('UPDATE scan SET folder = 8 WHERE id = 5'), 25);
+-- A column of the key that the capture leaves out stays out.
+SELECT outbox.capture('scan', 'scan', '{folder}', except_columns => '{id}');
+DELETE FROM scan WHERE id = 5;
+SELECT * FROM pg_temp.marked_news();
+
 -- a wide table
 DO $$ BEGIN EXECUTE 'CREATE TABLE wide (' || (SELECT string_agg('c' || i || ' int', ', ') FROM generate_series(1, 1600) i) || ')'; END $$;
 SELECT outbox.capture('wide', aggregate_id => '{c1600}');

@@ -12,6 +12,7 @@
 
 #include "log/log.h"
 #include "runtime/aggregate_lock.h"
+#include "runtime/settings.h"
 #include "wire/encode.h"
 
 /* A projection may name a new aggregate each time that it is repeated. */
@@ -20,6 +21,8 @@
 static void
 append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *row, bool catches, bool *odd)
 {
+	int			start = out->len + 1;
+
 	if (row == NULL)
 	{
 		appendStringInfoString(out, "null");
@@ -31,7 +34,9 @@ append_row(StringInfo out, const OutboxCapture *capture, const OutboxRowData *ro
 		const OutboxCaptureColumn *column = &capture->columns[i];
 		int			index = column->value.attnum - 1;
 
-		if (i > 0)
+		if (row->is_key_only && !bms_is_member(column->value.attnum, capture->identity.columns))
+			continue;
+		if (out->len > start)
 			appendStringInfoChar(out, ',');
 		appendStringInfoString(out, column->name);
 		if (row->nulls[index])
@@ -119,11 +124,11 @@ leaves_out(const OutboxCapture *capture, const char *what, const char *complaint
 
 /* NULL and empty values are left out: a header can't be empty. */
 static Jsonb *
-make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char *drift)
+make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char *drift, bool is_key_only)
 {
 	JsonbParseState *state = NULL;
 
-	if (capture->header_count == 0 && drift == NULL && !row->is_correction)
+	if (capture->header_count == 0 && drift == NULL && !row->is_correction && !is_key_only)
 		return NULL;
 	pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
 	for (int i = 0; i < capture->header_count; i++)
@@ -142,6 +147,8 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 		push_header(&state, "outbox-drift", drift);
 	if (row->is_correction)
 		push_header(&state, "outbox-correction", "true");
+	if (is_key_only)
+		push_header(&state, "outbox-key-only", "true");
 	return JsonbValueToJsonb(pushJsonbValue(&state, WJB_END_OBJECT, NULL));
 }
 
@@ -196,7 +203,7 @@ fill(void *arg)
 	if (capture->projection == NULL)
 		make_payload(capture, filling->old, filling->new, filling->catches, filling->event);
 	set_subject(capture, row, filling->event, &drift);
-	filling->event->headers = make_headers(capture, row, drift);
+	filling->event->headers = make_headers(capture, row, drift, filling->old != NULL && filling->old->is_key_only);
 	set_version(capture, row, filling->event);
 	if (capture->depends)
 		outbox_role_restore(&writer);
@@ -324,7 +331,20 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 		out.removals = out.count;
 
 	for (int i = 0; i < out.count; i++)
+	{
+		outbox_event_check_content(&out.events[i]);
+		if (outbox_event_size(&out.events[i]) <= (Size) outbox_max_payload)
+			continue;
+		/* A row that is older than the capture can be too large. It must be possible to delete or shorten it. */
+		if (old != NULL && !old->is_key_only && capture->projection == NULL && (out.removals > i || capture->old_values))
+		{
+			OutboxRowData key = *old;
+
+			key.is_key_only = true;
+			return make_events(rule, operation, &key, new);
+		}
 		outbox_event_check(&out.events[i]);
+	}
 	return out;
 }
 

@@ -40,6 +40,7 @@ typedef struct OutboxRowData
 	Datum	   *values;
 	bool	   *nulls;
 	bool		is_correction;	/* its event tells its present state, and no change */
+	bool		is_key_only;	/* it is too large for its event, which has only its key */
 
 	/* Only outbox_capture_read() sets these. */
 	Oid			relid;
