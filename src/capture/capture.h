@@ -36,7 +36,6 @@ typedef struct OutboxCaptureColumn
 /* What tells the rows of a table or a partition apart. */
 typedef struct OutboxIdentity
 {
-	Bitmapset  *key;			/* the columns of the aggregate id */
 	Bitmapset  *columns;		/* of the aggregate id and of a unique index; NULL if rows can't be looked up */
 	bool		unique;			/* there is such an index */
 	bool		deferrable;
@@ -71,11 +70,10 @@ typedef struct OutboxCapture
 	List	   *sorted_names;	/* of these columns, whose order can differ between partitions */
 	bool		depends;		/* one of the values depends on settings */
 	bool		has_cast;		/* one of them has a cast to json */
-	int		   *changed;		/* an update counts only if one of these differs */
-	int			changed_count;
+	Bitmapset  *shown;			/* the columns that an event carries, also outside its payload */
+	Bitmapset  *watched;		/* an update counts only if one of these differs; NULL: every update counts */
 	bool		has_changed;
 	bool		old_values;
-	bool		unchanged_updates;
 	bool		split_key_changes;
 	bool		fail_on_drift;
 
@@ -114,8 +112,6 @@ extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operati
 								 const OutboxRowData *old, const OutboxRowData *new, OutboxCaptured *out);
 extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
 extern bytea *outbox_capture_json(const char *json);
-extern bool outbox_capture_tells_apart(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
-extern bool outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern CommandId outbox_capture_next_command(void);
 extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
 
@@ -135,7 +131,6 @@ extern void outbox_capture_identify(const OutboxRule *rule, Relation table, Outb
 
 /* capture_find.c */
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
-extern bool outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 

@@ -260,55 +260,6 @@ outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 					 " See docs/failures.md, \"Captured table changed\".")));
 }
 
-static bool
-differs(const OutboxRule *rule, const OutboxValue *value, const OutboxRowData *old, const OutboxRowData *new)
-{
-	return value->attnum > 0 && !outbox_value_same(rule->desc, value->attnum, old, new);
-}
-
-/* Whether the events of two rows of one aggregate would differ. */
-bool
-outbox_capture_tells_apart(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
-{
-	const OutboxCapture *capture = rule->detail;
-
-	for (int i = 0; i < capture->column_count; i++)
-	{
-		if (differs(rule, &capture->columns[i].value, old, new))
-			return true;
-	}
-	for (int i = 0; i < capture->header_count; i++)
-	{
-		if (differs(rule, &capture->headers[i], old, new))
-			return true;
-	}
-	return differs(rule, &capture->subject, old, new) || differs(rule, &capture->version, old, new);
-}
-
-/* Whether anything differs that the event tells; of a projection, and without payload, that may be all. */
-static bool
-tells_something(const OutboxRule *rule, const OutboxCapture *capture, const OutboxRowData *old, const OutboxRowData *new)
-{
-	if (capture->projection != NULL || capture->column_count == 0)
-		return !outbox_rule_same_row(rule, old, new);
-	return outbox_capture_tells_apart(rule, old, new) || !outbox_key_same(&rule->key, rule->desc, old, new);
-}
-
-bool
-outbox_capture_wants_update(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
-{
-	const OutboxCapture *capture = rule->detail;
-
-	if (!capture->has_changed)
-		return capture->unchanged_updates || tells_something(rule, capture, old, new);
-	for (int i = 0; i < capture->changed_count; i++)
-	{
-		if (!outbox_value_same(rule->desc, capture->changed[i], old, new))
-			return true;
-	}
-	return false;
-}
-
 /*
  * Makes the events of a change. An update of the key is the end of one
  * aggregate and the beginning of another, where both are captured.
@@ -319,7 +270,7 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out = {0};
 
-	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes && capture->has_all_operations && !outbox_key_same(&rule->key, rule->desc, old, new))
+	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes && capture->has_all_operations && !outbox_value_same(rule->desc, rule->key.columns, old, new))
 	{
 		outbox_capture_event(rule, OUTBOX_OP_DELETE, old, NULL, &out);
 		out.removals = out.count;

@@ -134,25 +134,13 @@ begin_scan(const Search *search, Relation table)
 	return systable_beginscan(table, chosen, OidIsValid(chosen), SnapshotAny, chosen_count, chosen_keys);
 }
 
-/* Values are compared as aggregate ids are, so 1.0 is not 1.00. */
-bool
-outbox_capture_same_in(const OutboxRule *rule, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other)
-{
-	for (int column = -1; (column = bms_next_member(columns, column)) >= 0;)
-	{
-		if (!outbox_value_same(rule->desc, column, one, other))
-			return false;
-	}
-	return true;
-}
-
-/* Reads a version if it agrees with the row. */
+/* Reads a version if it agrees with the row. Values are compared as aggregate ids are, so 1.0 is not 1.00. */
 static bool
 agrees(const Search *search, TupleConversionMap *map, HeapTuple tuple, OutboxRowData *version)
 {
 	tuple = map == NULL ? heap_copytuple(tuple) : execute_attr_map_tuple(tuple, map);
 	outbox_rule_read_row(search->rule, NULL, tuple, version);
-	if (outbox_capture_same_in(search->rule, search->columns, search->row, version))
+	if (outbox_value_same(search->rule->desc, search->columns, search->row, version))
 		return true;
 	heap_freetuple(tuple);
 	pfree(version->values);
@@ -273,7 +261,7 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	bool		moved = false;
 
 	/* A row stays the same whatever changes in it, as long as it stays in its aggregate. */
-	if (!removed && follow_updates(&(Search) {rule, row, identity->key, present}, table, &moved))
+	if (!removed && follow_updates(&(Search) {rule, row, rule->key.columns, present}, table, &moved))
 		search.count = 1;
 	else if (by_key && identity->unique && table->rd_tableam == GetHeapamTableAmRoutine())
 		search_table(&search, table, true);
@@ -286,9 +274,9 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	if (!search_partitions(&search, identity->top) || (moved && is_ambiguous(&search)))
 		return OUTBOX_FOUND_UNKNOWN;
 	/* A moved row has no link to its next version, and its unique columns may have changed. */
-	if (moved && search.count == 0 && !bms_equal(search.columns, identity->key))
+	if (moved && search.count == 0 && !bms_equal(search.columns, rule->key.columns))
 	{
-		search = (Search) {rule, row, identity->key, present};
+		search = (Search) {rule, row, rule->key.columns, present};
 		(void) search_partitions(&search, identity->top);
 		moved = false;
 	}

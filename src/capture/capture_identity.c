@@ -79,15 +79,13 @@ rank_index(const OutboxRule *rule, Relation table, Relation index, const Bitmaps
 void
 outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *identity)
 {
-	Bitmapset  *key = NULL;
+	Bitmapset  *key = rule->key.columns;
 	Bitmapset  *moving;
 	int			best = 0;
 	ListCell   *cell;
 
 	if (table->rd_tableam != GetHeapamTableAmRoutine() || rule->key.missing != NULL)
 		return;
-	for (int i = 0; i < rule->key.count; i++)
-		key = bms_add_member(key, rule->key.values[i].attnum);
 	identity->columns = key;
 	foreach(cell, outbox_capture_indexes(table))
 	{
@@ -100,7 +98,6 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 		best = Max(best, rank);
 		index_close(index, AccessShareLock);
 	}
-	identity->key = key;
 	identity->top = llast_oid(outbox_rule_lineage(rule->relid));
 	moving = bms_difference(outbox_capture_columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))

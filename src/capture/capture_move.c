@@ -154,9 +154,9 @@ is_another_row(const OutboxRule *rule, Relation table, const OutboxRowData *old,
 
 	if (old->relid == new->relid || (capture->identity.columns != NULL && old->command != new->command))
 		return true;
-	return (table->trigdesc->trig_insert_before_row || capture->identity.top != rule->root) && outbox_key_same(&rule->key, rule->desc, old, new) &&
+	return (table->trigdesc->trig_insert_before_row || capture->identity.top != rule->root) && outbox_value_same(rule->desc, rule->key.columns, old, new) &&
 		(capture->event_types[OUTBOX_OP_INSERT] != NULL || capture->event_types[OUTBOX_OP_DELETE] != NULL) &&
-		!outbox_capture_same_in(rule, capture->identity.unenforced, old, new);
+		!outbox_value_same(rule->desc, capture->identity.unenforced, old, new);
 }
 
 static void

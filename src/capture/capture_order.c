@@ -65,6 +65,15 @@ note(Oid table, const OutboxNewEvent *event, CommandId command, OutboxOperation 
 	return before;
 }
 
+/* Whether an update that meets the condition makes an event. */
+static bool
+is_event(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
+{
+	const Bitmapset *watched = ((const OutboxCapture *) rule->detail)->watched;
+
+	return watched == NULL || !outbox_value_same(rule->desc, watched, old, new);
+}
+
 /* A correction of an update has the present row as the old one too, so that no consumer counts a change again. */
 static void
 correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *row)
@@ -90,7 +99,8 @@ correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *
 static void
 settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData *row, OutboxOperation operation)
 {
-	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
+	const OutboxCapture *capture = rule->detail;
+	const OutboxIdentity *identity = &capture->identity;
 	Reported	before = note(identity->top, event, row->command, operation);
 	bool		removed = operation == OUTBOX_OP_DELETE;
 	bool		is_leaving;
@@ -122,7 +132,7 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 		return;
 	if (removed)
 		correct(rule, OUTBOX_OP_INSERT, &present);
-	else if (outbox_capture_tells_apart(rule, row, &present) && outbox_capture_wants_update(rule, row, &present))
+	else if (!outbox_value_same(rule->desc, capture->shown, row, &present) && is_event(rule, row, &present))
 		correct(rule, OUTBOX_OP_UPDATE, &present);
 }
 
@@ -133,7 +143,7 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 {
 	OutboxCaptured out;
 
-	if (operation == OUTBOX_OP_UPDATE && !outbox_capture_wants_update(rule, old, new))
+	if (operation == OUTBOX_OP_UPDATE && !is_event(rule, old, new))
 		return;
 	outbox_capture_tell_drift(rule, rule->detail);
 	out = outbox_capture_events(rule, operation, old, new);
@@ -146,5 +156,5 @@ outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 		settle(rule, &out.events[0], old, OUTBOX_OP_DELETE);
 	if (out.count > out.removals)
 		settle(rule, &out.events[out.removals], new,
-			   old != NULL && outbox_key_same(&rule->key, rule->desc, old, new) ? OUTBOX_OP_UPDATE : OUTBOX_OP_INSERT);
+			   old != NULL && outbox_value_same(rule->desc, rule->key.columns, old, new) ? OUTBOX_OP_UPDATE : OUTBOX_OP_INSERT);
 }

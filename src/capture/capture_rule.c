@@ -86,6 +86,7 @@ load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 			contains(except, except_count, name))
 			continue;
 		outbox_value_prepare(&column->value, desc, i + 1);
+		capture->shown = bms_add_member(capture->shown, i + 1);
 		column->name = json_name(name);
 		capture->depends = capture->depends || column->value.depends;
 		capture->has_cast = capture->has_cast || column->value.has_cast;
@@ -96,33 +97,13 @@ load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 }
 
 static void
-load_changed(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
-{
-	int			count;
-	char	  **names = outbox_rule_texts(definition, "changed_columns", &count);
-
-	if (names == NULL)
-		return;
-	capture->changed = palloc(sizeof(int) * Max(count, 1));
-	for (int i = 0; i < count; i++)
-	{
-		int			attnum = outbox_value_attnum(desc, names[i]);
-
-		if (attnum > 0)
-			capture->changed[capture->changed_count++] = attnum;
-		else
-			note_drift(capture, "column", names[i]);
-	}
-	/* Nothing left to compare: rather every update than none. */
-	capture->has_changed = capture->changed_count > 0;
-}
-
-static void
 load_column(OutboxCapture *capture, OutboxValue *value, TupleDesc desc, const char *name)
 {
 	outbox_value_prepare(value, desc, name == NULL ? 0 : outbox_value_attnum(desc, name));
 	capture->depends = capture->depends || value->depends;
-	if (name != NULL && value->attnum == 0)
+	if (value->attnum != 0)
+		capture->shown = bms_add_member(capture->shown, value->attnum);
+	else if (name != NULL)
 		note_drift(capture, "column", name);
 }
 
@@ -152,6 +133,24 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 	capture->headers = palloc(sizeof(OutboxValue) * Max(count, 1));
 	for (int i = 0; i < capture->header_count; i++)
 		load_column(capture, &capture->headers[i], desc, columns[i]);
+}
+
+static void
+load_changed(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
+{
+	int			count;
+	char	  **names = outbox_rule_texts(definition, "changed_columns", &count);
+
+	for (int i = 0; i < count; i++)
+	{
+		int			attnum = outbox_value_attnum(desc, names[i]);
+
+		if (attnum > 0)
+			capture->watched = bms_add_member(capture->watched, attnum);
+		else
+			note_drift(capture, "column", names[i]);
+	}
+	capture->has_changed = capture->watched != NULL;
 }
 
 static bool
@@ -226,7 +225,6 @@ load(OutboxRule *rule, Jsonb *definition)
 		capture->key_names = lappend(capture->key_names, makeString(SPI_fname(rule->desc, rule->key.values[i].attnum)));
 	capture->table_json = table_json(rule->relid);
 	capture->old_values = outbox_rule_bool(definition, "old_values");
-	capture->unchanged_updates = outbox_rule_bool(definition, "unchanged_updates");
 	capture->split_key_changes = outbox_rule_bool(definition, "split_key_changes");
 	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");
 	capture->dataschema = outbox_rule_text(definition, "dataschema");
@@ -238,6 +236,9 @@ load(OutboxRule *rule, Jsonb *definition)
 	load_version(capture, rule->desc, outbox_rule_text(definition, "version_column"));
 	load_headers(capture, rule->desc, definition);
 	load_projection(rule, capture, definition);
+	/* An update counts if its event differs. That of a projection, or one without columns, may depend on any column. */
+	if (!capture->has_changed && !outbox_rule_bool(definition, "unchanged_updates"))
+		capture->watched = capture->projection != NULL || capture->column_count == 0 ? rule->columns : bms_union(capture->shown, rule->key.columns);
 }
 
 /* The rule of the trigger that is firing, see outbox_rule_get(). */

@@ -292,9 +292,9 @@ outbox_guard_row(PG_FUNCTION_ARGS)
 		return PointerGetDatum(NULL);
 	}
 	outbox_rule_read_row(rule, trigger->tg_relation, trigger->tg_newtuple, &second);
-	if (!outbox_key_same(&rule->key, rule->desc, &first, &second))
+	if (!outbox_value_same(rule->desc, rule->key.columns, &first, &second))
 		note_change(rule, outbox_key_text(&rule->key, &second), outbox_key_text(&rule->key, &first));
-	else if (!outbox_rule_same_row(rule, &first, &second))
+	else if (!outbox_value_same(rule->desc, rule->columns, &first, &second))
 		note_change(rule, outbox_key_text(&rule->key, &second), NULL);
 	return PointerGetDatum(NULL);
 }

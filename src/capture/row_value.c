@@ -427,8 +427,8 @@ outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool ca
  * Whether a column is the same in both rows, byte for byte: 1.0 and 1.00 are
  * different numerics. A value that stayed in its TOAST table isn't fetched.
  */
-bool
-outbox_value_same(TupleDesc desc, int attnum, const OutboxRowData *one, const OutboxRowData *other)
+static bool
+is_same(TupleDesc desc, int attnum, const OutboxRowData *one, const OutboxRowData *other)
 {
 	Form_pg_attribute att = TupleDescAttr(desc, attnum - 1);
 	Datum		left = one->values[attnum - 1];
@@ -443,6 +443,17 @@ outbox_value_same(TupleDesc desc, int attnum, const OutboxRowData *one, const Ou
 		memcmp(DatumGetPointer(left), DatumGetPointer(right), VARSIZE_ANY(DatumGetPointer(left))) == 0)
 		return true;
 	return datum_image_eq(left, right, att->attbyval, att->attlen);
+}
+
+bool
+outbox_value_same(TupleDesc desc, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other)
+{
+	for (int column = -1; (column = bms_next_member(columns, column)) >= 0;)
+	{
+		if (!is_same(desc, column, one, other))
+			return false;
+	}
+	return true;
 }
 
 /* -------------------------------------------------------------------- keys */
@@ -460,6 +471,8 @@ outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int count)
 		key->depends = key->depends || key->values[i].depends;
 		if (key->values[i].attnum == 0)
 			key->missing = pstrdup(names[i]);
+		else
+			key->columns = bms_add_member(key->columns, key->values[i].attnum);
 	}
 }
 
@@ -511,15 +524,4 @@ outbox_key_text(const OutboxKey *key, const OutboxRowData *row)
 	if (level > 0)
 		AtEOXact_GUC(true, level);
 	return out.data;
-}
-
-bool
-outbox_key_same(const OutboxKey *key, TupleDesc desc, const OutboxRowData *one, const OutboxRowData *other)
-{
-	for (int i = 0; i < key->count; i++)
-	{
-		if (key->values[i].attnum > 0 && !outbox_value_same(desc, key->values[i].attnum, one, other))
-			return false;
-	}
-	return true;
 }

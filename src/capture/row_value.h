@@ -12,6 +12,7 @@
 #include "access/tupdesc.h"
 #include "fmgr.h"
 #include "lib/stringinfo.h"
+#include "nodes/bitmapset.h"
 
 typedef struct OutboxValue
 {
@@ -29,6 +30,7 @@ typedef struct OutboxKey
 {
 	int			count;
 	OutboxValue *values;
+	Bitmapset  *columns;		/* their numbers */
 	bool		depends;
 	const char *missing;		/* name of a column that isn't there, NULL: all are */
 } OutboxKey;
@@ -54,11 +56,10 @@ extern void outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum)
 extern bool outbox_value_try(void (*work)(void *), void *arg);
 extern void outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool catches, bool *odd);
 extern char *outbox_value_text(const OutboxValue *value, Datum datum);
-extern bool outbox_value_same(TupleDesc desc, int attnum, const OutboxRowData *one, const OutboxRowData *other);
+extern bool outbox_value_same(TupleDesc desc, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 
 extern void outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int count);
 extern char *outbox_key_text(const OutboxKey *key, const OutboxRowData *row);
-extern bool outbox_key_same(const OutboxKey *key, TupleDesc desc, const OutboxRowData *one, const OutboxRowData *other);
 
 extern const char *outbox_settings_money_locale(void);
 extern int outbox_settings_fix(const char *money_locale);

@@ -294,6 +294,11 @@ load_layout(OutboxRule *rule, Relation relation, Jsonb *definition)
 	if (rule->relid != rule->root)
 		rule->map = convert_tuples_by_name(CreateTupleDescCopyConstr(RelationGetDescr(relation)), rule->desc);
 	table_close(root, NoLock);
+	for (int i = 0; i < rule->desc->natts; i++)
+	{
+		if (!TupleDescAttr(rule->desc, i)->attisdropped)
+			rule->columns = bms_add_member(rule->columns, i + 1);
+	}
 	names = outbox_rule_texts(definition, "key_columns", &count);
 	outbox_key_prepare(&rule->key, rule->desc, names, count);
 }
@@ -386,16 +391,4 @@ outbox_rule_read_row(const OutboxRule *rule, Relation relation, HeapTuple tuple,
 	row->values = palloc(sizeof(Datum) * desc->natts);
 	row->nulls = palloc(sizeof(bool) * desc->natts);
 	heap_deform_tuple(row->tuple, desc, row->values, row->nulls);
-}
-
-/* Whether no column differs. */
-bool
-outbox_rule_same_row(const OutboxRule *rule, const OutboxRowData *one, const OutboxRowData *other)
-{
-	for (int i = 0; i < rule->desc->natts; i++)
-	{
-		if (!TupleDescAttr(rule->desc, i)->attisdropped && !outbox_value_same(rule->desc, i + 1, one, other))
-			return false;
-	}
-	return true;
 }

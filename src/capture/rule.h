@@ -24,6 +24,7 @@ typedef struct OutboxRule
 	Oid			owner;			/* root's, with whose rights the user's code runs */
 	MemoryContext context;		/* of all this */
 	TupleDesc	desc;			/* root's */
+	Bitmapset  *columns;		/* those of desc that are not dropped */
 	TupleConversionMap *map;	/* from relid's layout to root's, NULL: they are the same */
 	OutboxKey	key;
 	bool		calls_function;	/* looked up by name: set by the loader */
@@ -45,6 +46,5 @@ extern const Trigger *outbox_rule_trigger(Relation table, Oid function, int64 id
 extern char *outbox_rule_query(const char *query, int count, const char *const *parameters);
 
 extern void outbox_rule_read_row(const OutboxRule *rule, Relation relation, HeapTuple tuple, OutboxRowData *row);
-extern bool outbox_rule_same_row(const OutboxRule *rule, const OutboxRowData *one, const OutboxRowData *other);
 
 #endif /* OUTBOX_RULE_H */
