@@ -98,7 +98,7 @@ outbox_capture_identify(const OutboxRule *rule, Relation table, OutboxIdentity *
 		best = Max(best, rank);
 		index_close(index, AccessShareLock);
 	}
-	identity->top = llast_oid(outbox_rule_lineage(rule->relid));
+	identity->top = table->rd_rel->relispartition ? llast_oid(outbox_rule_lineage(rule->relid)) : rule->relid;
 	moving = bms_difference(outbox_capture_columns_in(rule, table, RelationGetPartitionQual(table)), key);
 	if (!identity->unique || !bms_is_empty(moving))
 		identity->unenforced = bms_difference(identity->columns, moving);

@@ -222,8 +222,8 @@ outbox_rule_query(const char *query, int count, const char *const *parameters)
 }
 
 /*
- * Returns a table and the tables above it, the nearest first. get_partition_ancestors() would stop at a pending
- * detach, although the partition still has its parent's triggers then.
+ * Returns a table and the tables above it, the nearest first. get_partition_ancestors() serves only for plain
+ * inheritance: it stops at a pending detach, although the partition still has its parent's triggers then.
  */
 List *
 outbox_rule_lineage(Oid relid)
@@ -232,7 +232,7 @@ outbox_rule_lineage(Oid relid)
 
 	while (get_rel_relispartition(llast_oid(tables)))
 		tables = lappend_oid(tables, get_partition_parent(llast_oid(tables), true));
-	return tables;
+	return list_concat(tables, get_partition_ancestors(llast_oid(tables)));
 }
 
 /* The definition that the table or its nearest ancestor has for the rule, or NULL. Sets rule->root. */
