@@ -144,7 +144,6 @@ agrees(const Search *search, TupleConversionMap *map, HeapTuple tuple, OutboxRow
 		return true;
 	heap_freetuple(tuple);
 	pfree(version->values);
-	pfree(version->nulls);
 	return false;
 }
 

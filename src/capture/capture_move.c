@@ -53,7 +53,6 @@ free_move(Move *move)
 {
 	heap_freetuple(move->old.tuple);
 	pfree(move->old.values);
-	pfree(move->old.nulls);
 	pfree(move);
 }
 

@@ -40,7 +40,7 @@ typedef struct OutboxRowData
 {
 	HeapTuple	tuple;
 	Datum	   *values;
-	bool	   *nulls;
+	bool	   *nulls;			/* in the allocation of values */
 	bool		is_correction;	/* its event tells its present state, and no change */
 	bool		is_key_only;	/* it is too large for its event, which has only its key */
 

@@ -388,7 +388,7 @@ outbox_rule_read_row(const OutboxRule *rule, Relation relation, HeapTuple tuple,
 		row->tuple = execute_attr_map_tuple(tuple, rule->map);
 	else if (relation != NULL)
 		desc = RelationGetDescr(relation);
-	row->values = palloc(sizeof(Datum) * desc->natts);
-	row->nulls = palloc(sizeof(bool) * desc->natts);
+	row->values = palloc((sizeof(Datum) + sizeof(bool)) * desc->natts);
+	row->nulls = (bool *) (row->values + desc->natts);
 	heap_deform_tuple(row->tuple, desc, row->values, row->nulls);
 }
