@@ -121,6 +121,7 @@ extern void outbox_capture_change(const OutboxRule *rule, OutboxOperation operat
 								  const OutboxRowData *old, const OutboxRowData *new);
 
 /* capture_copy.c */
+extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
 extern List *outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation);
 
 /* capture_identity.c */
@@ -131,7 +132,6 @@ extern void outbox_capture_identify(const OutboxRule *rule, Relation table, Outb
 
 /* capture_find.c */
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
-extern bool outbox_capture_covers(const OutboxRule *rule, Oid relid);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 
 /* capture_owner.c */

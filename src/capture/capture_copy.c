@@ -9,6 +9,13 @@
 
 #include "access/table.h"
 
+/* Whether a table is the captured one or a partition of it. */
+bool
+outbox_capture_covers(const OutboxRule *rule, Oid relid)
+{
+	return relid == rule->relid || list_member_oid(outbox_rule_lineage(relid), rule->root);
+}
+
 static bool
 is_enabled(const Trigger *trigger)
 {

@@ -49,13 +49,6 @@ outbox_capture_command(HeapTupleHeader version, bool removed)
 	return removed ? HeapTupleHeaderGetCmax(version) : HeapTupleHeaderGetCmin(version);
 }
 
-/* Whether a table is the captured one or a partition of it. */
-bool
-outbox_capture_covers(const OutboxRule *rule, Oid relid)
-{
-	return relid == rule->relid || list_member_oid(outbox_rule_lineage(relid), rule->root);
-}
-
 /* --------------------------------------------------------------- searching */
 
 /* Computes an expression of an index for the row. */
