@@ -82,6 +82,8 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
+	Oid			table_schema;	/* temporary objects must not hide what these two have */
+	Oid			public_schema;
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */

@@ -83,10 +83,10 @@ row_datum(const OutboxRule *rule, const OutboxRowData *row, char *null)
 static bool
 result_column(const char *name, Oid type, HeapTuple tuple, TupleDesc desc, const char *function, Datum *value)
 {
-	int			column = SPI_fnumber(desc, name);
+	int			column = outbox_value_attnum(desc, name);
 	bool		isnull;
 
-	if (column <= 0)
+	if (column == 0)
 		return false;
 	if (SPI_gettypeid(desc, column) != type)
 		ereport(ERROR,
@@ -163,8 +163,8 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
 
-	outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root), capture->function);
-	outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true), capture->function);
+	outbox_capture_refuse_shadows(rule, capture->table_schema, capture->function);
+	outbox_capture_refuse_shadows(rule, capture->public_schema, capture->function);
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);

@@ -8,6 +8,7 @@
 #include "capture/capture.h"
 
 #include "access/table.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "funcapi.h"
@@ -174,6 +175,8 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	if (capture->projection == NULL)
 		return;
 	rule->calls_function = true;
+	capture->table_schema = get_rel_namespace(rule->root);
+	capture->public_schema = get_namespace_oid("public", true);
 	outbox_role_switch(rule->owner, &writer);
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	outbox_role_restore(&writer);
