@@ -62,7 +62,7 @@ typedef struct OutboxCapture
 	const char *event_types[OUTBOX_OP_COUNT]; /* NULL: no event of that operation */
 	const char *table_json;		/* of a truncate event */
 	List	   *key_names;		/* String nodes */
-	bool		has_all_operations;
+	bool		is_whole;		/* it is a whole copy by itself */
 	OutboxIdentity identity;
 
 	OutboxCaptureColumn *columns; /* that the payload has */

@@ -16,12 +16,14 @@ outbox_capture_covers(const OutboxRule *rule, Oid relid)
 	return relid == rule->relid || list_member_oid(outbox_rule_lineage(relid), rule->root);
 }
 
+/* Whether this is a capture's trigger that has no condition, and is enabled for this session. */
 static bool
-is_enabled(const Trigger *trigger)
+reports_every_row(const Trigger *trigger)
 {
 	char role = SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA ? TRIGGER_FIRES_ON_REPLICA : TRIGGER_FIRES_ON_ORIGIN;
 
-	return trigger->tgenabled == role || trigger->tgenabled == TRIGGER_FIRES_ALWAYS;
+	return trigger->tgqual == NULL && (trigger->tgenabled == role || trigger->tgenabled == TRIGGER_FIRES_ALWAYS) &&
+		trigger->tgfoid == outbox_rule_function("capture_row");
 }
 
 static bool
@@ -38,33 +40,33 @@ is_alike(const OutboxCapture *one, const OutboxCapture *other)
 List *
 outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation)
 {
-	TriggerData data = {.type = T_TriggerData, .tg_relation = table_open(relid, AccessShareLock)};
-	TriggerDesc *triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	Oid function = outbox_rule_function("capture_row");
 	bool is_foreign = !outbox_capture_covers(rule, relid);
-	bool is_part = false;
+	bool is_part = is_foreign;
+	TriggerData data = {.type = T_TriggerData};
+	TriggerDesc *triggers;
 	List *whole = NIL;
 	List *parts = NIL;
 	int events = 0;
 
+	if (!is_foreign && ((const OutboxCapture *) rule->detail)->is_whole)
+		return list_make1((void *) rule);
+	data.tg_relation = table_open(relid, AccessShareLock);
+	triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
 	for (int i = 0; triggers != NULL && i < triggers->numtriggers && whole == NIL; i++)
 	{
 		const Trigger *trigger = data.tg_trigger = &triggers->triggers[i];
-		const OutboxRule *other = trigger->tgfoid == function && trigger->tgqual == NULL && is_enabled(trigger) ? outbox_capture_rule(&data) : NULL;
+		const OutboxRule *other = reports_every_row(trigger) ? outbox_capture_rule(&data) : NULL;
 		const OutboxCapture *capture = other == NULL ? NULL : other->detail;
-		bool is_wanted = (trigger->tgtype & outbox_trigger_events[operation]) != 0;
-		bool is_ours;
 
 		if (capture == NULL || capture->projection != NULL || !is_alike(rule->detail, capture))
 			continue;
-		is_ours = is_foreign || (other->id == rule->id && other->root == rule->root);
-		if (capture->has_all_operations && is_ours && is_wanted)
+		if (capture->is_whole && is_foreign)
 			whole = list_make1((void *) other);
-		if (capture->has_all_operations || capture->has_changed)
+		if (capture->is_whole || capture->has_changed)
 			continue;
-		is_part = is_part || is_ours;
+		is_part = is_part || (other->id == rule->id && other->root == rule->root);
 		events |= trigger->tgtype;
-		if (is_wanted)
+		if ((trigger->tgtype & outbox_trigger_events[operation]) != 0)
 			parts = lappend(parts, (void *) other);
 	}
 	table_close(data.tg_relation, NoLock);

@@ -270,7 +270,7 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out = {0};
 
-	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes && capture->has_all_operations && !outbox_value_same(rule->desc, rule->key.columns, old, new))
+	if (operation == OUTBOX_OP_UPDATE && capture->split_key_changes && !outbox_value_same(rule->desc, rule->key.columns, old, new))
 	{
 		outbox_capture_event(rule, OUTBOX_OP_DELETE, old, NULL, &out);
 		out.removals = out.count;

@@ -213,6 +213,9 @@ load(OutboxRule *rule, Jsonb *definition)
 {
 	OutboxCapture *capture = palloc0(sizeof(OutboxCapture));
 	Relation	table = table_open(rule->relid, NoLock);
+	const Trigger *update = outbox_rule_trigger(table, outbox_rule_function("capture_row"), rule->id, 1, TRIGGER_TYPE_UPDATE);
+	bool		is_unconditional = update != NULL && update->tgqual == NULL;
+	bool		has_all;
 
 	outbox_capture_identify(rule, table, &capture->identity);
 	table_close(table, NoLock);
@@ -222,13 +225,12 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->aggregate_type = outbox_rule_text(definition, "aggregate_type");
 	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
-	capture->has_all_operations = capture->event_types[OUTBOX_OP_INSERT] != NULL && capture->event_types[OUTBOX_OP_UPDATE] != NULL &&
-		capture->event_types[OUTBOX_OP_DELETE] != NULL;
+	has_all = capture->event_types[OUTBOX_OP_INSERT] && capture->event_types[OUTBOX_OP_UPDATE] && capture->event_types[OUTBOX_OP_DELETE];
 	for (int i = 0; i < rule->key.count && rule->key.missing == NULL; i++)
 		capture->key_names = lappend(capture->key_names, makeString(SPI_fname(rule->desc, rule->key.values[i].attnum)));
 	capture->table_json = table_json(rule->relid);
 	capture->old_values = outbox_rule_bool(definition, "old_values");
-	capture->split_key_changes = outbox_rule_bool(definition, "split_key_changes");
+	capture->split_key_changes = has_all && outbox_rule_bool(definition, "split_key_changes");
 	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");
 	capture->dataschema = outbox_rule_text(definition, "dataschema");
 	if (rule->key.missing != NULL)
@@ -239,6 +241,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	load_version(capture, rule->desc, outbox_rule_text(definition, "version_column"));
 	load_headers(capture, rule->desc, definition);
 	load_projection(rule, capture, definition);
+	capture->is_whole = has_all && is_unconditional && capture->projection == NULL;
 	/* An update counts if its event differs. That of a projection, or one without columns, may depend on any column. */
 	if (!capture->has_changed && !outbox_rule_bool(definition, "unchanged_updates"))
 		capture->watched = capture->projection != NULL || capture->column_count == 0 ? rule->columns : bms_union(capture->shown, rule->key.columns);
