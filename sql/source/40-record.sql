@@ -92,7 +92,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_finish IS 'part of outbox.source_read(): records what has become of events';
 
--- The row gets another xmin, so the next call takes it for a restored one.
+-- The row gets another xmin and loses "top", so the next call mends its cursor from the first event on.
 CREATE OR REPLACE FUNCTION outbox.source_resend() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

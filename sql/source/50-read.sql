@@ -33,8 +33,37 @@ END $$;
 COMMENT ON FUNCTION outbox.source_waiting(integer) IS
 'counts the unfinished events up to a limit, and the unread ones among them, with the time of the oldest of those';
 
+-- RESTORE: a cursor of this cluster always passes these tests, and one that passes them skips nothing here.
+-- They share one statement, so that pg_current_snapshot() is the snapshot in which they see the events.
+CREATE OR REPLACE FUNCTION outbox.source_cursor_fits(c outbox.source_receipt) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    newest pg_snapshot := coalesce(c.upto, c.seen);
+BEGIN
+    RETURN (
+        c.mended IS NULL AND c.top <= (SELECT s.last_value FROM outbox.source_number s)
+        -- The cursor shows no transaction that has yet to commit.
+        AND pg_snapshot_xmax(newest) <= pg_snapshot_xmax(pg_current_snapshot())
+        AND NOT EXISTS (SELECT FROM pg_snapshot_xip(pg_current_snapshot()) x WHERE pg_visible_in_snapshot(x, newest))
+        -- It shows no event that it has neither read nor is about to read.
+        AND NOT EXISTS (
+            SELECT FROM outbox.source_event e
+            WHERE e.n > c.top AND (pg_visible_in_snapshot(e.xid, c.seen)
+                                   OR e.n > c.last AND pg_visible_in_snapshot(e.xid, c.upto)))
+        -- The next snapshot shows all committed events. IS NOT TRUE keeps the plan on the index of the xids.
+        AND NOT EXISTS (
+            SELECT FROM outbox.source_event e
+            WHERE e.xid >= pg_snapshot_xmax(pg_current_snapshot()) AND (e.n <= c.restored) IS NOT TRUE)
+        AND NOT EXISTS (
+            SELECT FROM outbox.source_event e
+            WHERE e.xid = ANY (ARRAY(SELECT pg_snapshot_xip(pg_current_snapshot())))
+              AND (e.n <= c.restored) IS NOT TRUE)) IS TRUE;
+END $$;
+COMMENT ON FUNCTION outbox.source_cursor_fits IS
+'part of outbox.source_read(): whether a cursor agrees with the transaction ids of this cluster';
+
 -- RESTORE: the old cursor still tells which events up to "top" are unread. All later ones are unread too, but a
--- snapshot of this cluster must show them.
+-- snapshot of this cluster must show them. The cursor is from another cluster, or "top" is 0, so no open transaction
+-- has a number up to "top".
 CREATE OR REPLACE FUNCTION outbox.source_mend(INOUT c outbox.source_receipt) LANGUAGE plpgsql AS $$
 DECLARE
     most CONSTANT integer := 2000;
@@ -167,7 +196,7 @@ DECLARE
     is_own boolean := latest.sidecar = (request->>'sidecar')::uuid
                       OR latest.claim IS NULL AND (latest.name = request->>'name'
                           OR latest.at = (request->'cursor'->>'at')::timestamptz) IS TRUE;
-    -- RESTORE: a dump gives the receipt another xmin.
+    -- RESTORE: a dump gives the receipt another xmin, but so does pg_repack.
     is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
     keep numeric := request->>'keep';
     above bigint := request->>'position';
@@ -208,6 +237,8 @@ BEGIN
     LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
     IF latest::text IS DISTINCT FROM (SELECT r::text FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1) THEN
         RETURN NULL;  -- Another call came first.
+    ELSIF NOT is_native THEN
+        is_native := outbox.source_cursor_fits(latest);
     END IF;
     SELECT coalesce(latest.id, 0) + 1, pg_current_xact_id(), clock_timestamp(), request->>'sidecar',
            concat_ws(' on host ', request->>'name', request->>'host'), NULL, NULL
@@ -223,7 +254,7 @@ BEGIN
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
-            'rewound', known > 0 AND NOT is_native OR known > latest.id OR known = latest.id AND shown <> latest.at);
+            'rewound', known > coalesce(latest.id, 0) OR known = latest.id AND shown <> latest.at);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN
             above := greatest(above, (request->>'clock')::bigint);
@@ -251,6 +282,23 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_answer IS
 'part of outbox.source_read(): lets one sidecar work at a time, and gives it the next receipt';
+
+-- REWRITE: pg_class shows the file that the snapshot knows, and pg_relation_filenode() the one that was read.
+-- The caller must still hold the locks of its reads. At READ COMMITTED, each query gets its snapshot after its locks.
+CREATE OR REPLACE FUNCTION outbox.source_check_snapshot() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_class t
+        WHERE t.relnamespace = 'outbox'::regnamespace AND t.relfilenode <> pg_relation_filenode(t.oid)
+          AND t.relname = ANY ('{source_event, source_receipt, source_state, source_failure, source_erasure,
+                                 inbox_consumer}'))
+    THEN
+        RAISE serialization_failure USING MESSAGE = 'a table of the kit was rewritten during this read',
+            DETAIL = 'The snapshot of the read may lack some of its rows.', HINT = 'The sidecar reads again by itself.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_check_snapshot IS
+'part of outbox.source_read(): fails if a table was rewritten after the transaction''s snapshot was taken';
 
 -- The settings keep the plans independent of the statistics. "given" is the receipt and the number of the last event
 -- that the sidecar has. The order of the receipts is each aggregate's commit order too.
@@ -309,6 +357,7 @@ BEGIN
               LEFT JOIN LATERAL (SELECT * FROM outbox.source_event s WHERE s.n = o.number OFFSET 0) e ON true) p
         -- The first event always fits.
         WHERE said @> '{"has_page": true}' AND coalesce(p.before, 0) < max_bytes ORDER BY p.id, p.number;
+    PERFORM outbox.source_check_snapshot() WHERE current_setting('transaction_isolation') <> 'read committed';
 END $$;
 COMMENT ON FUNCTION outbox.source_read(jsonb) IS
 'for a sidecar: returns a row with the next receipt, and then a page of events; or no row if nothing is new.

@@ -24,7 +24,7 @@ sub next_xid { return $_[0]->safe_psql('postgres', 'SELECT pg_snapshot_xmax(pg_c
 # The application reaches the new server before the sidecar does.
 sub take_over
 {
-	my ($new, $name) = @_;
+	my ($new, $name, $health) = @_;
 
 	$source->stop('immediate');
 	check_no_crash($source);
@@ -32,7 +32,7 @@ sub take_over
 	write_round($source);
 	$address->target($source->port);
 	all_arrive($sidecar, $name);
-	reports($sidecar, 'source_rewound', $name);
+	reports($sidecar, $health, $name);
 	forget_alarm($sidecar);
 	write_round($source);
 	all_arrive($sidecar, "$name, later");
@@ -41,9 +41,10 @@ sub take_over
 }
 
 # Copies the source, with events that the sidecar has not read, into a new cluster.
+# If the dump is to be stale, the sidecar then reads these events from the old one.
 sub restored
 {
-	my ($name) = @_;
+	my ($name, %opt) = @_;
 	my $file = "$PostgreSQL::Test::Utils::tmp_check/$name.dump";
 	my $new = new_source($name, kit => 0, extra => $tcp);
 
@@ -51,17 +52,23 @@ sub restored
 	write_round($source);
 	system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $file, '-d', source_conninfo($source, 'owner'));
 	system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($new, 'owner'), $file);
+	if ($opt{stale})
+	{
+		$address->mode('forward');
+		all_arrive($sidecar, "$name, ahead of the dump");
+		$address->mode('cut');
+	}
 	$address->target($new->port);
 	return $new;
 }
 
 sub restore_takes_over
 {
-	my ($new, $name) = @_;
+	my ($new, $name, $health) = @_;
 
 	write_round($new);
 	$address->mode('forward');
-	return take_over($new, $name);
+	return take_over($new, $name, $health);
 }
 
 use_up_xids($source, 5000);
@@ -90,24 +97,25 @@ $standby->promote;
 is($standby->safe_psql('shop', "SELECT count(*) FROM outbox.source_event WHERE event_id = '$forgotten[0]'"), 0, 'the standby lacks published events');
 write_round($standby);
 use_up_xids($standby, next_xid($source) + 1000);
-take_over($standby, 'after a failover');
+take_over($standby, 'after a failover', 'source_rewound');
 
 # ------------------------------------------------------------------ dumps
 
-my $lower = restored('lower');
+my $lower = restored('lower', stale => 1);
 my $old_xid = next_xid($source);
 
-restore_takes_over($lower, 'restored with lower transaction ids');
+restore_takes_over($lower, 'restored with lower transaction ids', 'source_rewound');
 cmp_ok(next_xid($source), '<', 5000, 'the new cluster has not reached the transaction ids of the dump');
 use_up_xids($source, $old_xid);
 write_round($source);
 all_arrive($sidecar, 'when it has passed them');
 is_healthy($sidecar, 'when it has passed them');
 
+# This dump has the sidecar's last receipt, and so all events that were published.
 my $higher = restored('higher');
 
 use_up_xids($higher, next_xid($source) + 1000);
-restore_takes_over($higher, 'restored with higher transaction ids');
+restore_takes_over($higher, 'restored with higher transaction ids', 'ok');
 
 stream_follows_commits($nats, 'in the end');
 check_no_crash($_) foreach $source, $sidecar;
