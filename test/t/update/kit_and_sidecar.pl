@@ -1,4 +1,5 @@
-# A kit and a sidecar's volume of 1.2.0 are updated, in both orders, while events wait at each stage.
+# A kit and a sidecar's volume of each release are updated, in both orders, while events wait at each stage.
+# Version 1.2.0 has another protocol, so its events wait until both are updated. Later ones need not.
 
 use strict;
 use warnings;
@@ -11,9 +12,8 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my @orders = ([qw(kit sidecar)], [qw(sidecar kit)]);
-my @installs = map { release_install('1.2.0') } @orders;
-my $release = "$ENV{OUTBOX_RELEASES}/1.2.0";
+my @updates = map { ([ $_, qw(kit sidecar) ], [ $_, qw(sidecar kit) ]) } qw(1.2.0 1.3.0);
+my @installs = map { release_install($_->[0]) } @updates;
 my $source = new_source('source', kit => 0);
 my ($bin) = run_command([ 'pg_config', '--bindir' ]);
 my ($nats, $db, $data, $install, @written);
@@ -133,9 +133,15 @@ my $stored = q{SELECT (SELECT string_agg(r::text, ' ') FROM outbox.routing r),
 run_kit($source);
 source_sql($source, 'owner', $grants);
 
-foreach my $order (@orders)
+foreach my $update (@updates)
 {
-	($nats, $db, $install, @written) = (OutboxNats->start, "$order->[0]_first", shift @installs);
+	my ($from, @order) = @$update;
+	my $release = "$ENV{OUTBOX_RELEASES}/$from";
+	my $has_protocol_1 = $from eq '1.2.0';
+	# Such an update must cope with lost answers, and with copies of the volume.
+	my $is_disturbed = $has_protocol_1 && $order[0] eq 'kit';
+
+	($nats, $db, $install, @written) = (OutboxNats->start, "$order[0]_first_" . $from =~ tr/./_/r, shift @installs);
 	$data = PostgreSQL::Test::Utils::tempdir_short() . '/volume';
 	$source->safe_psql('postgres', "CREATE DATABASE $db OWNER owner");
 	owner(slurp_file("$release/outbox-source.sql"));
@@ -145,7 +151,7 @@ foreach my $order (@orders)
 	my $sidecar = start_sidecar("$release/outbox-sidecar");
 	my $version = q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'};
 
-	is(sidecar($version), '1.2.0', "$db: the volume is the release's");
+	is(sidecar($version), $from, "$db: the volume is the release's");
 	sidecar(q{SELECT outbox.route('invoice', 'INVOICES'), outbox.pause(aggregate_type => 'paused')});
 	events_flow("$db, before");
 	my ($discarded, $erased) = map { owner("SELECT outbox.enqueue('paused', '$_', 'unwanted', '1')") } 2, 3;
@@ -154,16 +160,16 @@ foreach my $order (@orders)
 	sidecar("SELECT outbox.discard('unwanted', '$discarded')");
 	sidecar_says('SELECT count(*) FROM outbox.discarded_events', 1) or die 'not discarded';
 	# Without its bridge, the release's sidecar cannot tell the source.
-	sidecar('SELECT outbox.unbridge()') if $order->[0] eq 'sidecar';
+	sidecar('SELECT outbox.unbridge()') if $has_protocol_1 && $order[0] eq 'sidecar';
 	sidecar(q{SELECT outbox.erase('paused', '3')});
 	# In the log, this looks like an event of the source.
 	sidecar(q{SELECT outbox.enqueue('paused', '4', 'own', '1', event_id => gen_random_uuid(), occurred_at => now())});
-	lose_answers() if $order->[0] eq 'kit';
+	lose_answers() if $is_disturbed;
 	my $copy = "$data.copy";
 	my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
 	my $before = sidecar($query);
 
-	foreach my $step (@$order)
+	foreach my $step (@order)
 	{
 		if ($step eq 'kit')
 		{
@@ -172,15 +178,15 @@ foreach my $order (@orders)
 		else
 		{
 			is($sidecar->finish('TERM'), 0, "$db: the release's sidecar stops");
-			system_or_bail('cp', '-a', $data, $copy) if $order->[0] eq 'kit';
+			system_or_bail('cp', '-a', $data, $copy) if $is_disturbed;
 			write_events();
 			install_current($install);
-			refuses_empty_sidecar() if $order->[0] eq 'kit';
+			refuses_empty_sidecar() if $is_disturbed;
 			$sidecar = start_sidecar("$bin/outbox-sidecar");
 			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
-			$sidecar = interrupt_update($sidecar, "$copy.half") if $order->[0] eq 'kit';
+			$sidecar = interrupt_update($sidecar, "$copy.half") if $is_disturbed;
 		}
-		if ($step eq $order->[0])
+		if ($has_protocol_1 && $step eq $order[0])
 		{
 			my $remedy = $step eq 'kit' ? 'Update the sidecar' : 'Run the outbox-source.sql';
 
@@ -201,7 +207,9 @@ foreach my $order (@orders)
 	$data .= '2';
 	$sidecar = start_sidecar("$bin/outbox-sidecar");
 	events_flow("$db, without the volume");
-	is_deeply([ grep { $_ ne '/outbox/postgres' } map { attribute($_, 'source') } $nats->dump('OUTBOX') ], [],
+	my $ce_source = $has_protocol_1 ? '/outbox/postgres' : "/outbox/$db";
+
+	is_deeply([ grep { $_ ne $ce_source } map { attribute($_, 'source') } $nats->dump('OUTBOX') ], [],
 		"$db: ce-source stays");
 	sidecar(q{SELECT outbox.resume(aggregate_type => 'paused')});
 	stream_has('OUTBOX', "$db, after the pause", qw(order paused));
@@ -209,7 +217,7 @@ foreach my $order (@orders)
 	is(source_sql($source, 'app', $accept, $db), 'f', "$db: the inbox remembers");
 	is(dump_of_kit($db), dump_of_kit('shop'), "$db: the kit and its privileges are those of a new one");
 	is($sidecar->finish('TERM'), 0, "$db: the sidecar stops");
-	if ($order->[0] eq 'kit')
+	if ($is_disturbed)
 	{
 		refuses_late_copy("$copy.half", $query, $before)->finish('TERM');
 		$sidecar = refuses_late_copy($copy, $query, $before);
