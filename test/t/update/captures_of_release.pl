@@ -1,4 +1,4 @@
-# The last release kept the definitions of captures and guards in tables. They come into the triggers by an update or a
+# Release 1.1.0 kept the definitions of captures and guards in tables. They come into the triggers by an update or a
 # restore. Where a dump without data has lost them, nothing is silent, and capture() mends it.
 
 use strict;

@@ -1,4 +1,4 @@
-# Conditions of captures that the last release made run as the table's owner, too:
+# Conditions of captures that release 1.0.0 made run as the table's owner, too:
 # after an update in either order, and after a restore of its dump.
 
 use strict;

@@ -18,8 +18,8 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-# The two files that follow run this one for the earlier releases.
-my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.2.0';
+# The files from_*_release.pl run this one for the earlier releases.
+my $release = $ENV{OUTBOX_TEST_UPDATE_FROM} // '1.3.0';
 my $install = release_install($release);
 my $nats = OutboxNats->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 2000);
