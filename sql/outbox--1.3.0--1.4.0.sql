@@ -51,8 +51,8 @@ END $$;
 
 -- ---- sql/update/short_timeouts.sql
 
--- This library has taken the locks on the extension's relations by now, but an earlier one has only locked out the
--- writers. If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
+-- The library has locked what this script alters by now, but one before 1.3.0 has only locked out the writers.
+-- If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
 DO $$
 BEGIN
     PERFORM pg_catalog.set_config(pg_catalog.concat('outbox_update.', name), pg_catalog.current_setting(name), true)
@@ -274,6 +274,124 @@ INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_co
 
 CALL outbox.fix_settings('outbox.adoption_marking');
 CALL outbox.fix_settings('outbox.adoption_install');
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taken bigint;
+    is_known boolean;
+    usual_timeout text := current_setting('lock_timeout');
+    deadline timestamptz := clock_timestamp() + nullif(usual_timeout, '0')::interval;
+    short_timeout numeric := least(100, 100 * extract(epoch FROM current_setting('deadlock_timeout')::interval));
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    -- The wait for an aggregate is short, so that the writer does not become the victim of that deadlock.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
+                END IF;
+            END IF;
+            PERFORM set_config('lock_timeout', ceil(short_timeout)::text, true);
+            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
+            PERFORM set_config('lock_timeout', usual_timeout, true);
+            EXIT;
+        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+            IF NOT has_table THEN
+                RAISE;
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
+                RAISE lock_not_available USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Other transactions kept holding its aggregates.',
+                    HINT = 'Repeat the call when the application is quieter or paused.';
+            ELSIF outbox.library_fits() THEN
+                PERFORM outbox.await_enqueuers();
+            ELSE
+                PERFORM pg_sleep(0.1);
+            END IF;
+        END;
+    END LOOP;
+    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
+        EXECUTE outbox.adoption_marking("table", mark, backlog);
+    END IF;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    RETURN taken;
+END $$;
 CALL outbox.fix_settings('outbox.adopt');
 CALL outbox.fix_settings('outbox.unadopt');
 COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
@@ -747,6 +865,14 @@ SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, 
 
 -- ---- sql/install/capture/locks.sql
 
+CREATE FUNCTION outbox.await_enqueuers() RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_await_enqueuers'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'await_enqueuers' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.await_enqueuers() IS
+'part of outbox.adopt(): waits until the other transactions that have enqueued so far have ended';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('producer', 'EXECUTE', 'await_enqueuers', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
 

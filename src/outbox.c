@@ -14,6 +14,7 @@
 #include "tcop/utility.h"
 #include "utils/guc.h"
 
+#include "control/command_locks.h"
 #include "control/events_view.h"
 #include "control/give_way.h"
 #include "control/launcher.h"
@@ -56,7 +57,7 @@ object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, 
 	else if (access == OAT_POST_ALTER && class_id == ExtensionRelationId && updating)
 	{
 		/* PostgreSQL has made its checks, and runs an update script next. */
-		outbox_give_way_until_commit();
+		outbox_give_way_until_commit(outbox_lock_for_update);
 		outbox_standing_note_update();
 	}
 	if (name != NULL && strcmp(name, OUTBOX_EXTENSION) == 0)

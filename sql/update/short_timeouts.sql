@@ -1,5 +1,5 @@
--- This library has taken the locks on the extension's relations by now, but an earlier one has only locked out the
--- writers. If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
+-- The library has locked what this script alters by now, but one before 1.3.0 has only locked out the writers.
+-- If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
 DO $$
 BEGIN
     PERFORM pg_catalog.set_config(pg_catalog.concat('outbox_update.', name), pg_catalog.current_setting(name), true)

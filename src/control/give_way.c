@@ -29,7 +29,7 @@
 #include "utils/acl.h"
 #include "utils/syscache.h"
 
-#include "control/lock_together.h"
+#include "control/command_locks.h"
 #include "log/catalog.h"
 #include "runtime/cleaning.h"
 #include "runtime/compat.h"
@@ -210,7 +210,7 @@ outbox_give_way_before(Node *statement, bool top_level)
 	if (XactReadOnly)
 		return false;
 	if (drops_extension(statement))
-		outbox_give_way_until_commit();
+		outbox_give_way_until_commit(((DropStmt *) statement)->behavior == DROP_CASCADE ? outbox_lock_for_cascading_drop : outbox_lock_for_drop);
 	dboid = database_wanted(statement, top_level);
 	if (!OidIsValid(dboid))
 		return false;
@@ -232,19 +232,16 @@ outbox_give_way_end(void)
 
 /*
  * Sends this database's processes away. Their successors and all writers wait for the end of the transaction.
- * All locks are taken here, because a command locks our objects in another order than the application does.
+ * take_locks is a function of command_locks.h, because a command locks our objects in another order than the application does.
  */
 void
-outbox_give_way_until_commit(void)
+outbox_give_way_until_commit(void (*take_locks)(void))
 {
 	PG_TRY();
 	{
-		const OutboxCatalog *catalog;
-
 		send_away(MyDatabaseId);
-		catalog = outbox_database_catalog(true);
-		if (catalog != NULL)
-			outbox_lock_extension(catalog->sequence);
+		if (outbox_database_catalog(true) != NULL)
+			take_locks();
 	}
 	PG_CATCH();
 	{

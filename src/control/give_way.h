@@ -16,7 +16,7 @@
 extern char *outbox_give_way_dismiss(OutboxDatabase *database);
 extern bool outbox_give_way_before(Node *statement, bool top_level);
 extern void outbox_give_way_end(void);
-extern void outbox_give_way_until_commit(void);
+extern void outbox_give_way_until_commit(void (*take_locks)(void));
 extern void outbox_give_way_note_settings(Node *statement);
 extern void outbox_give_way_xact_callback(XactEvent event, void *arg);
 

@@ -3,213 +3,197 @@
  *	  Locks several relations, and makes no other transaction the victim of a deadlock.
  *
  * Applications lock a table and its partitions, or our views and tables, in any
- * order, so no order of ours is safe. PostgreSQL's victim is the first process that
- * looks for a deadlock while the cycle exists, and each looks once, after
- * deadlock_timeout. So our transaction looks all the time. If it finds one here, it
- * releases its locks, and begins again with the relation that it could not get.
+ * order, so no order of ours is safe. PostgreSQL's victim is the process that looks
+ * for a deadlock while the cycle exists, and each looks once, after deadlock_timeout.
+ * So while we hold a lock, we look at once, and stop waiting before the others look.
+ * Then we release our locks, and begin again with the relation that we could not get.
  */
 #include "control/lock_together.h"
 
-#include "access/genam.h"
-#include "access/htup_details.h"
-#include "access/table.h"
 #include "access/xact.h"
-#include "catalog/pg_class.h"
-#include "catalog/pg_inherits.h"
 #include "miscadmin.h"
-#include "storage/latch.h"
 #include "storage/lmgr.h"
 #include "storage/proc.h"
-#include "utils/acl.h"
+#include "storage/procarray.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
-#include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/resowner.h"
-#include "utils/timeout.h"
 #include "utils/timestamp.h"
 
-#include "runtime/compat.h"
+#include "log/catalog.h"
 
 #define PAUSE_MS 10
-#define CHECK_MS 10
+#define GIVE_UP_MS 20000
 
-PG_FUNCTION_INFO_V1(outbox_lock_table);
-
-static TimeoutId check_timer = MAX_TIMEOUTS;
+typedef struct Wait
+{
+	Oid relation;
+	LOCKMODE mode;
+	TimestampTz deadline; /* that of the caller's lock_timeout, or 0 */
+	int64 usual_check_ms; /* the deadlock_timeout of other sessions */
+	int64 check_ms; /* the deadlock_timeout of this wait */
+	int64 limit_ms; /* its lock_timeout, or 0 */
+} Wait;
 
 static void
-set_local(const char *name, int64 value, GucAction action)
+report_busy(const Wait *wait, int sqlstate, const char *message)
 {
-	(void) set_config_option(name, psprintf("%lld", (long long) value), PGC_SUSET, PGC_S_SESSION, action, true, 0, false);
-}
-
-/* A signal handler. */
-static void
-check_for_deadlock(void)
-{
-	if (MyProc->waitLock != NULL)
-		CheckDeadLockAlert();
+	ereport(ERROR,
+			(errcode(sqlstate),
+			 errmsg_internal("%s", message),
+			 errdetail("Other transactions kept this one from locking %s.",
+					   DatumGetCString(DirectFunctionCall1(regclassout, ObjectIdGetDatum(wait->relation)))),
+			 errhint("Repeat the command in a transaction of its own, when the application is quieter or paused. "
+					 "See docs/lifecycle.md, \"Locks\".")));
 }
 
 static void
-stop_checks(void *unused)
+lock_with_limits(void *arg)
 {
-	disable_timeout(check_timer, false);
-}
-
-/* They go on until the transaction ends, because until then the application waits for its locks. */
-static void
-start_checks(int64 delay_ms)
-{
-	if (check_timer == MAX_TIMEOUTS)
-		check_timer = RegisterTimeout(USER_TIMEOUT, check_for_deadlock);
-	if (!get_timeout_active(check_timer))
-	{
-		MemoryContextCallback *at_end = MemoryContextAllocZero(TopTransactionContext, sizeof(MemoryContextCallback));
-
-		at_end->func = stop_checks;
-		MemoryContextRegisterResetCallback(TopTransactionContext, at_end);
-	}
-	enable_timeout_every(check_timer, TimestampTzPlusMilliseconds(GetCurrentTimestamp(), delay_ms), CHECK_MS);
-}
-
-/* How long a deadlock may last before we look: a fourth of deadlock_timeout, or less if another waiter looks soon. */
-static int64
-patience(void)
-{
-	int64 longest_wait = 0;
-	LockData *locks = GetLockStatusData();
-	TimestampTz now = GetCurrentTimestamp();
-	int64 check_after = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10);
-
-	for (const LockInstanceData *lock = locks->locks; lock < locks->locks + locks->nelements; lock++)
-	{
-		int64 waited = TimestampDifferenceMilliseconds(lock->waitStart, now);
-
-		if (lock->waitLockMode != NoLock && waited < check_after + check_after / 10)
-			longest_wait = Max(longest_wait, waited);
-	}
-	pfree(locks->locks);
-	return Max(check_after / 4 - longest_wait / 2, 1);
-}
-
-/* Leaves the index of the relation that it waits for in *at. */
-static void
-lock_in_order(List *relations, LOCKMODE mode, TimestampTz deadline, volatile int *at)
-{
+	const Wait *wait = arg;
+	int64 left_ms = Max(TimestampDifferenceMilliseconds(GetCurrentTimestamp(), wait->deadline), 1);
+	int64 limit_ms = wait->deadline != 0 && (wait->limit_ms == 0 || left_ms < wait->limit_ms) ? left_ms : wait->limit_ms;
 	int level = NewGUCNestLevel();
 
-	for (*at = 0; *at < list_length(relations); (*at)++)
-	{
-		if (ConditionalLockRelationOid(list_nth_oid(relations, *at), mode))
-			continue;
-		if (deadline != 0)
-			set_local("lock_timeout", Max(TimestampDifferenceMilliseconds(GetCurrentTimestamp(), deadline), 1), GUC_ACTION_SAVE);
-		/* A deadlock at the first relation ends the call, so the other side gets time to give way, as a backfill does. */
-		start_checks(*at == 0 ? patience() : 1);
-		LockRelationOid(list_nth_oid(relations, *at), mode);
-	}
+	(void) set_config_option("deadlock_timeout", psprintf(INT64_FORMAT, wait->check_ms), PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	(void) set_config_option("lock_timeout", psprintf(INT64_FORMAT, limit_ms), PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	LockRelationOid(wait->relation, wait->mode);
+	/* The timeout may have passed just as the lock was granted. */
+	CHECK_FOR_INTERRUPTS();
 	AtEOXact_GUC(true, level);
 }
 
-/* Returns the relation that is in use, or InvalidOid with all locks. deadline: that of the caller's lock_timeout, or 0. */
-static Oid
-try_to_lock(List *relations, LOCKMODE mode, TimestampTz deadline)
+/* Returns 0 with the lock, or the SQLSTATE of a deadlock or a timeout. It raises an error after the caller's deadline. */
+static int
+await_lock(Wait *wait)
 {
-	MemoryContext caller = CurrentMemoryContext;
-	ResourceOwner owner = CurrentResourceOwner;
-	volatile int at = 0;
+	ErrorData *error = outbox_try(lock_with_limits, wait);
+	int sqlstate = error == NULL ? 0 : error->sqlerrcode;
 
-	BeginInternalSubTransaction(NULL);
-	PG_TRY();
-	{
-		lock_in_order(relations, mode, deadline, &at);
-		ReleaseCurrentSubTransaction();
-	}
-	PG_CATCH();
-	{
-		ErrorData *error;
+	if (error == NULL)
+		return 0;
+	if (sqlstate != ERRCODE_T_R_DEADLOCK_DETECTED && sqlstate != ERRCODE_LOCK_NOT_AVAILABLE)
+		ReThrowError(error);
+	FreeErrorData(error);
+	if (wait->deadline != 0 && GetCurrentTimestamp() >= wait->deadline)
+		report_busy(wait, ERRCODE_LOCK_NOT_AVAILABLE, "canceling statement due to lock timeout");
+	return sqlstate;
+}
 
-		MemoryContextSwitchTo(caller);
-		error = CopyErrorData();
-		FlushErrorState();
-		RollbackAndReleaseCurrentSubTransaction();
-		MemoryContextSwitchTo(caller);
-		CurrentResourceOwner = owner;
-		/* A deadlock at the first relation is over a lock that the transaction held before. */
-		if (error->sqlerrcode != ERRCODE_T_R_DEADLOCK_DETECTED || at == 0)
-			ReThrowError(error);
-		FreeErrorData(error);
+/*
+ * Limits the next wait, so that it is over before a new waiter looks for a deadlock, or a writer that waits already.
+ * Returns whether our transaction holds a lock for which an application may come to wait.
+ */
+static bool
+limit_wait(Wait *wait)
+{
+	LockData *locks = GetLockStatusData();
+	int64 longest_wait = 0;
+	bool holds_any = false;
+
+	for (const LockInstanceData *lock = locks->locks; lock < locks->locks + locks->nelements; lock++)
+	{
+		const PGPROC *waiter = lock->waitLockMode != NoLock ? BackendPidGetProc(lock->pid) : NULL;
+		int64 waited = TimestampDifferenceMilliseconds(lock->waitStart, GetCurrentTimestamp());
+
+		if (waiter != NULL && TransactionIdIsValid(waiter->xid) && waited < wait->usual_check_ms * 11 / 10)
+			longest_wait = Max(longest_wait, waited);
+		if (lock->pid == MyProcPid && lock->locktag.locktag_type == LOCKTAG_RELATION)
+			holds_any |= lock->locktag.locktag_field2 >= FirstNormalObjectId && lock->holdMask >= LOCKBIT_ON(RowShareLock);
 	}
-	PG_END_TRY();
-	MemoryContextSwitchTo(caller);
-	CurrentResourceOwner = owner;
-	return at < list_length(relations) ? list_nth_oid(relations, at) : InvalidOid;
+	pfree(locks->locks);
+	pfree(locks);
+	wait->limit_ms = Max(wait->usual_check_ms * 3 / 4 - longest_wait, PAUSE_MS);
+	return holds_any;
+}
+
+/*
+ * Waits for the first relation as long as it takes. The transaction's earlier locks cannot be released, so with those it
+ * looks for a deadlock again and again. That costs its place in the queue, so it ends when the present holders have gone.
+ */
+static void
+lock_first(Wait *wait)
+{
+	LOCKTAG tag;
+	int count;
+	VirtualTransactionId *holders;
+
+	SET_LOCKTAG_RELATION(tag, MyDatabaseId, wait->relation);
+	holders = GetLockConflicts(&tag, wait->mode, &count);
+	for (int sqlstate = -1; sqlstate != 0;)
+	{
+		bool holds_any = limit_wait(wait);
+
+		while (count > 0 && VirtualXactLock(holders[count - 1], false))
+			count--;
+		/* A deadlock ends the call here, so the other side gets time to give way, as a backfill does. */
+		wait->check_ms = wait->limit_ms / 3;
+		if (!holds_any || count == 0)
+			wait->limit_ms = 0;
+		sqlstate = await_lock(wait);
+		if (sqlstate == ERRCODE_T_R_DEADLOCK_DETECTED)
+			report_busy(wait, sqlstate, "deadlock detected");
+	}
+	pfree(holders);
+}
+
+/* Returns whether a short wait has got the lock. One that another waiter has cut short is repeated. */
+static bool
+lock_further(Wait *wait)
+{
+	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), 2 * wait->usual_check_ms);
+	int sqlstate;
+
+	wait->check_ms = 1;
+	do
+	{
+		(void) limit_wait(wait);
+		sqlstate = await_lock(wait);
+	} while (sqlstate == ERRCODE_LOCK_NOT_AVAILABLE && wait->limit_ms < wait->usual_check_ms * 3 / 4 && GetCurrentTimestamp() < until);
+	return sqlstate == 0;
+}
+
+/* Takes all locks or none. After a failure, the wait names the relation that is in use. */
+static bool
+lock_all(List *relations, Wait *wait)
+{
+	for (int held = 0; held < list_length(relations); held++)
+	{
+		wait->relation = list_nth_oid(relations, held);
+		if (ConditionalLockRelationOid(wait->relation, wait->mode))
+			continue;
+		if (held == 0)
+			lock_first(wait);
+		else if (!lock_further(wait))
+		{
+			while (held > 0)
+				UnlockRelationOid(list_nth_oid(relations, --held), wait->mode);
+			return false;
+		}
+	}
+	return true;
 }
 
 void
 outbox_lock_together(List *relations, LOCKMODE mode)
 {
-	TimestampTz deadline = LockTimeout == 0 ? 0 : TimestampTzPlusMilliseconds(GetCurrentTimestamp(), LockTimeout);
-	Oid busy;
+	ResourceOwner caller = CurrentResourceOwner;
+	TimestampTz start = GetCurrentTimestamp();
+	TimestampTz longest_try = 0;
+	Wait wait = {.mode = mode, .usual_check_ms = strtoi64(GetConfigOptionResetString("deadlock_timeout"), NULL, 10)};
 
-	/* PostgreSQL would log each check. */
-	set_local("log_lock_waits", false, GUC_ACTION_LOCAL);
-	while (OidIsValid(busy = try_to_lock(relations, mode, deadline)))
+	wait.deadline = LockTimeout == 0 ? 0 : TimestampTzPlusMilliseconds(start, LockTimeout);
+	/* A subtransaction hands its locks to this owner, and only their owner can release them. */
+	CurrentResourceOwner = CurTransactionResourceOwner;
+	for (TimestampTz try_start = start; !lock_all(relations, &wait); try_start = GetCurrentTimestamp())
 	{
-		relations = lcons_oid(busy, list_delete_oid(relations, busy));
+		/* The longest try does not count, because it may have waited for one long transaction. */
+		longest_try = Max(longest_try, GetCurrentTimestamp() - try_start);
+		if (wait.deadline == 0 && TimestampDifferenceExceeds(start + longest_try, GetCurrentTimestamp(), GIVE_UP_MS))
+			report_busy(&wait, ERRCODE_LOCK_NOT_AVAILABLE, "could not obtain all locks at the same time");
+		relations = lcons_oid(wait.relation, list_delete_oid(relations, wait.relation));
 		/* Those who have waited for us go first. */
-		(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, PAUSE_MS, PG_WAIT_EXTENSION);
-		CHECK_FOR_INTERRUPTS();
+		pg_usleep(PAUSE_MS * 1000L);
 	}
-	start_checks(CHECK_MS);
-}
-
-/* A statement locks a view before it enqueues, and enqueue locks the sequence before the tables. */
-void
-outbox_lock_extension(Oid sequence)
-{
-	Oid schema = get_rel_namespace(sequence);
-	Relation classes = table_open(RelationRelationId, AccessShareLock);
-	SysScanDesc scan = systable_beginscan(classes, InvalidOid, false, NULL, 0, NULL);
-	List *views = NIL;
-	List *tables = NIL;
-	HeapTuple tuple;
-
-	while ((tuple = systable_getnext(scan)) != NULL)
-	{
-		Form_pg_class class = (Form_pg_class) GETSTRUCT(tuple);
-
-		if (class->relnamespace == schema && class->relkind == RELKIND_VIEW)
-			views = lappend_oid(views, class->oid);
-		else if (class->relnamespace == schema && class->relkind == RELKIND_RELATION)
-			tables = lappend_oid(tables, class->oid);
-	}
-	systable_endscan(scan);
-	table_close(classes, AccessShareLock);
-	list_sort(views, list_oid_cmp);
-	list_sort(tables, list_oid_cmp);
-	outbox_lock_together(list_concat(lappend_oid(views, sequence), tables), AccessExclusiveLock);
-}
-
-/* outbox.lock_table_tree(target regclass, mode integer), with a mode of storage/lockdefs.h */
-Datum
-outbox_lock_table(PG_FUNCTION_ARGS)
-{
-	Oid target = PG_GETARG_OID(0);
-	LOCKMODE mode = PG_GETARG_INT32(1);
-
-	PreventCommandDuringRecovery("outbox.lock_table()");
-	if (mode < AccessShareLock || mode > AccessExclusiveLock)
-		ereport(ERROR, (errcode(ERRCODE_INVALID_PARAMETER_VALUE), errmsg("there is no lock mode %d", mode)));
-	if (get_rel_relkind(target) != RELKIND_RELATION && get_rel_relkind(target) != RELKIND_PARTITIONED_TABLE)
-		ereport(ERROR,
-				(errcode(ERRCODE_WRONG_OBJECT_TYPE),
-				 errmsg("%s is not a table", DatumGetCString(DirectFunctionCall1(regclassout, ObjectIdGetDatum(target)))),
-				 errhint("Give a table or a partitioned table.")));
-	if (!outbox_owns_table(target, GetUserId()))
-		aclcheck_error(ACLCHECK_NOT_OWNER, OBJECT_TABLE, get_rel_name(target));
-	outbox_lock_together(find_all_inheritors(target, NoLock, NULL), mode);
-	PG_RETURN_VOID();
+	CurrentResourceOwner = caller;
 }

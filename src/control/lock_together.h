@@ -10,10 +10,10 @@
 #include "nodes/pg_list.h"
 #include "storage/lockdefs.h"
 
-/* The list of OIDs is in the most likely order of other transactions. The locks last until the transaction ends. */
+/*
+ * The list of OIDs is in the most likely order of other transactions. The locks last until the transaction ends.
+ * It raises an error if it cannot get them all. The caller's lock_timeout limits the whole call.
+ */
 extern void outbox_lock_together(List *relations, LOCKMODE mode);
-
-/* All tables and views of the extension, and the sequence of positions, exclusively. */
-extern void outbox_lock_extension(Oid sequence);
 
 #endif /* OUTBOX_LOCK_TOGETHER_H */

@@ -8,8 +8,8 @@
 #include "miscadmin.h"
 #include "utils/inval.h"
 
+#include "control/command_locks.h"
 #include "control/give_way.h"
-#include "control/lock_together.h"
 #include "log/catalog.h"
 #include "log/database.h"
 #include "runtime/relays.h"
@@ -47,9 +47,9 @@ outbox_reset_begin(PG_FUNCTION_ARGS)
 	PreventCommandIfReadOnly("outbox.reset()");
 	/* Without the preloaded library there are no workers to send away, so only writers must wait. */
 	if (outbox_shared != NULL)
-		outbox_give_way_until_commit();
+		outbox_give_way_until_commit(outbox_lock_for_reset);
 	else
-		outbox_lock_extension(outbox_database_catalog(false)->sequence);
+		outbox_lock_for_reset();
 	/* Sessions must look at outbox.resets again. */
 	CacheInvalidateRelcacheByRelid(outbox_database_catalog(false)->id_key);
 	database = outbox_database_attach(outbox_database_catalog(false));

@@ -6,6 +6,7 @@
 #   my $errors = beside_crowd($node, 'postgres', q{SELECT outbox.capture('orders')}, \@reads, \@writes);
 #
 # In a step, "#" stands for a number that no other transaction has, so that they don't wait for each other.
+# beside_traffic() runs a command beside sessions that never rest.
 
 use strict;
 use warnings;
@@ -16,8 +17,9 @@ use Exporter 'import';
 use IPC::Run;
 use List::Util qw(shuffle);
 use OutboxTest;
+use PostgreSQL::Test::Utils ();
 
-our @EXPORT = qw(beside_crowd @READS @ENQUEUES);
+our @EXPORT = qw(beside_crowd beside_traffic @READS @ENQUEUES);
 
 our @READS = (
 	q{SELECT count(*) FROM outbox.events WHERE position = 1},
@@ -77,6 +79,38 @@ sub beside_crowd
 	$node->safe_psql($db, q{SELECT nextval('gate')});
 	$_->finish foreach @sessions;
 	return join('', map { $errors[$_] =~ s/^(?=.)/($_ ? "after $firsts[$_ - 1]" : 'the command') . ': '/er } 0 .. $#errors);
+}
+
+# Returns the errors of the application and of the command, which is rolled back. Each of 24 sessions repeats one of the
+# transactions, which are lists of steps. A session sleeps after each step but the last, by default for 65 ms.
+sub beside_traffic
+{
+	my ($node, $db, $command, $transactions, %opt) = @_;
+	my $script = PostgreSQL::Test::Utils::tempdir() . '/traffic.sql';
+	my $sleep = sprintf(";\n\\sleep %d ms\n", $opt{sleep_ms} // 65);
+	my ($errors, $command_errors) = ('', '');
+
+	foreach my $n (0 .. $#$transactions)
+	{
+		my $steps = join($sleep, @{ $transactions->[$n] }) =~ s/'#'/:client_id::text/gr =~ s/#/:client_id/gr;
+
+		PostgreSQL::Test::Utils::append_to_file($script,
+			"\\if :client_id % ${\ scalar @$transactions} = $n\nBEGIN;\n$steps;\nCOMMIT;\n\\endif\n");
+	}
+	my $traffic = IPC::Run::start(
+		[ 'pgbench', qw(-n -c 24 -T 600 -f), $script, $node->connstr($db) . ' application_name=traffic' ],
+		'<', \'', '>', '/dev/null', '2>', \$errors);
+	my $log_offset = -s $node->logfile;
+
+	wait_for_query($node, $db, 'SELECT ' . _count(q{application_name = 'traffic' AND xact_start IS NOT NULL}) . ' > 20')
+	  or $errors .= 'the transactions do not begin';
+	_start($node, $db, 'command', \$command_errors,
+		'\set VERBOSITY verbose', q{SET statement_timeout = '100s'}, 'BEGIN', $command, 'ROLLBACK')->finish;
+	$traffic->kill_kill;
+	wait_for_query($node, $db, 'SELECT ' . _count(q{application_name = 'traffic'}) . ' = 0') or die 'the sessions stay';
+	# pgbench says nothing of a deadlock before its summary.
+	$errors .= join('', PostgreSQL::Test::Utils::slurp_file($node->logfile, $log_offset) =~ /traffic (ERROR: .*\n)/g);
+	return ($command_errors =~ s/^(?=.)/the command: /r) . ($errors =~ s/^(?=.)/the application: /r);
 }
 
 1;

@@ -22,5 +22,12 @@ END $$;
 COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
 'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
 
+CREATE FUNCTION outbox.await_enqueuers() RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_await_enqueuers';
+COMMENT ON FUNCTION outbox.await_enqueuers() IS
+'part of outbox.adopt(): waits until the other transactions that have enqueued so far have ended';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('producer', 'EXECUTE', 'await_enqueuers', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';

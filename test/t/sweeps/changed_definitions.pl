@@ -105,11 +105,13 @@ like(beside_crowd($node, 'postgres', $migration, ['SELECT count(*) FROM orders']
 	qr/\Athe command: ERROR:  deadlock detected(?!.*^after )/ms, 'a migration of two tables loses a deadlock');
 
 # The cycle closes when the command has waited for a while, and PostgreSQL's own check of that wait is over.
-my $later = q{DO $$ BEGIN PERFORM pg_sleep(1.2); %s; END $$};
+my $later = q{DO $$ BEGIN PERFORM pg_sleep(1.2); EXECUTE $step$%s$step$; END $$};
 foreach my $case (
 	[ q{UPDATE ruleless SET note = 1 WHERE id = 1; SELECT outbox.capture('orders')}, 'DELETE FROM orders WHERE false',
 		'UPDATE ruleless SET note = 2 WHERE id = 1' ],
-	[ q{SELECT outbox.capture('ruleless'); ALTER TABLE orders ADD more text}, 'SELECT FROM orders', 'DELETE FROM ruleless WHERE false' ],
+	[ q{SELECT outbox.capture('ruleless'), outbox.uncapture('orders')}, 'SELECT FROM orders',
+		'DELETE FROM ruleless WHERE false' ],
+	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM messages', $ENQUEUES[0] ],
 	[ 'DROP EXTENSION outbox CASCADE', 'SELECT FROM orders', 'UPDATE orders SET note = 2 WHERE id = 1' ])
 {
 	my ($command, $first, $then) = @$case;
@@ -117,14 +119,17 @@ foreach my $case (
 	like(beside_crowd($node, 'postgres', $command, [], [ sprintf($later, $then) ], first => [$first]),
 		qr/\Athe command: ERROR:  deadlock detected(?!.*^after )/ms, "it loses a deadlock that begins late: $command");
 }
+is( beside_crowd(
+		$node, 'postgres', q{SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}, [],
+		[ sprintf($later, 'DELETE FROM unadopted WHERE false') ], first => [ $ENQUEUES[0] ]),
+	'', 'adopt() lets a writer go first that holds an aggregate of the backlog, and wants the table late');
 
 # ---------------------------------------------------------------- long transactions
 
-# A call keeps its locks and its place in the queue while there is no deadlock, or it might never get its turn.
+# A call keeps its place in the queue, or it might never get its turn. Only earlier locks make it ask again and again.
 my ($holder, $caller) = map { $node->background_psql('postgres') } 1 .. 2;
 foreach my $case (
 	[ q{SELECT outbox.capture('ruleless')}, 'DELETE FROM ruleless_1 WHERE false' ],
-	[ q{SELECT outbox.capture('ruleless'), outbox.capture('orders')}, 'DELETE FROM orders WHERE false' ],
 	[ q{SELECT outbox.reset()}, q{SELECT outbox.inbox_accept('billing', gen_random_uuid())} ],
 	[ q{SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}, q{SELECT outbox.enqueue('order', '30', 'placed', '{}')} ])
 {
@@ -135,24 +140,39 @@ foreach my $case (
 	$holder->query_safe("BEGIN; $held");
 	$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\n$command;\n");
 	ok(wait_for_query($node, 'postgres', "SELECT bool_or(waitstart < now() - interval '1.2 s')
-			AND bool_or(granted AND locktype = 'relation' AND mode ~ '^(ShareRow|Access|)ExclusiveLock') FROM pg_locks WHERE pid = $pid"),
+			FROM pg_locks WHERE pid = $pid"),
 		"it waits for a long transaction in one go: $command");
 	$holder->query_safe('ROLLBACK');
 	$caller->query_safe('ROLLBACK');
-	cmp_ok(scalar(() = slurp_file($node->logfile, $log_offset) =~ /process $pid still waiting/g), '<=', 1, '... and does not flood the log');
+	cmp_ok(scalar(() = slurp_file($node->logfile, $log_offset) =~ /process $pid still waiting/g),
+		'<=', 2, '... and does not flood the log');
 }
+$holder->query_safe('BEGIN; DELETE FROM orders WHERE false');
+$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\nSELECT outbox.capture('ruleless'), outbox.capture('orders');\n");
+ok(wait_for_query($node, 'postgres', q{SELECT bool_or(waitstart > query_start + interval '1.2 s')
+		FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = 'orders'::regclass}),
+	'a migration of two tables waits for a long transaction');
+$holder->query_safe('ROLLBACK');
+like($caller->query_safe(q{SELECT count(*) > 0 FROM pg_trigger WHERE tgrelid = 'ruleless'::regclass; ROLLBACK}),
+	qr/^t$/m, '... and then succeeds');
+
 $holder->query_safe(q{BEGIN; SELECT outbox.enqueue('order', '30', 'placed', '{}')});
 is((sqlstates($node, 'postgres', q{SET LOCAL lock_timeout = '300ms'; SET LOCAL statement_timeout = '20s';
 	SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}))[0][0], '55P03', 'adopt() waits for an aggregate until its lock_timeout');
 
 # The relays have left, so an event that committed now would be dropped without being published.
-$holder->query_safe('ROLLBACK; BEGIN; SELECT count(*) FROM orders');
-$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\nDROP EXTENSION outbox CASCADE;\n");
-ok(wait_for_query($node, 'postgres', q{SELECT bool_or(NOT granted) FROM pg_locks WHERE relation = 'orders'::regclass}),
-	'a drop waits for a reader of a captured table');
-like(($node->psql('postgres', q{SET lock_timeout = '300ms'; SELECT outbox.enqueue('order', '31', 'placed', '{}')}))[2],
-	qr/lock timeout/, '... and lets no event in meanwhile');
-$_->query_safe('ROLLBACK') foreach $holder, $caller;
+$holder->query_safe('ROLLBACK');
+foreach my $read (qw(orders outbox.events outbox.inbox))
+{
+	my $enqueue = q{SET lock_timeout = '1500ms'; SELECT outbox.enqueue('order', '31', 'placed', '{}')};
+
+	$holder->query_safe("BEGIN; SELECT count(*) FROM $read");
+	$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\nDROP EXTENSION outbox CASCADE;\n");
+	ok(wait_for_query($node, 'postgres', "SELECT bool_or(NOT granted) FROM pg_locks WHERE relation = '$read'::regclass"),
+		"a drop waits for a reader of $read");
+	like(($node->psql('postgres', $enqueue))[2], qr/lock timeout/, '... and lets no event in meanwhile');
+	$_->query_safe('ROLLBACK') foreach $holder, $caller;
+}
 $_->quit foreach $holder, $caller;
 
 # ---------------------------------------------------------------- tables of others

@@ -19,7 +19,8 @@ my @writes = (
 	@ENQUEUES,
 	'UPDATE orders SET note = random() WHERE id = #',
 	q{INSERT INTO messages VALUES (gen_random_uuid(), 'order', '#', 'placed', '{}')});
-my %installs = map { $_ => release_install($_) } qw(1.0.0 1.1.0 1.2.0);
+my %installs = map { $_ => release_install($_) } qw(1.0.0 1.1.0 1.2.0 1.3.0);
+my ($enqueue, $accept) = @ENQUEUES[ 0, -2 ];
 
 sub errors_beside
 {
@@ -47,28 +48,42 @@ foreach my $release (sort keys %installs)
 	$node->safe_psql('postgres', q{CREATE VIEW shown AS TABLE orders;
 		SELECT outbox.rule_save('guard', 'shown', 'main', definition) FROM outbox.rules WHERE kind = 'guard'}) if $release eq '1.2.0';
 	install_current($installs{$release});
+	is(errors_beside($node, $update, \@reads), '', "from $release, before the restart") if $release ge '1.2.0';
 	if ($release eq '1.2.0')
 	{
 		# The old library has locked out the writers before the script begins, so only the update itself can give way.
-		is(errors_beside($node, $update, \@reads), '', 'before the restart');
 		like(beside_crowd($node, 'postgres', $update, [], \@writes, first => ['SELECT count(*) FROM outbox.privileges']),
 			qr/\Athe command: ERROR:  (?:deadlock|.*lock timeout)(?!.*^after )/ms,
 			'... where it fails in place of a writer whose lock it needs');
 	}
 	$node->restart;
 	is(errors_beside($node, $update, \@reads), '', "from $release");
+
+	# The later scripts leave alone what a reader of events locks. See MAY_BE_ALTERED in src/control/command_locks.c.
+	my @spared = (grep({ /inbox_accept/ } @ENQUEUES), $release ge '1.2.0' ? grep { /outbox\./ } @reads : ());
+	my $open = $node->background_psql('postgres');
+
+	# The first use of the inbox after a start also records the clock.
+	$open->query_safe(join(';', $accept, 'BEGIN', @spared) =~ s/#/0/gr);
+	$open->query_safe('LOCK outbox.inbox, outbox.inbox_version IN SHARE UPDATE EXCLUSIVE MODE');
+	$open->query_safe('LOCK outbox.log, outbox.delivery, outbox.ring, orders IN SHARE UPDATE EXCLUSIVE MODE')
+	  if $release ge '1.2.0';
+	is(($node->psql('postgres', "BEGIN; SET LOCAL lock_timeout = '10s'; $update; ROLLBACK"))[2],
+		'', '... it takes no notice of those who use or vacuum only what no script alters');
+	$open->quit;
+	is(beside_traffic($node, 'postgres', $update, [ map { ([ $_, $enqueue ], [ $enqueue, $_ ]) } @spared ]),
+		'', '... and succeeds beside sessions that keep doing that before or after they enqueue');
 	is($node->safe_psql('postgres', "BEGIN; SET LOCAL lock_timeout = '1min'; $update; SHOW lock_timeout; SHOW deadlock_timeout; COMMIT"),
 		"1min\n1s", '... and the transaction keeps its settings');
-	if ($release eq '1.2.0')
+	if ($release eq '1.3.0')
 	{
 		my $drop = 'DROP EXTENSION outbox CASCADE';
 
-		# PostgreSQL locks the tables that have our triggers last, and there the drop can lose a deadlock.
+		# A drop lets no transaction begin to enqueue, so it loses a deadlock with one that is in its way.
 		unlike(errors_beside($node, $drop, \@reads), qr/^(?:after |the (?!command: ERROR:  deadlock detected))/m,
 			'DROP EXTENSION fails no transaction of the application');
-		$node->safe_psql('postgres', q{SELECT outbox.unguard('orders'); SELECT outbox.uncapture('orders');
-			SELECT outbox.unadopt('messages')});
-		is(errors_beside($node, $drop, \@reads), '', '... and succeeds once those triggers are gone');
+		is(beside_crowd($node, 'postgres', $drop, \@reads, \@writes, first => [ @ENQUEUES[ 0 .. 4 ] ]),
+			'', '... and succeeds after transactions that have enqueued');
 	}
 	check_no_crash($node);
 	$node->stop;
@@ -76,7 +91,12 @@ foreach my $release (sort keys %installs)
 
 my $source = new_source('source', kit => 0, extra => "max_connections = 40\nlog_statement = none");
 
-source_sql($source, 'owner', slurp_file("$ENV{OUTBOX_RELEASES}/1.2.0/outbox-source.sql"));
-is(beside_crowd($source, 'shop', '\\i ' . kit_file(), [], [ grep { !/outbox\.events/ } @ENQUEUES ]), '', 'the kit');
+# The update is rolled back, so the second release's kit runs over the first.
+foreach my $release (qw(1.2.0 1.3.0))
+{
+	source_sql($source, 'owner', slurp_file("$ENV{OUTBOX_RELEASES}/$release/outbox-source.sql"));
+	is(beside_crowd($source, 'shop', '\\i ' . kit_file(), [], [ grep { !/outbox\.events/ } @ENQUEUES ]),
+		'', "the kit of $release");
+}
 
 done_testing();
