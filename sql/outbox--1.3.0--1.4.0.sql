@@ -1313,7 +1313,7 @@ BEGIN
         PERFORM outbox.confine_conditions();
     END IF;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
+    RAISE WARNING 'a captured table is in use, so the conditions of captures stay as they are'
         USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
 END $$;
 
@@ -1326,12 +1326,12 @@ DECLARE
     target pg_catalog.regclass;
 BEGIN
     FOR target IN SELECT DISTINCT r.target FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target
-                  WHERE outbox.library_fits() AND c.relkind IN ('r', 'p') LOOP
+                  WHERE outbox.library_fits() AND r.carrier IS NULL AND c.relkind IN ('r', 'p') LOOP
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-            RAISE NOTICE 'table % is in use, so its triggers stay as they are', target
+            RAISE WARNING 'table % is in use, so its triggers stay as they are', target
                 USING HINT = pg_catalog.format('After the update, run SELECT outbox.rule_carry(%L).', target);
         END;
     END LOOP;

@@ -6,6 +6,6 @@ BEGIN
         PERFORM outbox.confine_conditions();
     END IF;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-    RAISE NOTICE 'a captured table is in use, so the conditions of captures stay as they are'
+    RAISE WARNING 'a captured table is in use, so the conditions of captures stay as they are'
         USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
 END $$;
