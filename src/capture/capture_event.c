@@ -124,11 +124,11 @@ leaves_out(const OutboxCapture *capture, const char *what, const char *complaint
 
 /* NULL and empty values are left out: a header can't be empty. */
 static Jsonb *
-make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char *drift, bool is_key_only)
+make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char *drift)
 {
 	JsonbParseState *state = NULL;
 
-	if (capture->header_count == 0 && drift == NULL && !row->is_correction && !is_key_only)
+	if (capture->header_count == 0 && drift == NULL)
 		return NULL;
 	pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
 	for (int i = 0; i < capture->header_count; i++)
@@ -145,10 +145,6 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 	}
 	if (drift != NULL)
 		push_header(&state, "outbox-drift", drift);
-	if (row->is_correction)
-		push_header(&state, "outbox-correction", "true");
-	if (is_key_only)
-		push_header(&state, "outbox-key-only", "true");
 	return JsonbValueToJsonb(pushJsonbValue(&state, WJB_END_OBJECT, NULL));
 }
 
@@ -203,7 +199,7 @@ fill(void *arg)
 	if (capture->projection == NULL)
 		make_payload(capture, filling->old, filling->new, filling->catches, filling->event);
 	set_subject(capture, row, filling->event, &drift);
-	filling->event->headers = make_headers(capture, row, drift, filling->old != NULL && filling->old->is_key_only);
+	filling->event->headers = make_headers(capture, row, drift);
 	set_version(capture, row, filling->event);
 	if (capture->depends)
 		outbox_role_restore(&writer);
@@ -292,7 +288,9 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 			OutboxRowData key = *old;
 
 			key.is_key_only = true;
-			return make_events(rule, operation, &key, new);
+			out = make_events(rule, operation, &key, new);
+			outbox_event_mark(&out.events[0], "outbox-key-only");
+			return out;
 		}
 		outbox_event_check(&out.events[i]);
 	}

@@ -89,8 +89,9 @@ correct(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *
 
 		if (map != NULL)
 			outbox_rule_read_row(sender, NULL, execute_attr_map_tuple(row->tuple, map), &shown);
-		shown.is_correction = true;
 		out = outbox_capture_events(sender, operation, operation == OUTBOX_OP_INSERT ? NULL : &shown, operation == OUTBOX_OP_DELETE ? NULL : &shown);
+		Assert(out.count == 1);
+		outbox_event_mark(out.events, "outbox-correction");
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
 	}
 }

@@ -41,7 +41,6 @@ typedef struct OutboxRowData
 	HeapTuple	tuple;
 	Datum	   *values;
 	bool	   *nulls;			/* in the allocation of values */
-	bool		is_correction;	/* its event tells its present state, and no change */
 	bool		is_key_only;	/* it is too large for its event, which has only its key */
 
 	/* Only outbox_capture_read() sets these. */

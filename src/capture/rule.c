@@ -383,7 +383,7 @@ outbox_rule_read_row(const OutboxRule *rule, Relation relation, HeapTuple tuple,
 	TupleDesc	desc = rule->desc;
 
 	row->tuple = tuple;
-	row->is_correction = row->is_key_only = false;
+	row->is_key_only = false;
 	if (relation != NULL && rule->map != NULL)
 		row->tuple = execute_attr_map_tuple(tuple, rule->map);
 	else if (relation != NULL)

@@ -55,6 +55,7 @@ typedef enum OutboxOnConflict
 /* event_check.c */
 extern void outbox_event_check(OutboxNewEvent *event);
 extern void outbox_event_check_content(OutboxNewEvent *event);
+extern void outbox_event_mark(OutboxNewEvent *event, const char *header);
 extern const char *outbox_event_header_complaint(const char *key, const char *value);
 extern Size outbox_event_size(const OutboxNewEvent *event);
 extern bool outbox_event_is_json_null(Jsonb *json);

@@ -279,6 +279,16 @@ check_headers(const OutboxNewEvent *event)
 	return out.data;
 }
 
+/* Gives a checked event a header of ours with the value "true". It counts against no limit, so it fails no write. */
+void
+outbox_event_mark(OutboxNewEvent *event, const char *header)
+{
+	if (event->headers_text == NULL)
+		event->headers_text = psprintf("{\"%s\": \"true\"}", header);
+	else
+		event->headers_text = psprintf("{\"%s\": \"true\", %s", header, event->headers_text + 1);
+}
+
 /* What outbox.max_payload limits. */
 Size
 outbox_event_size(const OutboxNewEvent *event)
