@@ -1,5 +1,6 @@
 # Drawn applications write a captured table, and its twin in a database without the extension.
-# The copy that a consumer builds from the events equals the table, and no write fails that the twin takes.
+# No write fails that the twin takes, and no event has a secret. There are two oracles: the copy that a consumer builds
+# from the events equals the table where the manual promises that, and OutboxAudit accounts for each single event.
 #
 # CAPTURE_SEED is the first seed, and CAPTURE_CASES the number of seeds. A failure prints its history.
 
@@ -7,6 +8,7 @@ use strict;
 use warnings;
 
 use OutboxApplication qw(one_of chance);
+use OutboxAudit;
 use OutboxPsql;
 use OutboxSql;
 use OutboxTest;
@@ -30,7 +32,7 @@ my ($superuser, $version) = split(/\|/, sql(q{SELECT user, current_setting('serv
 my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
 append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
 
-my ($app, %sessions, @history, %count);
+my ($app, $audit, %sessions, @history, %count);
 
 # ------------------------------------------------------------------ sessions
 
@@ -77,7 +79,7 @@ sub race
 	return $error . ($waiter->finish)[1];
 }
 
-# ---------------------------------------------------------------- the oracle
+# --------------------------------------------------------------- the oracles
 
 sub compare_errors
 {
@@ -99,6 +101,7 @@ sub copy_and_table
 	my $either = q{coalesce(nullif(payload -> 'new', 'null'), payload -> 'old')};
 	my $row = $app->{payload} eq 'old_values' ? $either : 'payload';
 	my $identity = $app->{lines} && $app->{payload} ne 'sum' ? "aggregate_id, $row -> 'id'" : 'aggregate_id';
+	$identity .= ", $row -> 'tag'" if $app->{by_code};
 	my $newest = "SELECT aggregate_id, r FROM (SELECT DISTINCT ON ($identity) *, $row AS r FROM e"
 	  . " WHERE aggregate_id <> '*' ORDER BY $identity, position DESC) l";
 	my %shown = (shape => q{CASE shape WHEN 'point' THEN '{"type": "Point"}' ELSE to_jsonb(shape::text) END});
@@ -119,23 +122,43 @@ sub compare_copy
 	my $removes = $app->{keeps_old_ids} ? 'false' : 'true';
 	my $difference = must('postgres', 'judge', <<"SQL");
 WITH e AS (SELECT position, aggregate_id, event_type, payload FROM outbox.events
-           WHERE aggregate_type = 't' AND event_type NOT IN ('raised', 'brief')),
+           WHERE aggregate_type = 't' AND event_type LIKE 't.%'),
      copy AS ($copy), stored AS ($table)
 SELECT 'only in the copy', * FROM (TABLE copy EXCEPT ALL TABLE stored) d WHERE $removes
 UNION ALL SELECT 'only in the table', * FROM (TABLE stored EXCEPT ALL TABLE copy) d
 SQL
 
 	die "the copy differs:\n$difference\n" if $difference ne '';
-	die "a condition has not one event for each change that meets it\n" if must('postgres', 'judge',
-		q{SELECT count(*) - (SELECT count(*) FROM raises) FROM outbox.events WHERE event_type = 'raised'});
+	$count{'comparisons of copies'}++;
 	return;
+}
+
+sub judge_events
+{
+	my ($changes, $corrections) = $audit->judge;
+
+	$count{changes} += $changes;
+	$count{corrections} += $corrections;
+	die "an event has a secret\n" if @{ $app->{secrets} } && must('postgres', 'judge',
+		q{SELECT count(*) FROM outbox.events WHERE concat(payload, payload_text, headers) ~ 'secret|password'});
+	return;
+}
+
+# Returns the error of a call that changes the captures.
+sub define
+{
+	my ($call) = @_;
+	my $error = error_in('postgres', 'owner', $call);
+
+	$audit->read_captures;
+	return $error;
 }
 
 sub fresh_id { return 100 * ++$app->{fresh_ids} + 100 }
 
 sub events_of_one_insert
 {
-	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 't' AND event_type <> 'brief'};
+	my $events = q{SELECT count(*) FROM outbox.events WHERE event_type LIKE 't.%'};
 	my $before = must('postgres', 'judge', $events);
 
 	write_both('a', 'INSERT INTO t (id, zone, basket, n) VALUES (' . fresh_id() . ', 0, 0, 1)');
@@ -175,20 +198,57 @@ sub two_writers
 	return;
 }
 
+# A write that makes no event leaves its aggregates to other writers. A trial tells whether it makes one.
+sub write_without_event
+{
+	my $write = 'UPDATE t SET ' . one_of('n = n', 'n = n + 1', 'editor = NULL') . ' WHERE id > 100';
+	my $events = 'SELECT count(*) FROM outbox.events';
+
+	return if !write_both('a', $INSERT . $app->row(fresh_id()));
+	must('twin', 'c', "BEGIN; $write; ROLLBACK");
+	my ($before, $after) = split(/\n/, must('postgres', 'c', "BEGIN; $events; $write; $events; ROLLBACK"));
+
+	return if $after != $before;
+	in_both('c', "BEGIN; $write");
+	die "a write without an event keeps a lock\n" if error_in('postgres', 'd', <<"SQL");
+BEGIN; SET LOCAL lock_timeout = '1s';
+SELECT outbox.enqueue('t', concat_ws(':', $app->{key}), 'probe', '{}'), outbox.enqueue('deal', id::text, 'probe', '{}')
+FROM t WHERE id > 100; ROLLBACK
+SQL
+	$count{'writes without an event'}++;
+	return in_both('c', 'COMMIT');
+}
+
+# A projection that could read the writer's temporary table is not called.
+sub write_beside_a_shadow
+{
+	my $write = 'BEGIN; SET LOCAL ROLE writer; CREATE TEMP TABLE staging (); '
+	  . one_of($INSERT . $app->row(fresh_id()), 'UPDATE t SET n = n + 1 WHERE id > 100', 'DELETE FROM t');
+	my $calls = q{SELECT last_value + is_called::int FROM alarm_calls};
+	my $before = must('postgres', 'judge', $calls);
+	my ($of_twin, $error) = map { error_in($_, 'c', $write) } qw(twin postgres);
+
+	in_both('c', 'ROLLBACK');
+	die "a projection was called beside a temporary table\n" if must('postgres', 'judge', $calls) != $before;
+	return compare_errors($of_twin, $error) if !$app->refuses_shadows || $error !~ /temporary/;
+	return;
+}
+
 # A refusal must leave things as they were. Returns whether the table has a capture.
 sub capture
 {
 	my $call = $app->capture(@{ $app->{tables} });
 
-	if (chance(0.7)) { error_in('postgres', 'owner', $call) }
+	if (chance(0.7)) { define($call) }
 	else
 	{
 		my $level = one_of('READ COMMITTED', 'REPEATABLE READ');
 
 		race('postgres', "SET LOCAL ROLE owner; $call", "BEGIN ISOLATION LEVEL $level; SET LOCAL ROLE owner; $call");
 		must('postgres', 'b', 'COMMIT');
+		$audit->read_captures;
 	}
-	return 0 if !must('postgres', 'judge', q{SELECT count(*) FROM pg_trigger WHERE tgname ~ '^outbox_capture'});
+	return 0 if !must('postgres', 'judge', q{SELECT count(*) FROM outbox.captures WHERE name = 'main'});
 	die "an insert has not exactly one event\n" if events_of_one_insert() != 1;
 	return 1;
 }
@@ -207,7 +267,7 @@ sub backfill_beside_a_write
 {
 	my ($table) = @_;
 
-	return if $app->{no_index};
+	return if $app->{no_index} || !$app->{has_copy};
 	my $write = $app->statement($file);
 	my $of_twin = error_in('twin', 'a', $write);
 
@@ -231,7 +291,7 @@ sub migration
 		'ALTER TABLE t RENAME id TO ident; ALTER TABLE t RENAME ident TO id');
 
 	return in_both('owner', one_of('VACUUM t', 'VACUUM FULL t', 'REINDEX TABLE t')) if chance(0.2);
-	if ($app->{no_index} || chance(0.7))
+	if ($app->{no_index} || !$app->can_fill_columns || chance(0.7))
 	{
 		return compare_errors(map { race($_, "SET LOCAL ROLE owner; $change", $write) } qw(twin postgres));
 	}
@@ -240,23 +300,32 @@ sub migration
 	return backfill();
 }
 
+sub migrate_secrets
+{
+	return if !@{ $app->{secrets} };
+	in_both('owner', $_) foreach $app->secret_migration;
+	return write_both('a', "UPDATE t SET password = $app->{secrets}[-1] || ' copied', n = n + 1");
+}
+
 sub attach_captured_table
 {
 	return if !$app->{partitioned} || @{ $app->{tables} } > 1;
 	in_both('owner', 'ALTER TABLE t DETACH PARTITION t_0');
-	error_in('postgres', 'owner', $app->capture('t_0'));
+	define($app->capture('t_0'));
 	in_both('owner', 'ALTER TABLE t ATTACH PARTITION t_0 FOR VALUES IN (0)');
 	die "events are doubled, and lint() is silent\n" if events_of_one_insert() > 1 && !must('postgres', 'judge',
 		q{SELECT count(*) FROM outbox.lint() WHERE object = 'app.t_0' AND remedy ~ 'uncapture'});
-	return must('postgres', 'owner',
+	judge_events();
+	must('postgres', 'owner',
 		q{SELECT outbox.uncapture(captured, name) FROM outbox.captures WHERE captured = 't_0'::regclass});
+	return $audit->read_captures;
 }
 
 # ----------------------------------------------------------------- histories
 
 sub set_up
 {
-	in_both('judge', 'DROP SCHEMA IF EXISTS app, private CASCADE');
+	in_both('judge', 'DROP SCHEMA IF EXISTS app, private, witness CASCADE');
 	must('postgres', 'judge', 'SELECT outbox.reset()');
 	# An old snapshot prevents pruning, so that statements meet the rows of both tables in the same order.
 	in_both('holder', 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT');
@@ -264,7 +333,9 @@ sub set_up
 	in_both('owner', $INSERT . join(', ', map { $app->row($_) } 1 .. 4)) if !$app->{no_index};
 	in_both('owner', $_) foreach $app->triggers;
 	in_both($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
-	in_both('a', q{CREATE TEMP TABLE staging (); SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
+	in_both('a', q{SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
+	in_both('a', 'CREATE TEMP TABLE ' . ($app->refuses_shadows ? 'scratch' : 'staging') . ' ()') if chance(0.7);
+	$audit = OutboxAudit->new($app, sub { must('postgres', 'judge', @_) });
 	return;
 }
 
@@ -272,6 +343,7 @@ sub set_up
 sub add_unfinished_key
 {
 	return if $version < 18 || !$app->{lines} || $app->{partitioned} || $app->{payload} =~ /row|old_values/;
+	return if !$app->can_fill_columns;
 	return in_both('owner', <<'SQL');
 ALTER TABLE t ADD token uuid UNIQUE, ADD serial serial UNIQUE, DROP CONSTRAINT t_pkey CASCADE;
 ALTER TABLE t ALTER token SET DEFAULT gen_random_uuid(), ADD NOT NULL token NOT VALID;
@@ -279,22 +351,40 @@ CREATE UNIQUE INDEX ON t ((id + 0)); GRANT ALL ON t_serial_seq TO writer
 SQL
 }
 
+sub add_business_captures
+{
+	my @numbers = @_;
+
+	foreach my $number (@numbers)
+	{
+		my $error = define($app->business_capture($number));
+
+		die "a business capture is refused: $error" if $error;
+	}
+	return;
+}
+
 sub play
 {
-	my @scenes = ((\&one_statement) x 14, (\&transaction) x 6, (\&two_writers) x 3,
-		\&capture, \&backfill, \&migration, \&migration, \&attach_captured_table);
+	my @scenes = ((\&one_statement) x 14, (\&transaction) x 6, (\&two_writers) x 3, \&migration, \&migration,
+		\&migrate_secrets, \&write_beside_a_shadow, (\&write_without_event) x ($app->{alarm} eq 'none' ? 1 : 3),
+		$app->{has_copy} ? (\&capture, \&backfill, \&attach_captured_table) : ());
 
 	set_up();
 	add_unfinished_key() if $app->{payload} eq 'sum' && chance(0.3);
-	return if !capture() && !capture();
+	# Captures fire in the order of their creation.
+	add_business_captures(1) if chance(0.3);
+	return if $app->{has_copy} && !capture() && !capture();
 	$count{captured}++;
-	error_in('postgres', 'owner', $app->other_capture) if chance(0.3);
-	# The trigger that counts would miss a row that moves to another partition.
-	error_in('postgres', 'owner', $app->transition) if !$app->{partitioned} && chance(0.5);
+	judge_events() if $app->{has_copy};
+	add_business_captures(2 .. ($app->{has_copy} ? one_of(1, 2, 3) : one_of(3, 4, 5)));
+	define($app->other_capture) if chance(0.2);
+	define($app->transition) if chance(0.2);
 	foreach my $scene (\&backfill, map { one_of(@scenes) } 1 .. 25)
 	{
 		$scene->();
-		compare_copy();
+		judge_events();
+		compare_copy() if $app->copy_is_promised;
 	}
 	return;
 }
@@ -302,7 +392,7 @@ sub play
 foreach my $seed ($FIRST .. $FIRST + $CASES - 1)
 {
 	srand($seed);
-	($app, %sessions, @history) = OutboxApplication->draw($version);
+	($app, $audit, %sessions, @history) = OutboxApplication->draw($version);
 	my $problem = eval { play(); 1 } ? '' : $@;
 
 	ok($problem eq '', "seed $seed")
