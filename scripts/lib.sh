@@ -312,20 +312,21 @@ make_extension() {
 	quietly make -C "$WORK/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" "$@"
 }
 
-# Builds the releases from the history, for the tests of updates: OUTBOX_RELEASES has a folder for each version.
+# Builds the releases from the history, for the tests of updates and the twin: OUTBOX_RELEASES has a folder for each version.
 # Without the history, as in a source archive, the variable stays unset and those tests skip.
 build_releases() {
 	local version commit folder
 	[ -z "${OUTBOX_RELEASES:-}" ] || return 0
 	while read -r version commit; do
 		if ! git -C "$ROOT" cat-file -e "$commit" 2>/dev/null; then
-			say "tests of the update skip: the history has no commit of release $version"
+			say "tests of the update and the twin skip: the history has no commit of release $version"
 			return 0
 		fi
 		folder=$WORK/releases/$version
 		mkdir -p "$folder"
 		git -C "$ROOT" archive "$commit" | tar -C "$folder" --no-same-owner -xf -
-		quietly make -C "$folder" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no COPT='-O0 -g0' outbox.so "sql/outbox--$version.sql" || return 1
+		quietly make -C "$folder" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no COPT='-O0 -g0' \
+			outbox.so outbox-replay "sql/outbox--$version.sql" || return 1
 		[ ! -d "$folder/sql/source" ] || quietly make -C "$folder" PG_CONFIG="$PG_CONFIG" outbox-source.sql outbox-sidecar || return 1
 	done <"$ROOT/sql/update/RELEASED"
 	chmod -R a+rX "$WORK/releases"

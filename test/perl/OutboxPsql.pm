@@ -172,6 +172,7 @@ sub _read_answer
 		@names = unpack('n/(Z* x18)', $body) if $kind eq 'T';
 		$self->{out} .= join($self->{expanded} ? "\n" : '', splice(@rows)) if $kind eq 'C';
 		$self->{err} .= $place . _report($kind, $body) if $kind eq 'E' || $kind eq 'N';
+		push @{ $self->{reports} }, { $body =~ /([^\0])([^\0]*)\0/g } if $kind eq 'E' || $kind eq 'N';
 		$code = 3 if $kind eq 'E' && $self->{on_error_stop};
 	}
 	$self->{err} .= "${place}server closed the connection unexpectedly\n\tThis probably means the server terminated abnormally\n"
@@ -231,10 +232,13 @@ sub finish
 {
 	my ($self) = @_;
 
-	@$self{qw(out err deadline)} = ('', '', time() + ($ENV{PG_TEST_TIMEOUT_DEFAULT} // 180));
+	@$self{qw(out err reports deadline)} = ('', '', [], time() + ($ENV{PG_TEST_TIMEOUT_DEFAULT} // 180));
 	my $code = $self->_read_answer(1);
 	die "the server does not answer: $self->{err}" if $code == 2;
 	return ($self->{out} =~ s/\n\z//r, $code ? $self->{err} =~ s/^psql:\S+ //mgr : '');
 }
+
+# The errors, warnings and notices of the query that has finished last. The keys are the protocol's field codes.
+sub reports { my ($self) = @_; return @{ $self->{reports} } }
 
 1;

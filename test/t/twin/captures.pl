@@ -1,0 +1,267 @@
+# Drawn applications write a captured table under the last release and under this tree. Both give the same answers,
+# send the same messages in each aggregate's order, and end with the same table, captures and verdicts.
+#
+# TWIN_SEED, TWIN_SCALE and TWIN_RELEASE choose another run. A failure prints its history.
+
+use strict;
+use warnings;
+
+use List::Util qw(first);
+use OutboxApplication qw(one_of chance);
+use OutboxAudit;
+use OutboxPsql;
+use OutboxTest;
+use OutboxTwin;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $ROLES = <<'SQL';
+CREATE ROLE owner IN ROLE pg_read_server_files; CREATE ROLE writer IN ROLE pg_read_server_files;
+GRANT CREATE ON DATABASE postgres TO owner; SELECT outbox.grant_producer('owner');
+SQL
+
+my @sides = my ($release, $checkout) = start_sides(initdb => [ '--encoding=UTF8', '--locale=C' ],
+	extra => "outbox.allow_reset = on\nautovacuum = off\njit = off\nlog_statement = none");
+$_->{node}->safe_psql('postgres', $ROLES) foreach @sides;
+my ($superuser, $version) = split(/\|/,
+	$checkout->{node}->safe_psql('postgres', q{SELECT user, current_setting('server_version_num')::int / 10000}));
+my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
+append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
+
+my ($app, $audit, @history, @scenes, %count);
+
+# -------------------------------------------------------------------- sessions
+
+sub session
+{
+	my ($side, $name) = @_;
+
+	return $side->{sessions}{$name} //= OutboxPsql::session($side->{node}, user => $superuser, database => 'postgres',
+		application_name => $name, search_path => 'app', statement_timeout => slack(30) . 's');
+}
+
+# Runs a query that is no part of the history, and returns its output.
+sub ask
+{
+	my ($side, $query, $name) = @_;
+	my $session = session($side, $name // 'judge');
+
+	$session->start($query);
+	my ($out, $error) = $session->finish;
+	die "the $side->{name} refuses $query: $error" if $error;
+	return $out;
+}
+
+# The context of a report is left out, because it has the lines of the extension's own functions.
+sub report_text
+{
+	my ($report) = @_;
+
+	return join(' | ', map { s/\n/ /gr } grep { defined } @$report{qw(S C M D H)});
+}
+
+# Runs a step of the history on both sides, and returns whether it has succeeded.
+# It ends the history if the sides differ in their error, because their tables or sequences may differ from then on.
+sub step
+{
+	my ($name, $query) = @_;
+	my @errors;
+
+	push @history, sprintf('/* %d, %s */ %s;', @history + 1, $name, $query =~ s/\n\z//r);
+	session($_, $name)->start($query) foreach @sides;
+	foreach my $side (@sides)
+	{
+		my ($out, $error) = session($side, $name)->finish;
+		my @reports = map { report_text($_) } session($side, $name)->reports;
+
+		$side->{view}{ sprintf('step %03d: answer to %s', scalar @history, $name) } =
+		  [ map { +{ %$_, query => $query } } lines($side, $out, @reports) ];
+		push @errors, $error ? $reports[-1] : '';
+	}
+	die "parted\n" if $errors[0] ne $errors[1];
+	$count{ $errors[0] ? 'refused' : 'taken' }++;
+	return !$errors[0];
+}
+
+# ---------------------------------------------------------------------- scenes
+
+sub one_statement { return step(one_of(qw(a b)), $app->statement($file)) }
+
+sub transaction
+{
+	my $name = one_of(qw(a b));
+
+	step($name, 'BEGIN ISOLATION LEVEL ' . one_of('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE'));
+	foreach (0 .. rand(4))
+	{
+		step($name, 'SAVEPOINT s');
+		step($name, step($name, $app->statement($file)) && chance(0.8) ? 'RELEASE s' : 'ROLLBACK TO s');
+	}
+	return step($name, one_of(('COMMIT') x 5, 'ROLLBACK')) if chance(0.8);
+	return step($name, q{PREPARE TRANSACTION 'p'}) && step($name, q{COMMIT PREPARED 'p'});
+}
+
+sub define
+{
+	my ($call) = @_;
+	my $is_taken = step('owner', $call);
+
+	$audit->read_captures;
+	return $is_taken;
+}
+
+sub capture { return define($app->capture(@{ $app->{tables} })) }
+
+sub backfill
+{
+	my $condition = $app->{filter} // 'true';
+
+	step('owner', "CALL outbox.backfill('$_', condition => '$condition', batch_size => " . one_of(3, 1000) . ')')
+	  foreach @{ $app->{tables} };
+	return;
+}
+
+sub migration
+{
+	my $column = 'c' . @history;
+
+	return step('owner', one_of('ALTER TABLE t ALTER label TYPE varchar(50)', 'CREATE INDEX ON t (basket)',
+		"ALTER TABLE t ADD $column int DEFAULT 5", "ALTER TABLE t ADD $column int; ALTER TABLE t DROP $column",
+		'ALTER TABLE t RENAME id TO ident; ALTER TABLE t RENAME ident TO id', 'VACUUM FULL t'));
+}
+
+sub migrate_secrets
+{
+	return if !@{ $app->{secrets} };
+	step('owner', $_) foreach $app->secret_migration;
+	return step('a', "UPDATE t SET password = $app->{secrets}[-1] || ' copied', n = n + 1");
+}
+
+sub write_beside_a_shadow
+{
+	step('stager', 'SET ROLE writer; CREATE TEMP TABLE staging ()');
+	step('stager', $app->statement($file)) foreach 1 .. 3;
+	return;
+}
+
+# ------------------------------------------------------------------- histories
+
+sub set_up
+{
+	# An old snapshot prevents pruning, so that statements meet the rows of both tables in the same order.
+	ask($_, 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT', 'holder') foreach @sides;
+	step('owner', $_) or die "the schema is refused\n" foreach 'SET ROLE owner', $app->schema;
+	step('owner', "INSERT INTO t ($OutboxApplication::COLUMNS) VALUES " . join(', ', map { $app->row($_) } 1 .. 4));
+	step('owner', $_) foreach $app->triggers;
+	step($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
+	step('a', q{SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
+	step('a', 'CREATE TEMP TABLE ' . ($app->refuses_shadows ? 'scratch' : 'staging') . ' ()') if chance(0.7);
+	$audit = OutboxAudit->new($app, sub { ask($checkout, @_) });
+	return;
+}
+
+# Plays a scene, and notes how far each log has come, so that a message is compared with those of its own scene.
+# The audit decides no test here. It tells the list of differences whether the checkout's events are accounted for.
+sub play_scene
+{
+	my ($scene) = @_;
+
+	$scene->();
+	push @scenes, { step => scalar @history, is_audited => scalar eval { $audit->judge; 1 },
+		captures => $audit->{captures},
+		map { $_->{name} => ask($_, 'SELECT coalesce(max(position), 0) FROM outbox.events') } @sides };
+	return;
+}
+
+sub play
+{
+	my @choices = ((\&one_statement) x 14, (\&transaction) x 6, \&migration, \&migrate_secrets,
+		$app->{has_copy} ? (\&capture, \&backfill) : ());
+
+	set_up();
+	define($app->business_capture(1)) if chance(0.3);
+	return if $app->{has_copy} && !capture() && !capture();
+	define($app->business_capture($_)) foreach 2 .. ($app->{has_copy} ? one_of(1, 2, 3) : one_of(3, 4, 5));
+	define($app->other_capture) if chance(0.2);
+	define($app->transition) if chance(0.2);
+	play_scene(one_of(@choices)) foreach 1 .. 25;
+	play_scene(\&write_beside_a_shadow) if chance(0.3);
+	return;
+}
+
+# Adds a topic for the messages of each scene and aggregate. Their ids and times must be those of their events.
+sub note_messages
+{
+	my ($side) = @_;
+	my %events = map { /^([^|]*)/ => [ split(/\|/) ] } split(/\n/, ask($side, <<'SQL'));
+SELECT event_id, position, to_char(occurred_at AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"') FROM outbox.events
+SQL
+
+	foreach my $message (%events ? $side->{nats}->dump('OUTBOX') : ())
+	{
+		my ($id, $position, $time) = @{ $events{ $message->{msg_id} } // die "a message is of no event\n" };
+		my $scene = first { $position <= $_->{ $side->{name} } } @scenes or next;
+		my $aggregate = join('/', map { attribute($message, $_) // '' } qw(aggregatetype subject));
+
+		local $side->{names} = { $id => '<its id>', $time => '<its time>' };
+		push @{ $side->{view}{ sprintf('step %03d: messages of %s', $scene->{step}, $aggregate) } },
+		  { %{ message_item($side, $message, $position) }, type => attribute($message, 'type'), scene => $scene };
+		$count{messages}++;
+	}
+	return;
+}
+
+sub note_state
+{
+	my ($side) = @_;
+	my $captures = columns_of('postgres', 'outbox.captures', 'id');
+	my $backfills = columns_of('postgres', 'outbox.backfills', qw(id pid rate time_left));
+
+	$side->{view} = { %{ $side->{view} }, verdicts($side, 'postgres'),
+		table => [ rows_of($side, 'postgres', 'SELECT t::text FROM app.t') ],
+		captures => [ rows_of($side, 'postgres', "SELECT $captures FROM outbox.captures") ],
+		backfills => [ rows_of($side, 'postgres', "SELECT $backfills FROM outbox.backfills") ] };
+	return;
+}
+
+sub clean_up
+{
+	my ($side) = @_;
+
+	ask($side, 'DROP SCHEMA IF EXISTS app, private CASCADE');
+	ask($side, 'SELECT outbox.reset()');
+	$side->{nats}->api('STREAM.PURGE.OUTBOX', '') if $side->{nats}->info('OUTBOX');
+	return;
+}
+
+foreach my $seed (seeds(40))
+{
+	srand($seed);
+	($app, $audit, @history) = OutboxApplication->draw($version);
+	@scenes = ();
+	$_->{view} = {} foreach @sides;
+	my $is_whole = eval { play(); 1 };
+
+	die $@ if !$is_whole && $@ ne "parted\n";
+	foreach my $side (@sides)
+	{
+		$side->{sessions} = {};
+		ask($side, q{ROLLBACK PREPARED 'p'}) if ask($side, 'SELECT count(*) FROM pg_prepared_xacts');
+		wait_published($side->{node}, 'postgres') or die "the $side->{name} does not publish";
+		ask($side, 'DROP SCHEMA IF EXISTS witness CASCADE');
+		note_messages($side);
+		note_state($side) if $is_whole;
+	}
+	my $script = join("\n", "${ROLES}SET search_path = app; -- in each session", @history);
+	my $facts = { app => $app, captures => $audit->{captures}, history => $script };
+
+	is_alike("seed $seed", [ differences('captures', $release->{view}, $checkout->{view}, $facts) ], $script);
+	$count{ $is_whole ? 'whole' : 'parted' }++;
+	clean_up($_) foreach @sides;
+}
+note(join(', ', map { "$_: $count{$_}" } sort keys %count));
+cmp_ok($count{taken}, '>', $count{refused} // 0, 'most steps succeed');
+cmp_ok($count{messages}, '>', 0, 'messages were compared');
+
+end_sides();
+done_testing();
