@@ -138,7 +138,7 @@ extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowDa
 
 /* capture_owner.c */
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
-extern bool outbox_capture_calls_user_code(Node *node, void *context);
+extern bool outbox_capture_calls_user_code(Node *node, void *with_casts);
 extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, Oid function);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 

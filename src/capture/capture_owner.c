@@ -83,27 +83,33 @@ only_trusted_create(Oid schema, Oid owner)
 	return trusted;
 }
 
-/* The built-in functions that run a query from a string are volatile and unsafe in parallel. */
+/* The built-in functions that read a table or run a query by its name or text are not parallel safe. */
 static bool
 may_be_user_code(Oid function, void *context)
 {
-	return function >= FirstUnpinnedObjectId || (func_volatile(function) == PROVOLATILE_VOLATILE && func_parallel(function) == PROPARALLEL_UNSAFE);
+	return function >= FirstUnpinnedObjectId || func_parallel(function) != PROPARALLEL_SAFE;
 }
 
-/* Whether an expression or a query can do more than call built-in functions and read tables without policies. */
+/*
+ * Whether an expression or a query can do more than call built-in functions and read tables without policies.
+ * Unless with_casts is NULL, a value with a cast to json counts too, because to_jsonb() and its kin call that.
+ */
 bool
-outbox_capture_calls_user_code(Node *node, void *context)
+outbox_capture_calls_user_code(Node *node, void *with_casts)
 {
 	const RangeTblEntry *from = (RangeTblEntry *) node;
 
 	if (node == NULL)
 		return false;
 	if (IsA(node, Query))
-		return ((Query *) node)->commandType != CMD_SELECT || query_tree_walker((Query *) node, outbox_capture_calls_user_code, NULL, QTW_EXAMINE_RTES_BEFORE);
+		return ((Query *) node)->commandType != CMD_SELECT || query_tree_walker((Query *) node, outbox_capture_calls_user_code, with_casts, QTW_EXAMINE_RTES_BEFORE);
 	if (IsA(node, RangeTblEntry))
 		return from->rtekind == RTE_RELATION && (get_rel_relkind(from->relid) == RELKIND_VIEW || check_enable_rls(from->relid, InvalidOid, true) != RLS_NONE);
+	if (with_casts != NULL && (IsA(node, Var) || IsA(node, Param) || IsA(node, Const) || IsA(node, CoerceViaIO) || IsA(node, RelabelType)) &&
+		outbox_value_has_cast(exprType(node)))
+		return true;
 	return IsA(node, CoerceToDomain) || check_functions_in_node(node, may_be_user_code, NULL) ||
-		expression_tree_walker(node, outbox_capture_calls_user_code, NULL);
+		expression_tree_walker(node, outbox_capture_calls_user_code, with_casts);
 }
 
 /* A SQL-standard body was bound to its objects when it was created. Any other code looks names up as it runs. */
@@ -114,7 +120,7 @@ may_look_up_names(Oid function)
 	bool isnull = true;
 	Datum body = tuple == NULL ? (Datum) 0 : SysCacheGetAttr(PROCOID, tuple, Anum_pg_proc_prosqlbody, &isnull);
 
-	return isnull || outbox_capture_calls_user_code(stringToNode(TextDatumGetCString(body)), NULL);
+	return isnull || outbox_capture_calls_user_code(stringToNode(TextDatumGetCString(body)), &(bool) {true});
 }
 
 /* Every table and view has a row type of its name, so this check covers them, too. */

@@ -70,6 +70,9 @@ CREATE VIEW shop.last AS SELECT shop.last_vip();
 CREATE TABLE shop.policed AS SELECT 1 AS id;
 ALTER TABLE shop.policed ENABLE ROW LEVEL SECURITY;
 CREATE POLICY by_vip ON shop.policed USING (shop.last_vip() > 0);
+CREATE TYPE shop.mood AS ENUM ('fine');
+CREATE FUNCTION shop.mood_json(shop.mood) RETURNS json RETURN to_json(shop.last_vip());
+CREATE CAST (shop.mood AS json) WITH FUNCTION shop.mood_json;
 GRANT SELECT ON shop.last, shop.policed TO owner;
 SQL
 my $replace = 'CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb LANGUAGE sql'
@@ -80,6 +83,8 @@ my %open_bodies = (
 	'reads a view' => 'RETURN to_jsonb((TABLE shop.last))',
 	'reads a table with policies' => 'RETURN to_jsonb((TABLE shop.policed))',
 	'runs a query from a string' => q{RETURN to_jsonb(query_to_xml('TABLE vips', true, true, '')::text)},
+	'looks up a table by a string' => q{RETURN to_jsonb(table_to_xml('vips'::text::regclass, true, true, '')::text)},
+	'converts a type with a cast to json' => q{RETURN to_jsonb(ARRAY['fine'::shop.mood])},
 	'writes' => q{BEGIN ATOMIC INSERT INTO shop.visits VALUES (9) RETURNING '1'::jsonb; END});
 foreach my $what (sort keys %open_bodies)
 {
