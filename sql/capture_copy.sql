@@ -30,11 +30,21 @@ WITH d AS (DELETE FROM unkeyed) INSERT INTO unkeyed VALUES (1, 2);
 SELECT * FROM pg_temp.marked_news();
 ROLLBACK;
 
--- lint() gives the call for a copy, which publishes no further column. The business events beside it stay single.
-SELECT * FROM pg_temp.uncorrected();
-SELECT substring(u FROM 'SELECT.*') FROM pg_temp.uncorrected() u \gexec
-SELECT * FROM pg_temp.uncorrected();
+-- The business events beside a copy stay single. lint() accepts them if the copy has their columns.
+SELECT FROM outbox.capture('sale', name => 'copy', columns => '{id}');
+SELECT count(*) FROM pg_temp.uncorrected();
+SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}');
+SELECT count(*) FROM pg_temp.uncorrected();
 INSERT INTO sale VALUES (2, 'new');
+SELECT * FROM pg_temp.marked_news();
+
+-- lint() gives the statement that replaces them with a copy. It keeps their arguments, and publishes no further column.
+SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}', condition => 'true',
+                           header_columns => '{"status": "status"}', old_values => true);
+SELECT * FROM pg_temp.uncorrected();
+SELECT substring(u FROM 'SELECT.*;') FROM pg_temp.uncorrected() u \gexec
+SELECT count(*) FROM pg_temp.uncorrected();
+INSERT INTO sale VALUES (0, 'new');
 SELECT * FROM pg_temp.marked_news();
 
 -- A condition prevents corrections. "changed" does not, if its capture has all three operations.
@@ -92,6 +102,21 @@ BEGIN;
 UPDATE stay SET code = 'B';
 DELETE FROM stay;
 COMMIT;
+SELECT * FROM pg_temp.marked_news();
+
+-- The deletes of other aggregates make no difference.
+CREATE INDEX ON stay (id);
+CREATE TRIGGER a_all AFTER INSERT ON stay_1 FOR EACH ROW WHEN (NEW.id = 1)
+EXECUTE FUNCTION run('DELETE FROM stay WHERE id % 2 = 0');
+INSERT INTO stay SELECT i, 'a' || i, 1 FROM generate_series(1, 600) i;
+SELECT id::int % 2 = 1 AS lives, event, count(*) FROM pg_temp.marked_news() WHERE headers IS NOT NULL
+GROUP BY 1, 2 ORDER BY 1, 2;
+
+-- A row that has moved to a partition with a copy of its own is corrected there, also if that has other columns.
+SELECT outbox.uncapture('stay');
+SELECT FROM outbox.capture('stay_1', 'stay', '{id}', columns => '{id}');
+SELECT FROM outbox.capture('stay_2', 'stay', '{id}');
+INSERT INTO stay VALUES (601, '601', 1);
 SELECT * FROM pg_temp.marked_news();
 
 -- A new aggregate id deletes the old one only if the change itself does.

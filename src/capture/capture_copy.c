@@ -26,20 +26,14 @@ reports_every_row(const Trigger *trigger)
 		trigger->tgfoid == outbox_rule_function("capture_row");
 }
 
-static bool
-is_alike(const OutboxCapture *one, const OutboxCapture *other)
-{
-	return strcmp(one->aggregate_type, other->aggregate_type) == 0 && equal(one->key_names, other->key_names) &&
-		equal(one->sorted_names, other->sorted_names);
-}
-
 /*
  * Returns the rules that report an operation in the capture's copy, or NIL if it is in none. The table may also be
- * a partition with captures of its own. Their copy counts if it has the same aggregate and columns.
+ * a partition with captures of its own. Their copy of the same aggregate is then the result.
  */
 List *
 outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation)
 {
+	const OutboxCapture *ours = rule->detail;
 	bool is_foreign = !outbox_capture_covers(rule, relid);
 	bool is_part = is_foreign;
 	TriggerData data = {.type = T_TriggerData};
@@ -48,25 +42,27 @@ outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation
 	List *parts = NIL;
 	int events = 0;
 
-	if (!is_foreign && ((const OutboxCapture *) rule->detail)->is_whole)
+	if (!is_foreign && ours->is_whole)
 		return list_make1((void *) rule);
 	data.tg_relation = table_open(relid, AccessShareLock);
 	triggers = CopyTriggerDesc(data.tg_relation->trigdesc);
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers && whole == NIL; i++)
+	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
 	{
 		const Trigger *trigger = data.tg_trigger = &triggers->triggers[i];
 		const OutboxRule *other = reports_every_row(trigger) ? outbox_capture_rule(&data) : NULL;
 		const OutboxCapture *capture = other == NULL ? NULL : other->detail;
+		bool is_wanted = (trigger->tgtype & outbox_trigger_events[operation]) != 0;
 
-		if (capture == NULL || capture->projection != NULL || !is_alike(rule->detail, capture))
+		if (capture == NULL || capture->projection != NULL || strcmp(capture->aggregate_type, ours->aggregate_type) != 0 ||
+			!equal(capture->key_names, ours->key_names))
 			continue;
-		if (capture->is_whole && is_foreign)
-			whole = list_make1((void *) other);
-		if (capture->is_whole || capture->has_changed)
+		if (capture->is_whole && is_foreign && is_wanted)
+			whole = lappend(whole, (void *) other);
+		if (capture->is_whole || capture->has_changed || !equal(capture->sorted_names, ours->sorted_names))
 			continue;
 		is_part = is_part || (other->id == rule->id && other->root == rule->root);
 		events |= trigger->tgtype;
-		if ((trigger->tgtype & outbox_trigger_events[operation]) != 0)
+		if (is_wanted)
 			parts = lappend(parts, (void *) other);
 	}
 	table_close(data.tg_relation, NoLock);
