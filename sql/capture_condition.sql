@@ -40,6 +40,7 @@ INSERT INTO post VALUES (1, true);
 \set hidden 'update_event => ''hidden'', condition => ''OLD.visible AND NOT NEW.visible'''
 SELECT outbox.capture('post', :hidden, except_columns => '{visible}');
 SELECT outbox.capture('post', :hidden, columns => '{id}');
+SELECT outbox.capture('post', update_event => 'hidden', condition => 'OLD <> NEW', columns => '{id}');
 SELECT outbox.capture('post', :hidden, columns => '{id}', unchanged_updates => true);
 UPDATE post SET visible = false;
 SELECT * FROM pg_temp.news() WHERE event = 'hidden';

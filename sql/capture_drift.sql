@@ -84,6 +84,12 @@ SELECT except_columns FROM outbox.captures WHERE captured = 'key'::regclass;
 -- What the view shows can be given again. A call without the name publishes its column.
 SELECT outbox.capture(captured, except_columns => array_remove(except_columns, 'token'))
 FROM outbox.captures WHERE captured = 'key'::regclass;
+-- A call with that list keeps the former names.
+ALTER TABLE key RENAME swapped TO last;
+SELECT outbox.capture(captured, except_columns => except_columns) FROM outbox.captures WHERE captured = 'key'::regclass;
+ALTER TABLE key ADD swapped text;
+INSERT INTO key (id, swapped) VALUES (5, 'secret');
+SELECT * FROM pg_temp.news();
 DROP TABLE key;
 
 -- another primary key: the aggregate stays what it was told to be

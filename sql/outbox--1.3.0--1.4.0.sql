@@ -891,6 +891,84 @@ COMMENT ON COLUMN outbox.rules.name IS 'its name';
 COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
 COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'capture_columns', NULL, '1.3.0');
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+    exposed text;
+    former  jsonb;
+    virtual text := outbox.rule_virtual_column(target, settings);
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF virtual IS NOT NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('a %s cannot use the virtual column "%s"', kind, virtual),
+            DETAIL = 'Triggers do not get the values of virtual generated columns.',
+            HINT = 'Name the columns that it is computed from, or use a stored generated column.';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(c), ', ') INTO exposed FROM outbox.rules r, outbox.capture_columns($3, $5) c
+    WHERE $2 = 'capture' AND r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND c NOT IN (SELECT outbox.capture_columns($3, r.definition));
+    IF exposed IS NOT NULL THEN
+        RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
+            USING HINT = 'A call replaces all arguments. To hide columns, repeat it with except_columns or projection.';
+    END IF;
+    -- The former names of excluded columns stay excluded, because a call cannot give names that the table lacks.
+    SELECT jsonb_agg(f.name) INTO former
+    FROM outbox.rules r, jsonb_array_elements_text(r.definition -> 'former_names') f (name)
+    WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
+
+    -- It goes by way of the table, where the library of an earlier release finds it until the server is restarted.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object(
+                'except_columns', (r.definition -> 'except_columns') || former, 'former_names', former))
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND r.definition ? 'except_columns' AND former IS NOT NULL;
+    RETURN rule_id;
+END $$;
 CALL outbox.fix_settings('outbox.rule_check');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{rule_save, rule_check, rule_primary_key, rule_trigger_prefix}'::name[]);
@@ -974,10 +1052,12 @@ BEGIN
         RETURN;
     END IF;
     SELECT string_agg(DISTINCT quote_ident(a.attname), ', ') INTO unseen
-    FROM pg_trigger t
-         JOIN pg_depend d ON d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
-         JOIN pg_attribute a ON a.attrelid = d.refobjid AND a.attnum = d.refobjsubid
-    WHERE t.tgrelid = target AND t.tgname = trigger_name AND a.attrelid = target AND a.attnum > 0
+    FROM pg_trigger t JOIN pg_attribute a ON a.attrelid = t.tgrelid AND a.attnum > 0 AND NOT a.attisdropped
+    WHERE t.tgrelid = target AND t.tgname = trigger_name
+      AND (t.tgqual::text ~ ':varattno 0 '
+           OR EXISTS (SELECT FROM pg_depend d
+                      WHERE d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
+                        AND d.refobjid = target AND d.refobjsubid = a.attnum))
       AND (NOT given -> 'columns' ? a.attname OR given -> 'except_columns' ? a.attname)
       AND NOT EXISTS (SELECT FROM unnest('{key_columns, header_columns, subject_column, version_column}'::text[]) k
                       WHERE given -> k ? a.attname);

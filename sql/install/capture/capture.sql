@@ -87,7 +87,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.capture_check(jsonb, text, text, text, jsonb) IS 'part of outbox.capture(): refuses arguments that make no sense';
 
--- PostgreSQL records the columns of a trigger's condition as its dependencies.
+-- PostgreSQL records the columns of a trigger's condition as its dependencies. A whole row is its column 0.
 CREATE FUNCTION outbox.capture_check_condition(target regclass, trigger_name text, settings jsonb)
 RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -100,10 +100,12 @@ BEGIN
         RETURN;
     END IF;
     SELECT string_agg(DISTINCT quote_ident(a.attname), ', ') INTO unseen
-    FROM pg_trigger t
-         JOIN pg_depend d ON d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
-         JOIN pg_attribute a ON a.attrelid = d.refobjid AND a.attnum = d.refobjsubid
-    WHERE t.tgrelid = target AND t.tgname = trigger_name AND a.attrelid = target AND a.attnum > 0
+    FROM pg_trigger t JOIN pg_attribute a ON a.attrelid = t.tgrelid AND a.attnum > 0 AND NOT a.attisdropped
+    WHERE t.tgrelid = target AND t.tgname = trigger_name
+      AND (t.tgqual::text ~ ':varattno 0 '
+           OR EXISTS (SELECT FROM pg_depend d
+                      WHERE d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
+                        AND d.refobjid = target AND d.refobjsubid = a.attnum))
       AND (NOT given -> 'columns' ? a.attname OR given -> 'except_columns' ? a.attname)
       AND NOT EXISTS (SELECT FROM unnest('{key_columns, header_columns, subject_column, version_column}'::text[]) k
                       WHERE given -> k ? a.attname);

@@ -377,6 +377,7 @@ DECLARE
     rule_id bigint;
     removed bigint;
     exposed text;
+    former  jsonb;
     virtual text := outbox.rule_virtual_column(target, settings);
 BEGIN
     IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
@@ -421,6 +422,11 @@ BEGIN
         RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
             USING HINT = 'A call replaces all arguments. To hide columns, repeat it with except_columns or projection.';
     END IF;
+    -- The former names of excluded columns stay excluded, because a call cannot give names that the table lacks.
+    SELECT jsonb_agg(f.name) INTO former
+    FROM outbox.rules r, jsonb_array_elements_text(r.definition -> 'former_names') f (name)
+    WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
     SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
     removed := outbox.rule_remove(kind, target, name);
@@ -437,6 +443,10 @@ BEGIN
         USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
     PERFORM outbox.rule_complete();
     PERFORM outbox.rule_carry(target);
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object(
+                'except_columns', (r.definition -> 'except_columns') || former, 'former_names', former))
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND r.definition ? 'except_columns' AND former IS NOT NULL;
     RETURN rule_id;
 END $$;
 COMMENT ON FUNCTION outbox.rule_save_for(oid, text, regclass, text, jsonb) IS 'what outbox.rule_save() does, as superuser, for a caller whose rights it checks';

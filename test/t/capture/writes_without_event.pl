@@ -86,6 +86,26 @@ sub check_locks
 
 check_locks('preloaded');
 
+# The manual's way for a projection that must also see the writes that made no event.
+sql(<<'SQL');
+CREATE TABLE orders (id int PRIMARY KEY);
+CREATE TABLE parts (id int PRIMARY KEY, order_id int, shipped boolean DEFAULT false);
+INSERT INTO orders VALUES (1);
+INSERT INTO parts VALUES (1, 1), (2, 1);
+CREATE FUNCTION complete(text, old parts, new parts) RETURNS jsonb LANGUAGE sql
+AS $$ SELECT 'true'::jsonb FROM public.parts WHERE order_id = new.order_id HAVING bool_and(shipped) $$;
+SELECT outbox.capture('parts', 'order', '{order_id}', projection => 'complete');
+SQL
+my @shippers = map { session() } 1, 2;
+my $ship = 'BEGIN; SELECT FROM orders WHERE id = 1 FOR NO KEY UPDATE; UPDATE parts SET shipped = true WHERE id =';
+error_in($shippers[0], "$ship 1");
+$shippers[1]->start("$ship 2; COMMIT");
+wait_for_waiters(1) or die 'the second writer does not wait';
+error_in($shippers[0], 'COMMIT');
+$shippers[1]->finish;
+is(sql(q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'order'}), 1,
+	'writers that lock their order first complete it once');
+
 like(error_of('UPDATE lines SET n = n + 1'), qr/too many aggregates/, 'writes with events still meet the limit');
 is(error_of(q{BEGIN; UPDATE lines SET n = n + 1 WHERE id < 2000; UPDATE lines SET note = 'd' WHERE id > 59000; COMMIT}),
 	'', 'a transaction that has reached the limit can write without events');
@@ -97,7 +117,7 @@ ok(wait_until(30, sub { error_of("$limited n = n + 1 WHERE id = 0") =~ /too many
 	'a backlog refuses an event');
 is(error_of("$limited note = 'e' WHERE id = 0"), '', '... but no write without one');
 
-my $finding = q{SELECT remedy FROM outbox.lint() WHERE problem ~ 'VOLATILE'};
+my $finding = q{SELECT remedy FROM outbox.lint() WHERE object = 'public.lines' AND problem ~ 'VOLATILE'};
 my ($remedy) = sql($finding) =~ /(ALTER FUNCTION.*)/ or die "lint() does not list the projection";
 is(sql("BEGIN; $remedy $finding; ROLLBACK"), '', 'lint() lists a volatile projection until its remedy is followed');
 
