@@ -198,6 +198,8 @@ DECLARE
                           OR latest.at = (request->'cursor'->>'at')::timestamptz) IS TRUE;
     -- RESTORE: a dump gives the receipt another xmin, but so does pg_repack.
     is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
+    -- The dump has later receipts of this sidecar, and they don't follow from the one that it shows.
+    is_forked boolean := NOT is_native AND is_own AND known < latest.id AND shown <> latest.follows;
     keep numeric := request->>'keep';
     above bigint := request->>'position';
     said jsonb;
@@ -254,7 +256,8 @@ BEGIN
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
-            'rewound', known > coalesce(latest.id, 0) OR known = latest.id AND shown <> latest.at);
+            'rewound', known > coalesce(latest.id, 0) OR known = latest.id AND shown <> latest.at
+                       OR is_forked IS TRUE);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN
             above := greatest(above, (request->>'clock')::bigint);

@@ -157,9 +157,6 @@ DECLARE
     call text;
     taken bigint;
     is_known boolean;
-    usual_timeout text := current_setting('lock_timeout');
-    deadline timestamptz := clock_timestamp() + nullif(usual_timeout, '0')::interval;
-    short_timeout numeric := least(100, 100 * extract(epoch FROM current_setting('deadlock_timeout')::interval));
 BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -215,7 +212,6 @@ BEGIN
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
 
     -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
-    -- The wait for an aggregate is short, so that the writer does not become the victim of that deadlock.
     FOR tries_left IN REVERSE 99..0 LOOP
         DECLARE
             has_table boolean := false;
@@ -232,23 +228,14 @@ BEGIN
                         HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
-            PERFORM set_config('lock_timeout', ceil(short_timeout)::text, true);
             EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                            call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
-            PERFORM set_config('lock_timeout', usual_timeout, true);
             EXIT;
-        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
-            IF NOT has_table THEN
+        EXCEPTION WHEN deadlock_detected THEN
+            IF NOT has_table OR tries_left = 0 THEN
                 RAISE;
-            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
-                RAISE lock_not_available USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
-                    DETAIL = 'Other transactions kept holding its aggregates.',
-                    HINT = 'Repeat the call when the application is quieter or paused.';
-            ELSIF outbox.library_fits() THEN
-                PERFORM outbox.await_enqueuers();
-            ELSE
-                PERFORM pg_sleep(0.1);
             END IF;
+            PERFORM pg_sleep(0.1);
         END;
     END LOOP;
     IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN

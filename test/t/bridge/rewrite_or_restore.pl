@@ -163,6 +163,23 @@ reads('begun last', 'a transaction that began during the mending is read');
 
 is($alarms, 0, 'the source has lost no receipt, and never says that it has');
 
+# The sidecar's receipt is then not the latest, as after a lost answer.
+my $before = $answer;
+read_once();
+$answer = $before;
+owner($rewrite);
+read_once();
+is($alarms, 0, 'nor after a rewrite and a lost answer');
+
+# The source is restored from a dump in which the same sidecar has made more calls, but not its last one.
+$before = $answer;
+read_once() foreach 1, 2;
+$answer = $before;
+$answer->{receipt}{at} = '2000-01-01T00:00:00+00:00';
+owner($rewrite);
+read_once();
+is($alarms, 1, 'a dump from another branch of the sidecar\'s reads raises the alarm');
+
 $writer->quit;
 check_no_crash($source);
 done_testing();
