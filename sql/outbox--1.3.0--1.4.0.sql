@@ -287,11 +287,9 @@ DECLARE
     owner name;
     missing text;
     call text;
+    taking text;
     taken bigint;
     is_known boolean;
-    usual_timeout text := current_setting('lock_timeout');
-    deadline timestamptz := clock_timestamp() + nullif(usual_timeout, '0')::interval;
-    short_timeout numeric := least(100, 100 * extract(epoch FROM current_setting('deadlock_timeout')::interval));
 BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -347,7 +345,6 @@ BEGIN
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
 
     -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
-    -- The wait for an aggregate is short, so that the writer does not become the victim of that deadlock.
     FOR tries_left IN REVERSE 99..0 LOOP
         DECLARE
             has_table boolean := false;
@@ -364,23 +361,25 @@ BEGIN
                         HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
-            PERFORM set_config('lock_timeout', ceil(short_timeout)::text, true);
-            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
-                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
-            PERFORM set_config('lock_timeout', usual_timeout, true);
+            taking := format(
+                'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                call, "table", backlog, coalesce(sort, 'ctid'));
+            -- A role that got its privileges by hand under an earlier release lacks this function.
+            IF outbox.library_fits() AND has_function_privilege('outbox.count_giving_way(text)', 'EXECUTE') THEN
+                taken := outbox.count_giving_way(taking);
+            ELSE
+                EXECUTE taking INTO taken;
+            END IF;
             EXIT;
-        EXCEPTION WHEN deadlock_detected OR lock_not_available THEN
+        EXCEPTION WHEN deadlock_detected THEN
             IF NOT has_table THEN
                 RAISE;
-            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
-                RAISE lock_not_available USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
-                    DETAIL = 'Other transactions kept holding its aggregates.',
-                    HINT = 'Repeat the call when the application is quieter or paused.';
-            ELSIF outbox.library_fits() THEN
-                PERFORM outbox.await_enqueuers();
-            ELSE
-                PERFORM pg_sleep(0.1);
+            ELSIF tries_left = 0 THEN
+                RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Transactions that held its aggregates kept waiting for this one.',
+                    HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
             END IF;
+            PERFORM pg_sleep(0.1);
         END;
     END LOOP;
     IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
@@ -865,14 +864,14 @@ SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, 
 
 -- ---- sql/install/capture/locks.sql
 
-CREATE FUNCTION outbox.await_enqueuers() RETURNS void
-LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
-UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_await_enqueuers'
-WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'await_enqueuers' AND prosrc = 'outbox_library_version';
-COMMENT ON FUNCTION outbox.await_enqueuers() IS
-'part of outbox.adopt(): waits until the other transactions that have enqueued so far have ended';
+CREATE FUNCTION outbox.count_giving_way(query text) RETURNS bigint
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_count_giving_way'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'count_giving_way' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.count_giving_way(text) IS
+'part of outbox.adopt(): returns the count that a query selects, and makes nobody else the victim of a deadlock';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('producer', 'EXECUTE', 'await_enqueuers', '1.4.0');
+VALUES ('producer', 'EXECUTE', 'count_giving_way', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
 

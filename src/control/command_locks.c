@@ -6,6 +6,7 @@
 
 #include "catalog/pg_class.h"
 #include "catalog/pg_inherits.h"
+#include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
@@ -28,9 +29,9 @@
  * free may never come. No script alters the inbox, and none since that to 1.3.0 alters what a reader of events locks.
  * A script that does must narrow this condition, or test/t/update/beside_writers.pl fails.
  */
-#define MAY_BE_ALTERED                                                     \
-	"relname !~ '^inbox(_version)?$' "                                     \
-	"AND (relname !~ '^(events|own_events|log|log_[0-7]|delivery|ring)$' " \
+#define MAY_BE_ALTERED                                                                     \
+	"relname !~ '^inbox(_version)?$' "                                                     \
+	"AND (relname !~ '^((own_|inserted_)?events|log|log_[0-7]|delivery|ring|watermark)$' " \
 	"OR (SELECT extversion FROM pg_extension WHERE extname = 'outbox') IN ('1.1.0', '1.2.0'))"
 
 /* The trigger of an adopted table calls a function of its own, which depends on the extension. */
@@ -41,7 +42,7 @@
 	"WHERE e.extname = 'outbox' ORDER BY 1"
 
 PG_FUNCTION_INFO_V1(outbox_lock_table);
-PG_FUNCTION_INFO_V1(outbox_await_enqueuers);
+PG_FUNCTION_INFO_V1(outbox_count_giving_way);
 
 /* Returns the OIDs that a query of the catalog finds, in its order. */
 static List *
@@ -112,14 +113,23 @@ outbox_lock_table(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* outbox.await_enqueuers(). It takes no lock, so nobody waits behind it. */
-Datum
-outbox_await_enqueuers(PG_FUNCTION_ARGS)
+static void
+run_query(void *query)
 {
-	LOCKTAG tag;
+	outbox_spi_run(query, 0, NULL, NULL);
+}
 
-	PreventCommandDuringRecovery("outbox.await_enqueuers()");
-	SET_LOCKTAG_RELATION(tag, MyDatabaseId, outbox_database_catalog(false)->sequence);
-	WaitForLockers(tag, ShareLock, false);
-	PG_RETURN_VOID();
+/* outbox.count_giving_way(query text) RETURNS bigint, which is what the query returns. It runs as the caller. */
+Datum
+outbox_count_giving_way(PG_FUNCTION_ARGS)
+{
+	int64 count;
+
+	outbox_spi_connect();
+	outbox_with_deadlock_checks(run_query, text_to_cstring(PG_GETARG_TEXT_PP(0)), 1);
+	if (SPI_tuptable == NULL || SPI_processed != 1 || SPI_gettypeid(SPI_tuptable->tupdesc, 1) != INT8OID)
+		ereport(ERROR, (errcode(ERRCODE_DATATYPE_MISMATCH), errmsg("the query must return one bigint")));
+	count = DatumGetInt64(outbox_spi_value(0, 1));
+	SPI_finish();
+	PG_RETURN_INT64(count);
 }

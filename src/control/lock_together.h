@@ -16,4 +16,10 @@
  */
 extern void outbox_lock_together(List *relations, LOCKMODE mode);
 
+/*
+ * Runs work, whose waits for locks look for a deadlock every 10 ms, from delay_ms on. So it is this transaction that
+ * fails. The checks end with the work, and so do the settings that it has changed with GUC_ACTION_SAVE.
+ */
+extern void outbox_with_deadlock_checks(void (*work)(void *), void *arg, int64 delay_ms);
+
 #endif /* OUTBOX_LOCK_TOGETHER_H */

@@ -22,12 +22,12 @@ END $$;
 COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
 'part of capture(), guard() and adopt(): locks a table and its partitions, and makes nobody the victim of a deadlock';
 
-CREATE FUNCTION outbox.await_enqueuers() RETURNS void
-LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_await_enqueuers';
-COMMENT ON FUNCTION outbox.await_enqueuers() IS
-'part of outbox.adopt(): waits until the other transactions that have enqueued so far have ended';
+CREATE FUNCTION outbox.count_giving_way(query text) RETURNS bigint
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_count_giving_way';
+COMMENT ON FUNCTION outbox.count_giving_way(text) IS
+'part of outbox.adopt(): returns the count that a query selects, and makes nobody else the victim of a deadlock';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('producer', 'EXECUTE', 'await_enqueuers', '1.4.0');
+VALUES ('producer', 'EXECUTE', 'count_giving_way', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';

@@ -155,6 +155,7 @@ DECLARE
     owner name;
     missing text;
     call text;
+    taking text;
     taken bigint;
     is_known boolean;
 BEGIN
@@ -228,12 +229,23 @@ BEGIN
                         HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
                 END IF;
             END IF;
-            EXECUTE format('SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
-                           call, "table", backlog, coalesce(sort, 'ctid')) INTO taken;
+            taking := format(
+                'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                call, "table", backlog, coalesce(sort, 'ctid'));
+            -- A role that got its privileges by hand under an earlier release lacks this function.
+            IF outbox.library_fits() AND has_function_privilege('outbox.count_giving_way(text)', 'EXECUTE') THEN
+                taken := outbox.count_giving_way(taking);
+            ELSE
+                EXECUTE taking INTO taken;
+            END IF;
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
-            IF NOT has_table OR tries_left = 0 THEN
+            IF NOT has_table THEN
                 RAISE;
+            ELSIF tries_left = 0 THEN
+                RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Transactions that held its aggregates kept waiting for this one.',
+                    HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
             END IF;
             PERFORM pg_sleep(0.1);
         END;

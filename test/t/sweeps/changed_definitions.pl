@@ -126,10 +126,11 @@ is( beside_crowd(
 
 # ---------------------------------------------------------------- long transactions
 
-# A call keeps its place in the queue, or it might never get its turn. Only earlier locks make it ask again and again.
+# A call keeps its locks and its place in the queue while there is no deadlock, or it might never get its turn.
 my ($holder, $caller) = map { $node->background_psql('postgres') } 1 .. 2;
 foreach my $case (
 	[ q{SELECT outbox.capture('ruleless')}, 'DELETE FROM ruleless_1 WHERE false' ],
+	[ q{SELECT outbox.capture('ruleless'), outbox.capture('orders')}, 'DELETE FROM orders WHERE false' ],
 	[ q{SELECT outbox.reset()}, q{SELECT outbox.inbox_accept('billing', gen_random_uuid())} ],
 	[ q{SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}, q{SELECT outbox.enqueue('order', '30', 'placed', '{}')} ])
 {
@@ -140,22 +141,12 @@ foreach my $case (
 	$holder->query_safe("BEGIN; $held");
 	$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\n$command;\n");
 	ok(wait_for_query($node, 'postgres', "SELECT bool_or(waitstart < now() - interval '1.2 s')
-			FROM pg_locks WHERE pid = $pid"),
+			AND bool_or(granted AND locktype = 'relation' AND mode ~ '^(ShareRow|Access|)ExclusiveLock') FROM pg_locks WHERE pid = $pid"),
 		"it waits for a long transaction in one go: $command");
 	$holder->query_safe('ROLLBACK');
 	$caller->query_safe('ROLLBACK');
-	cmp_ok(scalar(() = slurp_file($node->logfile, $log_offset) =~ /process $pid still waiting/g),
-		'<=', 2, '... and does not flood the log');
+	cmp_ok(scalar(() = slurp_file($node->logfile, $log_offset) =~ /process $pid still waiting/g), '<=', 1, '... and does not flood the log');
 }
-$holder->query_safe('BEGIN; DELETE FROM orders WHERE false');
-$caller->query_until(qr/sent/, "BEGIN;\n\\echo sent\nSELECT outbox.capture('ruleless'), outbox.capture('orders');\n");
-ok(wait_for_query($node, 'postgres', q{SELECT bool_or(waitstart > query_start + interval '1.2 s')
-		FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = 'orders'::regclass}),
-	'a migration of two tables waits for a long transaction');
-$holder->query_safe('ROLLBACK');
-like($caller->query_safe(q{SELECT count(*) > 0 FROM pg_trigger WHERE tgrelid = 'ruleless'::regclass; ROLLBACK}),
-	qr/^t$/m, '... and then succeeds');
-
 $holder->query_safe(q{BEGIN; SELECT outbox.enqueue('order', '30', 'placed', '{}')});
 is((sqlstates($node, 'postgres', q{SET LOCAL lock_timeout = '300ms'; SET LOCAL statement_timeout = '20s';
 	SELECT outbox.adopt('unadopted', 'debezium', backlog => 'true')}))[0][0], '55P03', 'adopt() waits for an aggregate until its lock_timeout');

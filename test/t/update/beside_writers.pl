@@ -63,6 +63,9 @@ foreach my $release (sort keys %installs)
 	my @spared = (grep({ /inbox_accept/ } @ENQUEUES), $release ge '1.2.0' ? grep { /outbox\./ } @reads : ());
 	my $open = $node->background_psql('postgres');
 
+	# An ORM's INSERT ... RETURNING goes through this view if the role is only a producer.
+	push @spared, map { "SELECT count(*) FROM outbox.$_" } qw(inserted_events watermark) if $release ge '1.2.0';
+
 	# The first use of the inbox after a start also records the clock.
 	$open->query_safe(join(';', $accept, 'BEGIN', @spared) =~ s/#/0/gr);
 	$open->query_safe('LOCK outbox.inbox, outbox.inbox_version IN SHARE UPDATE EXCLUSIVE MODE');
