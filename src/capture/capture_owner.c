@@ -21,6 +21,7 @@
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
@@ -105,9 +106,12 @@ outbox_capture_calls_user_code(Node *node, void *with_casts)
 		return ((Query *) node)->commandType != CMD_SELECT || query_tree_walker((Query *) node, outbox_capture_calls_user_code, with_casts, QTW_EXAMINE_RTES_BEFORE);
 	if (IsA(node, RangeTblEntry))
 		return from->rtekind == RTE_RELATION && (get_rel_relkind(from->relid) == RELKIND_VIEW || check_enable_rls(from->relid, InvalidOid, true) != RLS_NONE);
-	if (with_casts != NULL && (IsA(node, Var) || IsA(node, Param) || IsA(node, Const) || IsA(node, CoerceViaIO) || IsA(node, RelabelType)) &&
+	if (with_casts != NULL && (IsA(node, Var) || IsA(node, Param) || IsA(node, FieldSelect) || IsA(node, Const) || IsA(node, CoerceViaIO) || IsA(node, RelabelType)) &&
 		outbox_value_has_cast(exprType(node)))
 		return true;
+	/* The row's other fields don't count. No immutable function calls a cast. */
+	if (IsA(node, FieldSelect) && exprType(node) != RECORDOID && !contain_mutable_functions(node))
+		with_casts = NULL;
 	return IsA(node, CoerceToDomain) || check_functions_in_node(node, may_be_user_code, NULL) ||
 		expression_tree_walker(node, outbox_capture_calls_user_code, with_casts);
 }
