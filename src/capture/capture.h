@@ -82,8 +82,7 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
-	Oid			table_schema;	/* temporary objects must not hide what these two have */
-	Oid			public_schema;
+	List	   *exposed_schemas; /* in which it may look up names, so that no temporary object may hide theirs */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */
@@ -138,8 +137,7 @@ extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowDa
 
 /* capture_owner.c */
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
-extern bool outbox_capture_calls_user_code(Node *node, void *with_casts);
-extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, Oid function);
+extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
 
 /* capture_condition.c */

@@ -17,6 +17,7 @@
 #include "capture/capture.h"
 
 #include "access/table.h"
+#include "access/transam.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/pg_collation.h"
@@ -69,11 +70,26 @@ outbox_condition_is_confined(const char *when)
 
 /* --------------------------------------------------------------- confining */
 
+static bool
+is_not_built_in(Oid function, void *context)
+{
+	return function >= FirstUnpinnedObjectId;
+}
+
+static bool
+calls_user_code(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	return IsA(node, CoerceToDomain) || check_functions_in_node(node, is_not_built_in, NULL) ||
+		expression_tree_walker(node, calls_user_code, NULL);
+}
+
 /* Built-in functions that run queries or casts are not immutable. */
 static bool
 is_unconfined(Node *when)
 {
-	return !has_mark(when) && (outbox_capture_calls_user_code(when, NULL) || contain_mutable_functions(when));
+	return !has_mark(when) && (calls_user_code(when, NULL) || contain_mutable_functions(when));
 }
 
 /* Does what CREATE OR REPLACE TRIGGER does, in the way in which PostgreSQL gives a partition its parent's trigger. */

@@ -17,17 +17,13 @@
 #include "catalog/pg_database.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_namespace.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
-#include "nodes/nodeFuncs.h"
-#include "optimizer/optimizer.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
-#include "utils/rls.h"
 #include "utils/syscache.h"
 
 /*
@@ -84,58 +80,15 @@ only_trusted_create(Oid schema, Oid owner)
 	return trusted;
 }
 
-/* The built-in functions that read a table or run a query by its name or text are not parallel safe. */
-static bool
-may_be_user_code(Oid function, void *context)
-{
-	return function >= FirstUnpinnedObjectId || func_parallel(function) != PROPARALLEL_SAFE;
-}
-
-/*
- * Whether an expression or a query can do more than call built-in functions and read tables without policies.
- * Unless with_casts is NULL, a value with a cast to json counts too, because to_jsonb() and its kin call that.
- */
-bool
-outbox_capture_calls_user_code(Node *node, void *with_casts)
-{
-	const RangeTblEntry *from = (RangeTblEntry *) node;
-
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return ((Query *) node)->commandType != CMD_SELECT || query_tree_walker((Query *) node, outbox_capture_calls_user_code, with_casts, QTW_EXAMINE_RTES_BEFORE);
-	if (IsA(node, RangeTblEntry))
-		return from->rtekind == RTE_RELATION && (get_rel_relkind(from->relid) == RELKIND_VIEW || check_enable_rls(from->relid, InvalidOid, true) != RLS_NONE);
-	if (with_casts != NULL && (IsA(node, Var) || IsA(node, Param) || IsA(node, FieldSelect) || IsA(node, Const) || IsA(node, CoerceViaIO) || IsA(node, RelabelType)) &&
-		outbox_value_has_cast(exprType(node)))
-		return true;
-	/* The row's other fields don't count. No immutable function calls a cast. */
-	if (IsA(node, FieldSelect) && exprType(node) != RECORDOID && !contain_mutable_functions(node))
-		with_casts = NULL;
-	return IsA(node, CoerceToDomain) || check_functions_in_node(node, may_be_user_code, NULL) ||
-		expression_tree_walker(node, outbox_capture_calls_user_code, with_casts);
-}
-
-/* A SQL-standard body was bound to its objects when it was created. Any other code looks names up as it runs. */
-static bool
-may_look_up_names(Oid function)
-{
-	HeapTuple tuple = SearchSysCacheCopy1(PROCOID, ObjectIdGetDatum(function));
-	bool isnull = true;
-	Datum body = tuple == NULL ? (Datum) 0 : SysCacheGetAttr(PROCOID, tuple, Anum_pg_proc_prosqlbody, &isnull);
-
-	return isnull || outbox_capture_calls_user_code(stringToNode(TextDatumGetCString(body)), &(bool) {true});
-}
-
 /* Every table and view has a row type of its name, so this check covers them, too. */
 static void
-refuse_shadow(Oid temporary_type, Oid schema, Oid owner, Oid function)
+refuse_shadow(Oid temporary_type, Oid schema, Oid owner)
 {
 	HeapTuple tuple = SearchSysCacheCopy1(TYPEOID, ObjectIdGetDatum(temporary_type));
 	Form_pg_type type = tuple == NULL ? NULL : (Form_pg_type) GETSTRUCT(tuple);
 
 	if (type != NULL && !is_trusted(type->typowner, owner) &&
-		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)) && may_look_up_names(function))
+		SearchSysCacheExists2(TYPENAMENSP, NameGetDatum(&type->typname), ObjectIdGetDatum(schema)))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("temporary object \"%s\" hides the one in schema \"%s\"", NameStr(type->typname), get_namespace_name(schema)),
@@ -146,10 +99,9 @@ refuse_shadow(Oid temporary_type, Oid schema, Oid owner, Oid function)
 /*
  * No search_path can leave out the temporary schema. So where the owner's code may miss an object of
  * that schema, another role must not have put a temporary one of the same name in its place.
- * The function is the projection, or InvalidOid for a condition.
  */
 void
-outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, Oid function)
+outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema)
 {
 	Oid temporary;
 	Oid toast;
@@ -170,7 +122,7 @@ outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema, Oid function)
 		Form_pg_depend object = (Form_pg_depend) GETSTRUCT(tuple);
 
 		if (object->classid == TypeRelationId || object->classid == RelationRelationId)
-			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner, function);
+			refuse_shadow(object->classid == TypeRelationId ? object->objid : get_rel_type_id(object->objid), schema, rule->owner);
 	}
 	systable_endscan(scan);
 	table_close(catalog, AccessShareLock);
@@ -197,7 +149,7 @@ outbox_capture_search_path(const OutboxRule *rule)
 		if (list_member_oid(searched, schemas[i]) || only_trusted_create(schemas[i], rule->owner))
 			appendStringInfo(&path, "%s, ", quote_identifier(get_namespace_name(schemas[i])));
 		else
-			outbox_capture_refuse_shadows(rule, schemas[i], InvalidOid);
+			outbox_capture_refuse_shadows(rule, schemas[i]);
 	}
 	appendStringInfoString(&path, "pg_temp");
 	return path.data;

@@ -163,8 +163,8 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
 
-	outbox_capture_refuse_shadows(rule, capture->table_schema, capture->function);
-	outbox_capture_refuse_shadows(rule, capture->public_schema, capture->function);
+	for (int i = 0; i < list_length(capture->exposed_schemas); i++)
+		outbox_capture_refuse_shadows(rule, list_nth_oid(capture->exposed_schemas, i));
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);

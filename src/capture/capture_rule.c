@@ -175,8 +175,6 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	if (capture->projection == NULL)
 		return;
 	rule->calls_function = true;
-	capture->table_schema = get_rel_namespace(rule->root);
-	capture->public_schema = get_namespace_oid("public", true);
 	outbox_role_switch(rule->owner, &writer);
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	outbox_role_restore(&writer);
@@ -184,6 +182,10 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 		note_drift(capture, "function", capture->projection);
 	else
 		volatility = func_volatile(capture->function);
+	/* The SQL objects of earlier releases lack this function. */
+	if (outbox_rule_query("SELECT to_regproc('outbox.projection_is_closed')", 0, NULL) == NULL ||
+		outbox_rule_query(psprintf("SELECT 1 WHERE outbox.projection_is_closed('%u', '%u')", capture->function, rule->root), 0, NULL) == NULL)
+		capture->exposed_schemas = list_make2_oid(get_rel_namespace(rule->root), get_namespace_oid("public", true));
 	capture->locks_later = volatility == PROVOLATILE_STABLE;
 	if (volatility != PROVOLATILE_VOLATILE)
 		return;

@@ -118,8 +118,8 @@ outbox_value_attnum(TupleDesc desc, const char *name)
 }
 
 /* Whether to_json() calls a cast for the type or for one of its parts. */
-bool
-outbox_value_has_cast(Oid type)
+static bool
+has_cast_to_json(Oid type)
 {
 	Oid			function;
 
@@ -128,14 +128,14 @@ outbox_value_has_cast(Oid type)
 		return false;
 	type = getBaseType(type);
 	if (type_is_array(type))
-		return outbox_value_has_cast(get_element_type(type));
+		return has_cast_to_json(get_element_type(type));
 	if (type_is_rowtype(type))
 	{
 		TupleDesc	fields = lookup_rowtype_tupdesc_copy(type, -1);
 
 		for (int i = 0; i < fields->natts; i++)
 		{
-			if (outbox_value_has_cast(TupleDescAttr(fields, i)->atttypid))
+			if (has_cast_to_json(TupleDescAttr(fields, i)->atttypid))
 				return true;
 		}
 	}
@@ -191,7 +191,7 @@ form_of_type(Oid type)
 		case TSVECTOROID:
 			return FORM_OUTPUT;
 		default:
-			return get_typtype(type) == TYPTYPE_ENUM && !outbox_value_has_cast(type) ? FORM_OUTPUT : FORM_OTHER;
+			return get_typtype(type) == TYPTYPE_ENUM && !has_cast_to_json(type) ? FORM_OUTPUT : FORM_OTHER;
 	}
 }
 
@@ -216,7 +216,7 @@ outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum)
 	fmgr_info_cxt(output, &value->output, CurrentMemoryContext);
 	if (value->form != FORM_OTHER)
 		return;
-	value->has_cast = outbox_value_has_cast(value->type);
+	value->has_cast = has_cast_to_json(value->type);
 	/* to_json() asks the expression for its argument's type. */
 	fmgr_info_cxt(F_TO_JSON, &value->to_json, CurrentMemoryContext);
 	argument = (Node *) makeNullConst(value->type, -1, InvalidOid);

@@ -51,7 +51,6 @@ typedef struct OutboxRowData
 } OutboxRowData;
 
 extern int outbox_value_attnum(TupleDesc desc, const char *name);
-extern bool outbox_value_has_cast(Oid type);
 extern void outbox_value_prepare(OutboxValue *value, TupleDesc desc, int attnum);
 extern bool outbox_value_try(void (*work)(void *), void *arg);
 extern void outbox_value_json(StringInfo out, const OutboxValue *value, Datum datum, bool catches, bool *odd);

@@ -101,11 +101,12 @@ sub copy_is_promised
 sub can_fill_columns { my ($self) = @_; return $self->{alarm} ne 'standard_alarm' }
 
 # Whether a projection refuses writers who have a temporary table with the name of one in the schema.
+# A SQL-standard body is no exception here, because it reads a table.
 sub refuses_shadows
 {
 	my ($self) = @_;
 
-	return $self->{is_projected} || $self->{alarm} eq 'plain_alarm';
+	return $self->{is_projected} || $self->{alarm} ne 'none';
 }
 
 # ---------------------------------------------------------------- the schema

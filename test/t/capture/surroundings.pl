@@ -73,6 +73,8 @@ CREATE POLICY by_vip ON shop.policed USING (shop.last_vip() > 0);
 CREATE TYPE shop.mood AS ENUM ('fine');
 CREATE FUNCTION shop.mood_json(shop.mood) RETURNS json RETURN to_json(shop.last_vip());
 CREATE CAST (shop.mood AS json) WITH FUNCTION shop.mood_json;
+CREATE DOMAIN shop.code AS int CHECK (VALUE > shop.last_vip());
+CREATE TYPE shop.state AS ENUM ('new');
 GRANT SELECT ON shop.last, shop.policed TO owner;
 SQL
 my $replace = 'CREATE OR REPLACE FUNCTION shop.project(text, shop.sales, shop.sales) RETURNS jsonb LANGUAGE sql'
@@ -85,6 +87,9 @@ my %open_bodies = (
 	'runs a query from a string' => q{RETURN to_jsonb(query_to_xml('TABLE vips', true, true, '')::text)},
 	'looks up a table by a string' => q{RETURN to_jsonb(table_to_xml('vips'::text::regclass, true, true, '')::text)},
 	'converts a type with a cast to json' => q{RETURN to_jsonb(ARRAY['fine'::shop.mood])},
+	'reads a type with a cast' => q{RETURN (SELECT to_jsonb(r) FROM jsonb_to_record('{"m": "fine"}') r (m shop.mood))},
+	'checks a domain' => q{RETURN (SELECT '1'::jsonb FROM jsonb_to_record('{"c": 9}') r (c shop.code))},
+	'reads its own table' => 'RETURN to_jsonb((SELECT max(id) FROM shop.sales))',
 	'writes' => q{BEGIN ATOMIC INSERT INTO shop.visits VALUES (9) RETURNING '1'::jsonb; END});
 foreach my $what (sort keys %open_bodies)
 {
@@ -92,11 +97,15 @@ foreach my $what (sort keys %open_bodies)
 	like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/,
 		"a writer's temporary table is refused before a projection runs that $what");
 }
-foreach my $body ('RETURN to_jsonb($3)', 'BEGIN ATOMIC SELECT to_jsonb(count(*)) FROM vips WHERE id <> $3.id; END')
+sql('ALTER TABLE shop.sales ADD state shop.state');
+foreach my $body ('RETURN to_jsonb($3)',
+	q{BEGIN ATOMIC SELECT jsonb_build_array($3.id, pg_current_xact_id()) WHERE $3.state IS DISTINCT FROM 'new'; END})
 {
 	sql("$replace $body");
 	is(messages($table), '', "a temporary table may hide any other for a projection that cannot reach it: $body");
 }
+sql("$replace RETURN to_jsonb(\$3); ALTER TABLE shop.sales ADD mood shop.mood");
+like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/, '... but not if its row has a type that runs code');
 sql("$replace $open_bodies{'calls a function'}");
 is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
 
