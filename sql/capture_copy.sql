@@ -32,7 +32,7 @@ ROLLBACK;
 
 -- The business events beside a copy stay single. lint() accepts them if the copy has their columns.
 SELECT FROM outbox.capture('sale', name => 'copy', columns => '{id}');
-SELECT count(*) FROM pg_temp.uncorrected();
+SELECT * FROM pg_temp.uncorrected();
 SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}');
 SELECT count(*) FROM pg_temp.uncorrected();
 INSERT INTO sale VALUES (2, 'new');
@@ -40,7 +40,7 @@ SELECT * FROM pg_temp.marked_news();
 
 -- lint() gives the statement that replaces them with a copy. It keeps their arguments, and publishes no further column.
 SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}', condition => 'true',
-                           header_columns => '{"status": "status"}', old_values => true);
+                           header_columns => '{"status": "status"}', old_values => true, on_drift => 'error');
 SELECT * FROM pg_temp.uncorrected();
 SELECT substring(u FROM 'SELECT.*;') FROM pg_temp.uncorrected() u \gexec
 SELECT count(*) FROM pg_temp.uncorrected();
@@ -112,7 +112,20 @@ INSERT INTO stay SELECT i, 'a' || i, 1 FROM generate_series(1, 600) i;
 SELECT id::int % 2 = 1 AS lives, event, count(*) FROM pg_temp.marked_news() WHERE headers IS NOT NULL
 GROUP BY 1, 2 ORDER BY 1, 2;
 
--- A row that has moved to a partition with a copy of its own is corrected there, also if that has other columns.
+-- A row that is moved and then deleted is deleted in the copy too, and its aggregate's other row stays.
+BEGIN;
+DROP TRIGGER a_all ON stay_1;
+CREATE TRIGGER b_all AFTER INSERT ON stay_1 FOR EACH ROW WHEN (NEW.id = 1001)
+EXECUTE FUNCTION run($$DELETE FROM stay WHERE id > 1000 AND code ~ '^C'$$);
+CREATE TRIGGER a_all AFTER INSERT ON stay_1 FOR EACH ROW WHEN (NEW.id = 1001)
+EXECUTE FUNCTION run('UPDATE stay SET code = upper(code), day = 2 WHERE id > 1000 AND day = 1');
+DROP TRIGGER a_move ON stay_1;
+INSERT INTO stay SELECT i, c || i, 1 FROM generate_series(1001, 1600) i, unnest('{b, c}'::text[]) c;
+SELECT upper(left(payload::jsonb ->> 'code', 1)) AS line, event, count(*) FROM pg_temp.marked_news()
+WHERE headers IS NOT NULL GROUP BY 1, 2 ORDER BY 1, 2;
+ROLLBACK;
+
+-- A row that moves to a partition with a copy of its own leaves the one and is corrected in the other.
 SELECT outbox.uncapture('stay');
 SELECT FROM outbox.capture('stay_1', 'stay', '{id}', columns => '{id}');
 SELECT FROM outbox.capture('stay_2', 'stay', '{id}');

@@ -94,7 +94,7 @@ DROP TRIGGER refuse ON line_1;
 UPDATE line SET id = 4, zone = 1;
 SELECT * FROM pg_temp.news();
 
--- A row that a trigger has moved is not deleted, even if the move made no event or the row can't be told from others.
+-- A row that a trigger has moved is not deleted, even if the move made no event or no key tells the row from others.
 CREATE FUNCTION move_line() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM line WHERE id = 4;

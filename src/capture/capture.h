@@ -48,6 +48,14 @@ typedef struct OutboxIdentity
 	Bitmapset  *unenforced;
 } OutboxIdentity;
 
+/* A version of a row, for one capture. */
+typedef struct OutboxPlace
+{
+	int64		id;
+	Oid			relid;
+	ItemPointerData address;
+} OutboxPlace;
+
 typedef enum OutboxFound
 {
 	OUTBOX_FOUND_UNKNOWN,
@@ -155,6 +163,7 @@ extern OutboxNewEvent *outbox_capture_add(OutboxCaptured *out);
 /* capture_move.c */
 extern bool outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger);
 extern void outbox_capture_follow_move(const TriggerData *trigger);
+extern const OutboxPlace *outbox_capture_moved_to(const OutboxPlace *from);
 extern void outbox_capture_flush_moves(void);
 extern void outbox_capture_forget_moves(SubTransactionId first);
 

@@ -151,13 +151,14 @@ is_ambiguous(const Search *search)
 }
 
 static void
-search_table(Search *search, Relation table, bool enforced)
+search_table(Search *search, Oid relid, bool enforced)
 {
+	Relation	table = table_open(relid, NoLock);
 	TupleConversionMap *map = convert_tuples_by_name(RelationGetDescr(table), search->rule->desc);
-	SysScanDesc scan = begin_scan(search, table);
+	SysScanDesc scan = table->rd_tableam == GetHeapamTableAmRoutine() ? begin_scan(search, table) : NULL;
 	HeapTuple	tuple;
 
-	while (!is_ambiguous(search) && (tuple = systable_getnext(scan)) != NULL && (enforced || --credit >= 0))
+	while (scan != NULL && !is_ambiguous(search) && (tuple = systable_getnext(scan)) != NULL && (enforced || --credit >= 0))
 	{
 		bool		is_live = table_tuple_satisfies_snapshot(table, scan->slot, SnapshotSelf);
 		CommandId	stored = outbox_capture_command(tuple->t_data, false);
@@ -170,11 +171,13 @@ search_table(Search *search, Relation table, bool enforced)
 		search->changed += is_changed;
 		search->count += is_live;
 		version.command = stored;
-		version.relid = RelationGetRelid(table);
+		version.relid = relid;
 		if (is_live)
 			*search->found = version;
 	}
-	systable_endscan(scan);
+	if (scan != NULL)
+		systable_endscan(scan);
+	table_close(table, NoLock);
 }
 
 /* Returns false if it gives up, so that a statement does not scan the table for each of its rows. */
@@ -191,7 +194,6 @@ search_partitions(Search *search, Oid top)
 	foreach(cell, top != own ? list_append_unique_oid(find_all_inheritors(top, NoLock, NULL), own) : list_make1_oid(own))
 	{
 		LOCKTAG		tag;
-		Relation	table;
 
 		/* This transaction has written only partitions that it has locked, and must not wait for the others. */
 		SET_LOCKTAG_RELATION(tag, MyDatabaseId, lfirst_oid(cell));
@@ -200,10 +202,7 @@ search_partitions(Search *search, Oid top)
 		if (top != search->rule->root && !outbox_capture_covers(search->rule, lfirst_oid(cell)) &&
 			outbox_capture_copy(search->rule, lfirst_oid(cell), OUTBOX_OP_INSERT) == NIL)
 			continue;
-		table = table_open(lfirst_oid(cell), NoLock);
-		if (table->rd_tableam == GetHeapamTableAmRoutine())
-			search_table(search, table, false);
-		table_close(table, NoLock);
+		search_table(search, lfirst_oid(cell), false);
 	}
 	if (credit < 0 && !FullTransactionIdEquals(warned, credited))
 	{
@@ -217,30 +216,55 @@ search_partitions(Search *search, Oid top)
 	return credit >= 0;
 }
 
-/* Follows the updates of a stored row, which needs no index. Sets *moved if it has left for another partition. */
+/* Follows a row's updates to its last version in one table, and returns whether that lives and agrees. */
 static bool
-follow_updates(const Search *search, Relation table, bool *moved)
+follow_updates(const Search *search, OutboxPlace *place, bool *moved)
 {
+	Relation	table = table_open(place->relid, AccessShareLock);
+	TupleConversionMap *map = place->relid == search->rule->relid ? search->rule->map : convert_tuples_by_name(RelationGetDescr(table), search->rule->desc);
 	TupleTableSlot *slot = table_slot_create(table, NULL);
-	ItemPointerData address = search->row->address;
 	bool		is_found = false;
 
+	*moved = false;
 	/* This transaction has stored each of these versions, so none is pruned. */
-	while (table_tuple_fetch_row_version(table, &address, SnapshotAny, slot))
+	while (table_tuple_fetch_row_version(table, &place->address, SnapshotAny, slot))
 	{
 		HeapTuple	tuple = ExecFetchSlotHeapTuple(slot, false, NULL);
 		bool		is_live = table_tuple_satisfies_snapshot(table, slot, SnapshotSelf);
 
 		CHECK_FOR_INTERRUPTS();
-		is_found = is_live && agrees(search, search->rule->map, tuple, search->found);
-		search->found->relid = RelationGetRelid(table);
+		is_found = is_live && agrees(search, map, tuple, search->found);
 		*moved = !is_live && HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
-		if (is_live || *moved || ItemPointerEquals(&address, &tuple->t_data->t_ctid))
+		if (is_live || *moved || ItemPointerEquals(&place->address, &tuple->t_data->t_ctid))
 			break;
-		address = tuple->t_data->t_ctid;
+		place->address = tuple->t_data->t_ctid;
 	}
+	search->found->relid = place->relid;
 	ExecDropSingleTupleTableSlot(slot);
+	table_close(table, NoLock);
 	return is_found;
+}
+
+/*
+ * Follows a stored row, which needs no index. It stays the same row whatever changes in it, as long as it stays in its
+ * aggregate. Sets *moved if it has gone in a move that the capture reports as a delete.
+ */
+static OutboxFound
+follow(const OutboxRule *rule, const OutboxRowData *row, OutboxRowData *present, bool *moved)
+{
+	OutboxPlace place = {rule->id, row->relid, row->address};
+
+	while (!follow_updates(&(Search) {rule, row, rule->key.columns, present}, &place, moved))
+	{
+		const OutboxPlace *next = outbox_capture_moved_to(&place);
+
+		if (!*moved || rule->relid == rule->root || (next != NULL && !OidIsValid(next->relid)))
+			return OUTBOX_FOUND_NONE;
+		if (next == NULL)
+			return OUTBOX_FOUND_UNKNOWN;
+		place = *next;
+	}
+	return OUTBOX_FOUND_SAME;
 }
 
 /* Looks for a row that was stored or removed in the rule's table. With by_key, a row that has taken its key counts, too. */
@@ -248,31 +272,24 @@ OutboxFound
 outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present)
 {
 	const OutboxIdentity *identity = &((const OutboxCapture *) rule->detail)->identity;
-	Relation	table = table_open(row->relid, AccessShareLock);
 	Search		search = {rule, row, identity->columns, present};
 	bool		moved = false;
+	OutboxFound found = removed ? OUTBOX_FOUND_NONE : follow(rule, row, present, &moved);
 
-	/* A row stays the same whatever changes in it, as long as it stays in its aggregate. */
-	if (!removed && follow_updates(&(Search) {rule, row, rule->key.columns, present}, table, &moved))
-		search.count = 1;
-	else if (by_key && identity->unique && table->rd_tableam == GetHeapamTableAmRoutine())
-		search_table(&search, table, true);
-	table_close(table, NoLock);
+	if (found != OUTBOX_FOUND_NONE || !by_key)
+		return found;
+	if (identity->unique)
+		search_table(&search, row->relid, true);
 	if (search.count > 0)
 		return OUTBOX_FOUND_SAME;
 	search.columns = identity->unenforced;
-	if (!(by_key || moved) || search.columns == NULL)
-		return OUTBOX_FOUND_NONE;
-	if (!search_partitions(&search, identity->top) || (moved && is_ambiguous(&search)))
+	if (search.columns != NULL && !search_partitions(&search, identity->top))
 		return OUTBOX_FOUND_UNKNOWN;
-	/* A moved row has no link to its next version, and its unique columns may have changed. */
-	if (moved && search.count == 0 && !bms_equal(search.columns, rule->key.columns))
+	/* The move may have changed the unique columns, too. */
+	if (moved && search.count == 0 && search.columns != NULL)
 	{
 		search = (Search) {rule, row, rule->key.columns, present};
 		(void) search_partitions(&search, identity->top);
-		moved = false;
 	}
-	if (search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId)
-		return OUTBOX_FOUND_NONE;
-	return moved ? OUTBOX_FOUND_SAME : OUTBOX_FOUND_OTHER;
+	return search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId ? OUTBOX_FOUND_NONE : OUTBOX_FOUND_OTHER;
 }

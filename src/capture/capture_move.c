@@ -33,18 +33,22 @@ typedef struct Move
 	int			depth;			/* of triggers, where it was seen */
 	SubTransactionId subid;
 	OutboxRowData old;
+	bool		is_own;			/* this transaction has stored it, so that event may be yet to come */
 } Move;
+
+/* Where a row went that this transaction had stored. PostgreSQL leaves no link from one partition to another. */
+typedef struct Link
+{
+	OutboxPlace from;			/* the hash key */
+	OutboxPlace to;
+} Link;
 
 /* Of the current transaction, in its memory; the newest last. */
 static List *moves = NIL;
+static HTAB *links = NULL;
 
-/* The row whose INSERT was the end of a move, until the capture's INSERT trigger has seen it. */
-static struct
-{
-	int64		id;				/* 0: none */
-	Oid			relid;
-	ItemPointerData tid;
-} arrived;
+/* The row whose INSERT was the end of a move, until the capture's INSERT trigger has seen it. Its id is 0 otherwise. */
+static OutboxPlace arrived;
 
 /* -------------------------------------------------------------------- moves */
 
@@ -56,10 +60,35 @@ free_move(Move *move)
 	pfree(move);
 }
 
+/* The new row is NULL if the capture reports the move as a delete. */
+static void
+record_link(const Move *move, const OutboxRowData *new)
+{
+	HASHCTL		info = {.keysize = offsetof(OutboxPlace, address) + sizeof(ItemPointerData), .entrysize = sizeof(Link), .hcxt = TopTransactionContext};
+	Link	   *link;
+
+	if (!move->is_own)
+		return;
+	if (links == NULL)
+		links = hash_create("outbox moved rows", 64, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	link = hash_search(links, &(OutboxPlace) {move->rule->id, move->old.relid, move->old.address}, HASH_ENTER, NULL);
+	link->to = new == NULL ? (OutboxPlace) {0} : (OutboxPlace) {move->rule->id, new->relid, new->address};
+}
+
+/* Returns where a moved row went, with InvalidOid if it was reported as deleted. NULL: its move is not reported yet. */
+const OutboxPlace *
+outbox_capture_moved_to(const OutboxPlace *from)
+{
+	const Link *link = links == NULL ? NULL : hash_search(links, from, HASH_FIND, NULL);
+
+	return link == NULL ? NULL : &link->to;
+}
+
 /* The row went nowhere. */
 static void
 end_as_delete(Move *move)
 {
+	record_link(move, NULL);
 	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &move->old, NULL))
 		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &move->old, NULL);
 	free_move(move);
@@ -113,6 +142,7 @@ void
 outbox_capture_forget_moves(SubTransactionId first)
 {
 	arrived.id = 0;
+	links = first == TopSubTransactionId ? NULL : links;
 	while (moves != NIL && ((Move *) llast(moves))->subid >= first)
 	{
 		free_move(llast(moves));
@@ -130,7 +160,7 @@ keep(const OutboxRule *rule, const TriggerData *trigger, int depth)
 	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, true, &row);
 	caller = MemoryContextSwitchTo(TopTransactionContext);
 	move = palloc(sizeof(Move));
-	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), row};
+	*move = (Move) {rule, depth, GetCurrentSubTransactionId(), row, TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetRawXmin(trigger->tg_trigtuple->t_data))};
 	outbox_rule_read_row(rule, NULL, heap_form_tuple(rule->desc, row.values, row.nulls), &move->old);
 	moves = lappend(moves, move);
 	MemoryContextSwitchTo(caller);
@@ -169,13 +199,12 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 		end_as_delete(move);
 		return;
 	}
+	record_link(move, &new);
 	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &move->old, &new))
 		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &move->old, &new);
 	free_move(move);
 	/* This comes last, because the owner's code resets it if it catches an error or writes a captured table. */
-	arrived.id = rule->id;
-	arrived.relid = rule->relid;
-	arrived.tid = trigger->tg_trigtuple->t_self;
+	arrived = (OutboxPlace) {rule->id, new.relid, new.address};
 }
 
 /*
@@ -194,7 +223,7 @@ outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger)
 	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
 		return is_marked(trigger);
 	return arrived.id == rule->id && arrived.relid == rule->relid &&
-		ItemPointerEquals(&arrived.tid, &trigger->tg_trigtuple->t_self);
+		ItemPointerEquals(&arrived.address, &trigger->tg_trigtuple->t_self);
 }
 
 /* Keeps the first half of a move, or ends it with the second. The caller has called outbox_guard_start(). */

@@ -25,7 +25,6 @@ typedef struct Reported
 	FullTransactionId transaction;
 	int64		any;
 	int64		removed;		/* of the deletes */
-	uint64		removed_from;	/* the aggregate of the last delete */
 	int64		stored;			/* of the inserts and updates */
 	int64		stored_at;		/* the position of that command's first such event */
 	bool		joined;			/* a row has come into the aggregate */
@@ -60,7 +59,6 @@ note(Oid table, const OutboxNewEvent *event, CommandId command, OutboxOperation 
 	entry->transaction = before.transaction;
 	entry->any = Max(before.any, command);
 	entry->removed = operation == OUTBOX_OP_DELETE ? Max(before.removed, command) : before.removed;
-	entry->removed_from = operation == OUTBOX_OP_DELETE ? event->agg_hash : before.removed_from;
 	entry->stored = operation == OUTBOX_OP_DELETE ? before.stored : Max(before.stored, command);
 	entry->stored_at = entry->stored > before.stored ? event->position : before.stored_at;
 	entry->joined = before.joined || operation == OUTBOX_OP_INSERT;
@@ -125,9 +123,8 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 	found = outbox_capture_find(rule, row, removed, may_be_replaced, &present);
 	if (found == OUTBOX_FOUND_UNKNOWN)
 		return;
-	/* A correction only repeats a reported delete. If the aggregate still has a row, it must be one of this aggregate. */
-	if (!removed && before.removed > row->command &&
-		(found == OUTBOX_FOUND_NONE || (found == OUTBOX_FOUND_OTHER && before.removed_from == event->agg_hash)))
+	/* The row has left its aggregate. That needs no correction unless a delete has been reported since. */
+	if (!removed && found != OUTBOX_FOUND_SAME && before.removed > row->command)
 	{
 		correct(rule, OUTBOX_OP_DELETE, row);
 		removed = true;
@@ -136,8 +133,7 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 		return;
 	if (removed)
 		correct(rule, OUTBOX_OP_INSERT, &present);
-	else if (!outbox_capture_covers(rule, present.relid) ||
-			 (!outbox_value_same(rule->desc, capture->shown, row, &present) && is_event(rule, row, &present)))
+	else if (!outbox_value_same(rule->desc, capture->shown, row, &present) && is_event(rule, row, &present))
 		correct(rule, OUTBOX_OP_UPDATE, &present);
 }
 

@@ -12,7 +12,9 @@ BEGIN
                jsonb_strip_nulls(jsonb_build_object(
                    'subject_column', c.subject_column, 'header_columns', c.header_columns,
                    'version_column', c.version_column, 'dataschema', c.dataschema, 'truncate_event', c.truncate_event,
-                   'old_values', nullif(c.old_values, false), 'replicated', nullif(c.replicated, false))) AS options,
+                   'old_values', nullif(c.old_values, false), 'replicated', nullif(c.replicated, false),
+                   'unchanged_updates', nullif(c.unchanged_updates, false), 'on_drift', nullif(c.on_drift, 'warning'),
+                   'on_key_change', nullif(c.on_key_change, 'split'))) AS options,
                num_nulls(c.insert_event, c.update_event, c.delete_event) = 0 AS has_all_operations,
                c.columns IS NULL AND c.except_columns IS NULL AS has_all_columns,
                -- Printing the condition would wait for a lock on the captured table.
@@ -53,13 +55,20 @@ BEGIN
            'has AFTER triggers, and captures that are no whole copy: '
                || string_agg(format('"%s"', f.name), ', ' ORDER BY f.name),
            'They get no corrections. If a trigger changes the table, a row''s last event can show an earlier state.',
-           format('Keep business events as they are. Only if a consumer keeps a copy from these captures, replace them '
-                  'with one that has no filter and the default event types: SELECT %s, outbox.capture(%L, %L, %L, %s);',
+           CASE WHEN (f.captured, f.aggregate_type, f.aggregate_id)
+                     IN (SELECT w.captured, w.aggregate_type, w.aggregate_id FROM copies w)
+           THEN 'Business events need nothing. If a consumer keeps a copy from these captures, add their columns to '
+                'the table''s whole copy, and let it read that.'
+           ELSE format(
+                  'Business events need nothing. If a consumer keeps a copy from these captures, replace them with one '
+                  'that has no filter and the default event types. Omit uncapture() for those of business events: '
+                  'SELECT %s, outbox.capture(%L, %L, %L, %s);',
                   string_agg(format('outbox.uncapture(%L, %L)', f.captured, f.name), ', ' ORDER BY f.name),
                   f.captured, f.aggregate_type, f.aggregate_id,
                   (SELECT string_agg(format('%s => %L', a.key, a.value), ', ' ORDER BY a.key) FROM arguments a
                    WHERE a.captured = f.captured AND a.aggregate_type = f.aggregate_type
-                     AND a.aggregate_id = f.aggregate_id)),
+                     AND a.aggregate_id = f.aggregate_id))
+           END,
            'info'
     FROM uncorrected f
     -- The low two bits of tgtype are ROW and BEFORE.
