@@ -69,7 +69,6 @@ typedef struct OutboxCapture
 	const char *aggregate_type;
 	const char *event_types[OUTBOX_OP_COUNT]; /* NULL: no event of that operation */
 	const char *table_json;		/* of a truncate event */
-	List	   *key_names;		/* String nodes */
 	bool		is_whole;		/* it is a whole copy by itself */
 	OutboxIdentity identity;
 
@@ -98,7 +97,7 @@ typedef struct OutboxCapture
 	OutboxValue	subject;
 	OutboxValue	version;
 	int			header_count;
-	const char **header_names;
+	List	   *header_names;
 	OutboxValue *headers;
 	const char *dataschema;
 	const char *drift;			/* what the table lacks of what was asked for; NULL: nothing */

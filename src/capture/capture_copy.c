@@ -54,7 +54,7 @@ outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation
 		bool is_wanted = (trigger->tgtype & outbox_trigger_events[operation]) != 0;
 
 		if (capture == NULL || capture->projection != NULL || strcmp(capture->aggregate_type, ours->aggregate_type) != 0 ||
-			!equal(capture->key_names, ours->key_names))
+			!equal(other->key.names, rule->key.names))
 			continue;
 		if (capture->is_whole && is_foreign && is_wanted)
 			whole = lappend(whole, (void *) other);

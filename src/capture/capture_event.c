@@ -134,7 +134,7 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 	for (int i = 0; i < capture->header_count; i++)
 	{
 		const OutboxValue *value = &capture->headers[i];
-		const char *name = capture->header_names[i];
+		const char *name = strVal(list_nth(capture->header_names, i));
 		char	   *text;
 
 		if (value->attnum == 0 || row->nulls[value->attnum - 1])

@@ -33,17 +33,6 @@ note_drift(OutboxCapture *capture, const char *what, const char *name)
 		capture->drift = psprintf("%s, %s", capture->drift, drift);
 }
 
-static bool
-contains(char **names, int count, const char *name)
-{
-	for (int i = 0; i < count; i++)
-	{
-		if (strcmp(names[i], name) == 0)
-			return true;
-	}
-	return false;
-}
-
 static const char *
 json_name(const char *name)
 {
@@ -71,28 +60,26 @@ compare_names(const ListCell *one, const ListCell *other)
 static void
 load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
-	int			only_count;
-	int			except_count;
-	char	  **only = outbox_rule_texts(definition, "columns", &only_count);
-	char	  **except = outbox_rule_texts(definition, "except_columns", &except_count);
+	bool		is_limited = outbox_rule_has_texts(definition, "columns");
+	List	   *only = outbox_rule_texts(definition, "columns");
+	List	   *except = outbox_rule_texts(definition, "except_columns");
 
 	capture->columns = palloc(sizeof(OutboxCaptureColumn) * Max(desc->natts, 1));
 	for (int i = 0; i < desc->natts; i++)
 	{
 		Form_pg_attribute att = TupleDescAttr(desc, i);
-		const char *name = NameStr(att->attname);
+		String	   *name = makeString(NameStr(att->attname));
 		OutboxCaptureColumn *column = &capture->columns[capture->column_count];
 
-		if (!is_readable(att) || (only != NULL && !contains(only, only_count, name)) ||
-			contains(except, except_count, name))
+		if (!is_readable(att) || (is_limited && !list_member(only, name)) || list_member(except, name))
 			continue;
 		outbox_value_prepare(&column->value, desc, i + 1);
 		capture->shown = bms_add_member(capture->shown, i + 1);
-		column->name = json_name(name);
+		column->name = json_name(strVal(name));
 		capture->depends = capture->depends || column->value.depends;
 		capture->has_cast = capture->has_cast || column->value.has_cast;
 		capture->column_count++;
-		capture->sorted_names = lappend(capture->sorted_names, makeString((char *) name));
+		capture->sorted_names = lappend(capture->sorted_names, name);
 	}
 	list_sort(capture->sorted_names, compare_names);
 }
@@ -125,31 +112,28 @@ load_version(OutboxCapture *capture, TupleDesc desc, const char *name)
 static void
 load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
-	int			count;
-	char	  **columns = outbox_rule_texts(definition, "header_columns", &count);
-	char	  **names = outbox_rule_texts(definition, "header_names", &capture->header_count);
+	List	   *columns = outbox_rule_texts(definition, "header_columns");
 
-	capture->header_count = Min(count, capture->header_count);
-	capture->header_names = (const char **) names;
-	capture->headers = palloc(sizeof(OutboxValue) * Max(count, 1));
+	capture->header_names = outbox_rule_texts(definition, "header_names");
+	capture->header_count = Min(list_length(columns), list_length(capture->header_names));
+	capture->headers = palloc(sizeof(OutboxValue) * capture->header_count);
 	for (int i = 0; i < capture->header_count; i++)
-		load_column(capture, &capture->headers[i], desc, columns[i]);
+		load_column(capture, &capture->headers[i], desc, strVal(list_nth(columns, i)));
 }
 
 static void
 load_changed(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
-	int			count;
-	char	  **names = outbox_rule_texts(definition, "changed_columns", &count);
+	ListCell   *cell;
 
-	for (int i = 0; i < count; i++)
+	foreach(cell, outbox_rule_texts(definition, "changed_columns"))
 	{
-		int			attnum = outbox_value_attnum(desc, names[i]);
+		int			attnum = outbox_value_attnum(desc, strVal(lfirst(cell)));
 
 		if (attnum > 0)
 			capture->watched = bms_add_member(capture->watched, attnum);
 		else
-			note_drift(capture, "column", names[i]);
+			note_drift(capture, "column", strVal(lfirst(cell)));
 	}
 	capture->has_changed = capture->watched != NULL;
 }
@@ -228,8 +212,6 @@ load(OutboxRule *rule, Jsonb *definition)
 	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
 	has_all = capture->event_types[OUTBOX_OP_INSERT] && capture->event_types[OUTBOX_OP_UPDATE] && capture->event_types[OUTBOX_OP_DELETE];
-	for (int i = 0; i < rule->key.count && rule->key.missing == NULL; i++)
-		capture->key_names = lappend(capture->key_names, makeString(SPI_fname(rule->desc, rule->key.values[i].attnum)));
 	capture->table_json = table_json(rule->relid);
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->split_key_changes = has_all && outbox_rule_bool(definition, "split_key_changes");

@@ -33,8 +33,7 @@ typedef struct Guard
 	const char *aggregate_type;
 	bool		any;			/* an event of any aggregate will do */
 	bool		warns;
-	int			exempt_count;
-	char	  **exempt;
+	List	   *exempt;
 } Guard;
 
 typedef struct Change
@@ -246,7 +245,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	guard->aggregate_type = outbox_rule_text(definition, "aggregate_type");
 	guard->any = outbox_rule_bool(definition, "any_event");
 	guard->warns = outbox_rule_bool(definition, "warns");
-	guard->exempt = outbox_rule_texts(definition, "exempt_roles", &guard->exempt_count);
+	guard->exempt = outbox_rule_texts(definition, "exempt_roles");
 }
 
 /* By the current user, as privileges are; a superuser isn't everybody here. */
@@ -255,9 +254,9 @@ is_exempt(const Guard *guard)
 {
 	if (!outbox_guard)
 		return true;
-	for (int i = 0; i < guard->exempt_count; i++)
+	for (int i = 0; i < list_length(guard->exempt); i++)
 	{
-		Oid			role = get_role_oid(guard->exempt[i], true);
+		Oid			role = get_role_oid(strVal(list_nth(guard->exempt, i)), true);
 
 		if (OidIsValid(role) && is_member_of_role_nosuper(GetUserId(), role))
 			return true;

@@ -460,19 +460,17 @@ outbox_value_same(TupleDesc desc, const Bitmapset *columns, const OutboxRowData 
 
 /* -------------------------------------------------------------------- keys */
 
-/* Memory is the current context's. A name that isn't a column's is kept as missing. */
+/* The names are String nodes, and memory is the current context's. A name that isn't a column's is kept as missing. */
 void
-outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int count)
+outbox_key_prepare(OutboxKey *key, TupleDesc desc, List *names)
 {
-	memset(key, 0, sizeof(*key));
-	key->count = count;
-	key->values = palloc(sizeof(OutboxValue) * Max(count, 1));
-	for (int i = 0; i < count; i++)
+	*key = (OutboxKey) {.count = list_length(names), .names = names, .values = palloc(sizeof(OutboxValue) * list_length(names))};
+	for (int i = 0; i < key->count; i++)
 	{
-		outbox_value_prepare(&key->values[i], desc, outbox_value_attnum(desc, names[i]));
+		outbox_value_prepare(&key->values[i], desc, outbox_value_attnum(desc, strVal(list_nth(names, i))));
 		key->depends = key->depends || key->values[i].depends;
 		if (key->values[i].attnum == 0)
-			key->missing = pstrdup(names[i]);
+			key->missing = strVal(list_nth(names, i));
 		else
 			key->columns = bms_add_member(key->columns, key->values[i].attnum);
 	}

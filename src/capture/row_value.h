@@ -13,6 +13,7 @@
 #include "fmgr.h"
 #include "lib/stringinfo.h"
 #include "nodes/bitmapset.h"
+#include "nodes/pg_list.h"
 
 typedef struct OutboxValue
 {
@@ -29,6 +30,7 @@ typedef struct OutboxValue
 typedef struct OutboxKey
 {
 	int			count;
+	List	   *names;
 	OutboxValue *values;
 	Bitmapset  *columns;		/* their numbers */
 	bool		depends;
@@ -57,7 +59,7 @@ extern void outbox_value_json(StringInfo out, const OutboxValue *value, Datum da
 extern char *outbox_value_text(const OutboxValue *value, Datum datum);
 extern bool outbox_value_same(TupleDesc desc, const Bitmapset *columns, const OutboxRowData *one, const OutboxRowData *other);
 
-extern void outbox_key_prepare(OutboxKey *key, TupleDesc desc, char **names, int count);
+extern void outbox_key_prepare(OutboxKey *key, TupleDesc desc, List *names);
 extern char *outbox_key_text(const OutboxKey *key, const OutboxRowData *row);
 
 extern const char *outbox_settings_money_locale(void);

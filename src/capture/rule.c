@@ -139,23 +139,26 @@ outbox_rule_bool(Jsonb *definition, const char *key)
 	return value != NULL && value->val.boolean;
 }
 
-/* Elements that aren't NULL; NULL for NULL, with a count of 0. */
-char **
-outbox_rule_texts(Jsonb *definition, const char *key, int *count)
+/* Whether the definition has this array, which may be empty. */
+bool
+outbox_rule_has_texts(Jsonb *definition, const char *key)
+{
+	return field(definition, key, jbvBinary) != NULL;
+}
+
+/* The elements that aren't NULL, as String nodes. */
+List *
+outbox_rule_texts(Jsonb *definition, const char *key)
 {
 	const JsonbValue *array = field(definition, key, jbvBinary);
-	char	  **texts;
+	List	   *texts = NIL;
 
-	*count = 0;
-	if (array == NULL)
-		return NULL;
-	texts = palloc(sizeof(char *) * (JsonContainerSize(array->val.binary.data) + 1));
-	for (uint32 i = 0; i < JsonContainerSize(array->val.binary.data); i++)
+	for (uint32 i = 0; array != NULL && i < JsonContainerSize(array->val.binary.data); i++)
 	{
 		const JsonbValue *value = checked(getIthJsonbValueFromContainer(array->val.binary.data, i), jbvString, key);
 
 		if (value != NULL)
-			texts[(*count)++] = pnstrdup(value->val.string.val, value->val.string.len);
+			texts = lappend(texts, makeString(pnstrdup(value->val.string.val, value->val.string.len)));
 	}
 	return texts;
 }
@@ -286,8 +289,6 @@ static void
 load_layout(OutboxRule *rule, Relation relation, Jsonb *definition)
 {
 	Relation	root = table_open(rule->root, AccessShareLock);
-	char	  **names;
-	int			count;
 
 	rule->owner = root->rd_rel->relowner;
 	rule->desc = CreateTupleDescCopyConstr(RelationGetDescr(root));
@@ -299,8 +300,7 @@ load_layout(OutboxRule *rule, Relation relation, Jsonb *definition)
 		if (!TupleDescAttr(rule->desc, i)->attisdropped)
 			rule->columns = bms_add_member(rule->columns, i + 1);
 	}
-	names = outbox_rule_texts(definition, "key_columns", &count);
-	outbox_key_prepare(&rule->key, rule->desc, names, count);
+	outbox_key_prepare(&rule->key, rule->desc, outbox_rule_texts(definition, "key_columns"));
 }
 
 /* Builds the rule in the current context. Returns NULL for the TRUNCATE trigger that a detached partition keeps. */

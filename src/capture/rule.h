@@ -38,7 +38,8 @@ extern const TriggerData *outbox_rule_fired(FunctionCallInfo fcinfo, const char 
 extern const OutboxRule *outbox_rule_get(const TriggerData *trigger, const char *kind, OutboxRuleLoad load);
 extern const char *outbox_rule_text(Jsonb *definition, const char *key);
 extern bool outbox_rule_bool(Jsonb *definition, const char *key);
-extern char **outbox_rule_texts(Jsonb *definition, const char *key, int *count);
+extern bool outbox_rule_has_texts(Jsonb *definition, const char *key);
+extern List *outbox_rule_texts(Jsonb *definition, const char *key);
 
 extern List *outbox_rule_lineage(Oid relid);
 extern Oid outbox_rule_function(const char *name);
