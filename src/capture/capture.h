@@ -140,6 +140,7 @@ extern void outbox_capture_identify(const OutboxRule *rule, Relation table, Outb
 
 /* capture_find.c */
 extern CommandId outbox_capture_command(HeapTupleHeader version, bool removed);
+extern void outbox_capture_link(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new);
 extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool removed, bool by_key, OutboxRowData *present);
 
 /* capture_owner.c */
@@ -162,7 +163,6 @@ extern OutboxNewEvent *outbox_capture_add(OutboxCaptured *out);
 /* capture_move.c */
 extern bool outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger);
 extern void outbox_capture_follow_move(const TriggerData *trigger);
-extern const OutboxPlace *outbox_capture_moved_to(const OutboxPlace *from);
 extern void outbox_capture_flush_moves(void);
 extern void outbox_capture_forget_moves(SubTransactionId first);
 

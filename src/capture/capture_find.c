@@ -27,6 +27,16 @@
 
 static int64 credit;
 
+/* Where a row went that this transaction had stored. PostgreSQL leaves no link from one partition to another. */
+typedef struct Link
+{
+	OutboxPlace from;			/* the hash key */
+	OutboxPlace to;				/* with InvalidOid if the move was reported as a delete */
+} Link;
+
+static HTAB *links;
+static FullTransactionId links_of;
+
 /* A search for the rows that agree with a row in some columns. */
 typedef struct Search
 {
@@ -216,6 +226,20 @@ search_partitions(Search *search, Oid top)
 	return credit >= 0;
 }
 
+/* Records a move that a capture has reported. The new row is NULL if that was a delete. */
+void
+outbox_capture_link(const OutboxRule *rule, const OutboxRowData *old, const OutboxRowData *new)
+{
+	HASHCTL		info = {.keysize = offsetof(OutboxPlace, address) + sizeof(ItemPointerData), .entrysize = sizeof(Link), .hcxt = TopTransactionContext};
+	Link	   *link;
+
+	if (!FullTransactionIdEquals(links_of, GetTopFullTransactionId()))
+		links = hash_create("outbox moved rows", 64, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	links_of = GetTopFullTransactionId();
+	link = hash_search(links, &(OutboxPlace) {rule->id, old->relid, old->address}, HASH_ENTER, NULL);
+	link->to = new == NULL ? (OutboxPlace) {0} : (OutboxPlace) {rule->id, new->relid, new->address};
+}
+
 /* Follows a row's updates to its last version in one table, and returns whether that lives and agrees. */
 static bool
 follow_updates(const Search *search, OutboxPlace *place, bool *moved)
@@ -256,13 +280,14 @@ follow(const OutboxRule *rule, const OutboxRowData *row, OutboxRowData *present,
 
 	while (!follow_updates(&(Search) {rule, row, rule->key.columns, present}, &place, moved))
 	{
-		const OutboxPlace *next = outbox_capture_moved_to(&place);
+		const Link *link = FullTransactionIdEquals(links_of, GetTopFullTransactionId()) ? hash_search(links, &place, HASH_FIND, NULL) : NULL;
 
-		if (!*moved || rule->relid == rule->root || (next != NULL && !OidIsValid(next->relid)))
+		if (!*moved || rule->relid == rule->root || (link != NULL && !OidIsValid(link->to.relid)))
 			return OUTBOX_FOUND_NONE;
-		if (next == NULL)
+		/* The move is not reported yet, so its own event comes after ours. */
+		if (link == NULL)
 			return OUTBOX_FOUND_UNKNOWN;
-		place = *next;
+		place = link->to;
 	}
 	return OUTBOX_FOUND_SAME;
 }

@@ -36,16 +36,8 @@ typedef struct Move
 	bool		is_own;			/* this transaction has stored it, so that event may be yet to come */
 } Move;
 
-/* Where a row went that this transaction had stored. PostgreSQL leaves no link from one partition to another. */
-typedef struct Link
-{
-	OutboxPlace from;			/* the hash key */
-	OutboxPlace to;
-} Link;
-
 /* Of the current transaction, in its memory; the newest last. */
 static List *moves = NIL;
-static HTAB *links = NULL;
 
 /* The row whose INSERT was the end of a move, until the capture's INSERT trigger has seen it. Its id is 0 otherwise. */
 static OutboxPlace arrived;
@@ -60,35 +52,12 @@ free_move(Move *move)
 	pfree(move);
 }
 
-/* The new row is NULL if the capture reports the move as a delete. */
-static void
-record_link(const Move *move, const OutboxRowData *new)
-{
-	HASHCTL		info = {.keysize = offsetof(OutboxPlace, address) + sizeof(ItemPointerData), .entrysize = sizeof(Link), .hcxt = TopTransactionContext};
-	Link	   *link;
-
-	if (!move->is_own)
-		return;
-	if (links == NULL)
-		links = hash_create("outbox moved rows", 64, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
-	link = hash_search(links, &(OutboxPlace) {move->rule->id, move->old.relid, move->old.address}, HASH_ENTER, NULL);
-	link->to = new == NULL ? (OutboxPlace) {0} : (OutboxPlace) {move->rule->id, new->relid, new->address};
-}
-
-/* Returns where a moved row went, with InvalidOid if it was reported as deleted. NULL: its move is not reported yet. */
-const OutboxPlace *
-outbox_capture_moved_to(const OutboxPlace *from)
-{
-	const Link *link = links == NULL ? NULL : hash_search(links, from, HASH_FIND, NULL);
-
-	return link == NULL ? NULL : &link->to;
-}
-
 /* The row went nowhere. */
 static void
 end_as_delete(Move *move)
 {
-	record_link(move, NULL);
+	if (move->is_own)
+		outbox_capture_link(move->rule, &move->old, NULL);
 	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &move->old, NULL))
 		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &move->old, NULL);
 	free_move(move);
@@ -142,7 +111,6 @@ void
 outbox_capture_forget_moves(SubTransactionId first)
 {
 	arrived.id = 0;
-	links = first == TopSubTransactionId ? NULL : links;
 	while (moves != NIL && ((Move *) llast(moves))->subid >= first)
 	{
 		free_move(llast(moves));
@@ -199,7 +167,8 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 		end_as_delete(move);
 		return;
 	}
-	record_link(move, &new);
+	if (move->is_own)
+		outbox_capture_link(rule, &move->old, &new);
 	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &move->old, &new))
 		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &move->old, &new);
 	free_move(move);

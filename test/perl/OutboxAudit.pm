@@ -288,8 +288,9 @@ sub _is_gone
 	my @like = grep { $_->{is_copy} && $_->{shape} eq $capture->{shape} } @{ $self->{captures} };
 
 	return 1 if !any { _covers($_, $present) } @like;
-	# Consumers have been told that the row with the former unique key is deleted.
-	return 1 if $present->{code} != $version->{code} && $self->_has_deleted_by_move($capture, $version->{tag});
+	# Consumers have been told that the row has left this capture's partition, or has lost its former unique key.
+	return 1 if (!_covers($capture, $present) || $present->{code} != $version->{code})
+	  && $self->_has_deleted_by_move($capture, $version->{tag});
 	return 0 if _id($capture, $present) eq _id($capture, $version);
 	return _splits($capture) || !_covers($capture, $present);
 }
