@@ -198,8 +198,9 @@ DECLARE
                           OR latest.at = (request->'cursor'->>'at')::timestamptz) IS TRUE;
     -- RESTORE: a dump gives the receipt another xmin, but so does pg_repack.
     is_native boolean := EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id = latest.id AND r.xmin = r.xid::xid);
-    -- The dump has later receipts of this sidecar, and they don't follow from the one that it shows.
-    is_forked boolean := NOT is_native AND is_own AND known < latest.id AND shown <> latest.follows;
+    -- The source has lost the sidecar's receipt. In the last case, a dump has later ones that don't follow from it.
+    is_rewound boolean := known > coalesce(latest.id, 0) OR known = latest.id AND shown <> latest.at
+                          OR (NOT is_native AND is_own AND known < latest.id AND shown <> latest.follows) IS TRUE;
     keep numeric := request->>'keep';
     above bigint := request->>'position';
     said jsonb;
@@ -224,7 +225,8 @@ BEGIN
     -- LEASE
     IF NOT is_own AND age BETWEEN '-30 s' AND '30 s' AND c.claim <= latest.claim THEN
         RETURN outbox.source_news(request)
-            || jsonb_build_object('holder', latest.name, 'receipt', jsonb_build_object('id', latest.id));
+            || jsonb_build_object('holder', latest.name, 'receipt', jsonb_build_object('id', latest.id),
+                                  'rewound', is_rewound);
     END IF;
     -- A quiet source still renews the receipt. Outcomes wait a second for a page that needs a receipt anyway.
     IF is_own AND is_native AND shown = latest.at AND c.claim = latest.claim AND NOT request @> '{"more": true}'
@@ -256,8 +258,7 @@ BEGIN
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
             'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
-            'rewound', known > coalesce(latest.id, 0) OR known = latest.id AND shown <> latest.at
-                       OR is_forked IS TRUE);
+            'rewound', is_rewound);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN
             above := greatest(above, (request->>'clock')::bigint);

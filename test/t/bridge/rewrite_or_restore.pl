@@ -180,6 +180,10 @@ owner($rewrite);
 read_once();
 is($alarms, 1, 'a dump from another branch of the sidecar\'s reads raises the alarm');
 
+$answer->{receipt}{id} += 100;
+read_once(sidecar => '00000000-0000-0000-0000-000000000002');
+ok($answer->{holder} && $alarms == 2, 'so does a lost receipt of a sidecar that has to wait for the lease');
+
 $writer->quit;
 check_no_crash($source);
 done_testing();
