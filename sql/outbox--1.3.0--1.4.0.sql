@@ -288,6 +288,8 @@ DECLARE
     missing text;
     call text;
     taking text;
+    marking text;
+    deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
     is_known boolean;
 BEGIN
@@ -364,27 +366,26 @@ BEGIN
             taking := format(
                 'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                 call, "table", backlog, coalesce(sort, 'ctid'));
-            -- A role that got its privileges by hand under an earlier release lacks this function.
-            IF outbox.library_fits() AND has_function_privilege('outbox.count_giving_way(text)', 'EXECUTE') THEN
+            marking := outbox.adoption_marking("table", mark, backlog);
+            IF outbox.library_fits() THEN
                 taken := outbox.count_giving_way(taking);
+                PERFORM outbox.count_giving_way(marking) WHERE marking IS NOT NULL;
             ELSE
                 EXECUTE taking INTO taken;
+                EXECUTE coalesce(marking, 'SELECT');
             END IF;
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
             IF NOT has_table THEN
                 RAISE;
-            ELSIF tries_left = 0 THEN
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
                 RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
-                    DETAIL = 'Transactions that held its aggregates kept waiting for this one.',
+                    DETAIL = 'Transactions that held its aggregates or rows kept waiting for this one.',
                     HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
             END IF;
             PERFORM pg_sleep(0.1);
         END;
     END LOOP;
-    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
-        EXECUTE outbox.adoption_marking("table", mark, backlog);
-    END IF;
 
     PERFORM outbox.adoption_install("table", call, condition, mark,
         format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
@@ -869,9 +870,9 @@ LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library
 UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_count_giving_way'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'count_giving_way' AND prosrc = 'outbox_library_version';
 COMMENT ON FUNCTION outbox.count_giving_way(text) IS
-'part of outbox.adopt(): returns the count that a query selects, and makes nobody else the victim of a deadlock';
+'part of outbox.adopt(): runs a query as the caller and returns its count, and makes nobody else the victim of a deadlock';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('producer', 'EXECUTE', 'count_giving_way', '1.4.0');
+VALUES ('public', 'EXECUTE', 'count_giving_way', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';
 

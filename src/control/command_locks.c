@@ -119,7 +119,7 @@ run_query(void *query)
 	outbox_spi_run(query, 0, NULL, NULL);
 }
 
-/* outbox.count_giving_way(query text) RETURNS bigint, which is what the query returns. It runs as the caller. */
+/* outbox.count_giving_way(query text) RETURNS bigint, the query's only value or else its number of rows. It runs as the caller. */
 Datum
 outbox_count_giving_way(PG_FUNCTION_ARGS)
 {
@@ -127,9 +127,9 @@ outbox_count_giving_way(PG_FUNCTION_ARGS)
 
 	outbox_spi_connect();
 	outbox_with_deadlock_checks(run_query, text_to_cstring(PG_GETARG_TEXT_PP(0)), 1);
-	if (SPI_tuptable == NULL || SPI_processed != 1 || SPI_gettypeid(SPI_tuptable->tupdesc, 1) != INT8OID)
-		ereport(ERROR, (errcode(ERRCODE_DATATYPE_MISMATCH), errmsg("the query must return one bigint")));
-	count = DatumGetInt64(outbox_spi_value(0, 1));
+	count = (int64) SPI_processed;
+	if (SPI_tuptable != NULL && count == 1 && SPI_tuptable->tupdesc->natts == 1 && SPI_gettypeid(SPI_tuptable->tupdesc, 1) == INT8OID)
+		count = DatumGetInt64(outbox_spi_value(0, 1));
 	SPI_finish();
 	PG_RETURN_INT64(count);
 }

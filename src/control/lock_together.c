@@ -25,7 +25,10 @@
 
 #define PAUSE_MS 10
 #define CHECK_MS 10
+
+/* It gives up after so long and so many deadlocks. Either alone could be reached by ordinary waiting or bad luck. */
 #define GIVE_UP_MS 20000
+#define GIVE_UP_DEADLOCKS 10
 
 typedef struct Attempt
 {
@@ -132,7 +135,7 @@ outbox_lock_together(List *relations, LOCKMODE mode)
 	TimestampTz first_deadlock = 0;
 	ErrorData *error;
 
-	while ((error = outbox_try(lock_in_order, &attempt)) != NULL)
+	for (int deadlocks = 1; (error = outbox_try(lock_in_order, &attempt)) != NULL; deadlocks++)
 	{
 		Oid busy = list_nth_oid(attempt.relations, attempt.at);
 		TimestampTz now = GetCurrentTimestamp();
@@ -143,7 +146,7 @@ outbox_lock_together(List *relations, LOCKMODE mode)
 		if (error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE || attempt.at == 0)
 			report_busy(busy, error->sqlerrcode, error->message);
 		first_deadlock = first_deadlock == 0 ? now : first_deadlock;
-		if (attempt.deadline == 0 && TimestampDifferenceExceeds(first_deadlock, now, GIVE_UP_MS))
+		if (attempt.deadline == 0 && deadlocks >= GIVE_UP_DEADLOCKS && TimestampDifferenceExceeds(first_deadlock, now, GIVE_UP_MS))
 			report_busy(busy, ERRCODE_LOCK_NOT_AVAILABLE, "could not obtain all locks at the same time");
 		FreeErrorData(error);
 		attempt.relations = lcons_oid(busy, list_delete_oid(attempt.relations, busy));

@@ -25,9 +25,10 @@ COMMENT ON FUNCTION outbox.lock_table(regclass, text) IS
 CREATE FUNCTION outbox.count_giving_way(query text) RETURNS bigint
 LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_count_giving_way';
 COMMENT ON FUNCTION outbox.count_giving_way(text) IS
-'part of outbox.adopt(): returns the count that a query selects, and makes nobody else the victim of a deadlock';
+'part of outbox.adopt(): runs a query as the caller and returns its count, and makes nobody else the victim of a deadlock';
 
+-- It is public, because a role may have got its privileges by hand under an earlier release.
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('producer', 'EXECUTE', 'count_giving_way', '1.4.0');
+VALUES ('public', 'EXECUTE', 'count_giving_way', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '1.3.0';

@@ -156,6 +156,8 @@ DECLARE
     missing text;
     call text;
     taking text;
+    marking text;
+    deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
     is_known boolean;
 BEGIN
@@ -232,27 +234,26 @@ BEGIN
             taking := format(
                 'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                 call, "table", backlog, coalesce(sort, 'ctid'));
-            -- A role that got its privileges by hand under an earlier release lacks this function.
-            IF outbox.library_fits() AND has_function_privilege('outbox.count_giving_way(text)', 'EXECUTE') THEN
+            marking := outbox.adoption_marking("table", mark, backlog);
+            IF outbox.library_fits() THEN
                 taken := outbox.count_giving_way(taking);
+                PERFORM outbox.count_giving_way(marking) WHERE marking IS NOT NULL;
             ELSE
                 EXECUTE taking INTO taken;
+                EXECUTE coalesce(marking, 'SELECT');
             END IF;
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
             IF NOT has_table THEN
                 RAISE;
-            ELSIF tries_left = 0 THEN
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
                 RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
-                    DETAIL = 'Transactions that held its aggregates kept waiting for this one.',
+                    DETAIL = 'Transactions that held its aggregates or rows kept waiting for this one.',
                     HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
             END IF;
             PERFORM pg_sleep(0.1);
         END;
     END LOOP;
-    IF outbox.adoption_marking("table", mark, backlog) IS NOT NULL THEN
-        EXECUTE outbox.adoption_marking("table", mark, backlog);
-    END IF;
 
     PERFORM outbox.adoption_install("table", call, condition, mark,
         format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),

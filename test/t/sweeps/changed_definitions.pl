@@ -124,6 +124,17 @@ is( beside_crowd(
 		[ sprintf($later, 'DELETE FROM unadopted WHERE false') ], first => [ $ENQUEUES[0] ]),
 	'', 'adopt() lets a writer go first that holds an aggregate of the backlog, and wants the table late');
 
+$node->safe_psql('postgres', q{
+	CREATE TABLE marked (LIKE messages INCLUDING ALL);
+	INSERT INTO marked VALUES (gen_random_uuid(), 'order', '99', 'placed', '{}');
+	CREATE FUNCTION count_mark() RETURNS trigger LANGUAGE plpgsql
+	AS 'BEGIN UPDATE public.ruleless SET note = 3 WHERE id = 1; RETURN NULL; END';
+	CREATE TRIGGER count_mark AFTER DELETE ON marked FOR EACH ROW EXECUTE FUNCTION count_mark()});
+is( beside_crowd(
+		$node, 'postgres', q{SELECT outbox.adopt('marked', 'debezium', backlog => 'true', mark => 'delete')}, [],
+		[ sprintf($later, 'DELETE FROM marked WHERE false') ], first => ['UPDATE ruleless SET note = 1 WHERE id = 1']),
+	'', '... or a row that the marking of the backlog needs');
+
 # ---------------------------------------------------------------- long transactions
 
 # A call keeps its locks and its place in the queue while there is no deadlock, or it might never get its turn.
