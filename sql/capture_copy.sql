@@ -132,6 +132,62 @@ SELECT FROM outbox.capture('stay_2', 'stay', '{id}');
 INSERT INTO stay VALUES (601, '601', 1);
 SELECT * FROM pg_temp.marked_news();
 
+-- A row is not followed into a partition that has been emptied or dropped since its move.
+CREATE TABLE book (id int, shelf int, PRIMARY KEY (id, shelf)) PARTITION BY LIST (shelf);
+CREATE TABLE book_1 PARTITION OF book FOR VALUES IN (1);
+CREATE TABLE book_2 PARTITION OF book FOR VALUES IN (2);
+SELECT FROM outbox.capture('book', 'book', '{id}', on_truncate => 'event');
+CREATE FUNCTION after_move(statement text) RETURNS SETOF text LANGUAGE plpgsql AS $$
+BEGIN
+    CREATE TRIGGER a_move AFTER INSERT ON book_1 FOR EACH ROW EXECUTE FUNCTION run('UPDATE book SET shelf = 2');
+    EXECUTE format('CREATE TRIGGER b_then AFTER INSERT ON book_1 FOR EACH ROW EXECUTE FUNCTION run(%L)', statement);
+    INSERT INTO book VALUES (1, 1);
+    RETURN QUERY SELECT concat_ws(' ', n.event, n.headers) FROM pg_temp.marked_news() n;
+END $$;
+BEGIN;
+SELECT after_move('TRUNCATE book_2');
+ROLLBACK;
+BEGIN;
+SELECT after_move('DROP TABLE book_2');
+ROLLBACK;
+
+-- A move that was rolled back says nothing about a later one, which a foreign key makes and has yet to report.
+BEGIN;
+CREATE TABLE place (id int, shelf int, PRIMARY KEY (id, shelf));
+CREATE TABLE book_3 PARTITION OF book FOR VALUES IN (3);
+INSERT INTO place VALUES (1, 1), (1, 3);
+INSERT INTO book VALUES (1, 3);
+ALTER TABLE book ADD FOREIGN KEY (id, shelf) REFERENCES place ON UPDATE CASCADE;
+CREATE FUNCTION try_move() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM book_3;
+    BEGIN
+        UPDATE book SET shelf = 3;
+        RAISE 'undo';
+    EXCEPTION WHEN raise_exception THEN
+        RETURN NULL;
+    END;
+END $$;
+CREATE TRIGGER "A" AFTER UPDATE ON place FOR EACH ROW EXECUTE FUNCTION try_move();
+WITH i AS (INSERT INTO book VALUES (1, 1)) UPDATE place SET shelf = 2 WHERE shelf = 1;
+SELECT event, payload, headers FROM pg_temp.marked_news();
+ROLLBACK;
+
+-- The delete of a row that has left is reported again if a savepoint takes its event back.
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+CREATE TRIGGER refuse BEFORE INSERT ON book_2 FOR EACH ROW EXECUTE FUNCTION refuse();
+INSERT INTO book VALUES (1, 1), (2, 1);
+BEGIN;
+UPDATE book SET shelf = 2 WHERE id = 1;
+SAVEPOINT s;
+INSERT INTO book VALUES (3, 1);
+ROLLBACK TO s;
+UPDATE book SET shelf = 2 WHERE id = 2;
+SAVEPOINT t;
+INSERT INTO book VALUES (4, 1);
+COMMIT;
+SELECT id, event, headers FROM pg_temp.marked_news();
+
 -- A new aggregate id deletes the old one only if the change itself does.
 CREATE TRIGGER a_code_and_id AFTER INSERT ON ticket FOR EACH ROW
 EXECUTE FUNCTION run('UPDATE ticket SET id = -id WHERE id = $1.id');

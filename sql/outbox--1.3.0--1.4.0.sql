@@ -1056,7 +1056,7 @@ RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         -- A range table entry of kind 0 is a table or a view, which can have policies and triggers.
         WHEN p.prosqlbody IS NULL OR p.prosqlbody::text ~ ':rtekind 0 ' THEN false
         -- These built-in functions take a query or a table's name as text.
-        WHEN pg_get_function_sqlbody(p.oid) ~ '_to_xml|ts_stat|ts_rewrite' THEN false
+        WHEN pg_get_function_sqlbody(p.oid) ~ '(_to_xml[a-z_]*|ts_stat|ts_rewrite)[(]' THEN false
         ELSE NOT EXISTS (SELECT FROM (TABLE used EXCEPT TABLE harmless) u, pg_identify_object(u.class, u.object, 0) o
                          WHERE o.schema <> 'pg_catalog') END
     FROM pg_proc p WHERE p.oid = $1

@@ -74,7 +74,7 @@ typedef struct OutboxCapture
 
 	OutboxCaptureColumn *columns; /* that the payload has */
 	int			column_count;
-	List	   *sorted_names;	/* of these columns, whose order can differ between partitions */
+	List	   *column_names;
 	bool		depends;		/* one of the values depends on settings */
 	bool		has_cast;		/* one of them has a cast to json */
 	Bitmapset  *shown;			/* the columns that an event carries, also outside its payload */
@@ -89,14 +89,14 @@ typedef struct OutboxCapture
 
 	const char *projection;		/* qualified and quoted; NULL: none */
 	Oid			function;		/* it, InvalidOid: gone */
-	List	   *exposed_schemas; /* in which it may look up names, so that no temporary object may hide theirs */
+	bool		is_examined;	/* is_closed is known */
+	bool		is_closed;		/* no temporary object can reach it */
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */
 
 	OutboxValue	subject;
 	OutboxValue	version;
-	int			header_count;
 	List	   *header_names;
 	OutboxValue *headers;
 	const char *dataschema;

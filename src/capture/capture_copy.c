@@ -58,7 +58,10 @@ outbox_capture_copy(const OutboxRule *rule, Oid relid, OutboxOperation operation
 			continue;
 		if (capture->is_whole && is_foreign && is_wanted)
 			whole = lappend(whole, (void *) other);
-		if (capture->is_whole || capture->has_changed || !equal(capture->sorted_names, ours->sorted_names))
+		if (capture->is_whole || capture->has_changed || capture->column_count != ours->column_count)
+			continue;
+		/* A partition can have its columns in another order. */
+		if (!equal(capture->column_names, ours->column_names) && list_difference(capture->column_names, ours->column_names) != NIL)
 			continue;
 		is_part = is_part || (other->id == rule->id && other->root == rule->root);
 		events |= trigger->tgtype;

@@ -93,13 +93,9 @@ outbox_capture_json(const char *json)
 static void
 push_header(JsonbParseState **state, const char *name, const char *text)
 {
-	JsonbValue	key = {.type = jbvString};
-	JsonbValue	value = {.type = jbvString};
+	JsonbValue	key = {.type = jbvString, .val.string = {.val = (char *) name, .len = strlen(name)}};
+	JsonbValue	value = {.type = jbvString, .val.string = {.val = (char *) text, .len = strlen(text)}};
 
-	key.val.string.val = (char *) name;
-	key.val.string.len = strlen(name);
-	value.val.string.val = (char *) text;
-	value.val.string.len = strlen(text);
 	pushJsonbValue(state, WJB_KEY, &key);
 	pushJsonbValue(state, WJB_VALUE, &value);
 }
@@ -128,10 +124,10 @@ make_headers(const OutboxCapture *capture, const OutboxRowData *row, const char 
 {
 	JsonbParseState *state = NULL;
 
-	if (capture->header_count == 0 && drift == NULL)
+	if (capture->header_names == NIL && drift == NULL)
 		return NULL;
 	pushJsonbValue(&state, WJB_BEGIN_OBJECT, NULL);
-	for (int i = 0; i < capture->header_count; i++)
+	for (int i = 0; i < list_length(capture->header_names); i++)
 	{
 		const OutboxValue *value = &capture->headers[i];
 		const char *name = strVal(list_nth(capture->header_names, i));

@@ -18,6 +18,7 @@
 #include "miscadmin.h"
 #include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
+#include "utils/syscache.h"
 
 #include "runtime/compat.h"
 
@@ -32,6 +33,8 @@ typedef struct Link
 {
 	OutboxPlace from;			/* the hash key */
 	OutboxPlace to;				/* with InvalidOid if the move was reported as a delete */
+	Oid			file;			/* of that partition at the time */
+	CommandId	command;		/* another one shows that this move was rolled back */
 } Link;
 
 static HTAB *links;
@@ -238,6 +241,8 @@ outbox_capture_link(const OutboxRule *rule, const OutboxRowData *old, const Outb
 	links_of = GetTopFullTransactionId();
 	link = hash_search(links, &(OutboxPlace) {rule->id, old->relid, old->address}, HASH_ENTER, NULL);
 	link->to = new == NULL ? (OutboxPlace) {0} : (OutboxPlace) {rule->id, new->relid, new->address};
+	link->file = GetSysCacheOid1(RELOID, Anum_pg_class_relfilenode, ObjectIdGetDatum(link->to.relid));
+	link->command = old->command;
 }
 
 /* Follows a row's updates to its last version in one table, and returns whether that lives and agrees. */
@@ -259,6 +264,7 @@ follow_updates(const Search *search, OutboxPlace *place, bool *moved)
 		CHECK_FOR_INTERRUPTS();
 		is_found = is_live && agrees(search, map, tuple, search->found);
 		*moved = !is_live && HeapTupleHeaderIndicatesMovedPartitions(tuple->t_data);
+		search->found->command = outbox_capture_command(tuple->t_data, !is_live);
 		if (is_live || *moved || ItemPointerEquals(&place->address, &tuple->t_data->t_ctid))
 			break;
 		place->address = tuple->t_data->t_ctid;
@@ -282,10 +288,15 @@ follow(const OutboxRule *rule, const OutboxRowData *row, OutboxRowData *present,
 	{
 		const Link *link = FullTransactionIdEquals(links_of, GetTopFullTransactionId()) ? hash_search(links, &place, HASH_FIND, NULL) : NULL;
 
-		if (!*moved || rule->relid == rule->root || (link != NULL && !OidIsValid(link->to.relid)))
+		if (!*moved || rule->relid == rule->root)
 			return OUTBOX_FOUND_NONE;
 		/* The move is not reported yet, so its own event comes after ours. */
-		if (link == NULL)
+		if (link == NULL || link->command != present->command)
+			return OUTBOX_FOUND_UNKNOWN;
+		if (!OidIsValid(link->to.relid))
+			return OUTBOX_FOUND_NONE;
+		/* A trigger may have dropped, detached or rewritten that partition. */
+		if (link->file != GetSysCacheOid1(RELOID, Anum_pg_class_relfilenode, ObjectIdGetDatum(link->to.relid)) || !outbox_capture_covers(rule, link->to.relid))
 			return OUTBOX_FOUND_UNKNOWN;
 		place = link->to;
 	}

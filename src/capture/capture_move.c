@@ -34,6 +34,7 @@ typedef struct Move
 	SubTransactionId subid;
 	OutboxRowData old;
 	bool		is_own;			/* this transaction has stored it, so that event may be yet to come */
+	SubTransactionId ended_in;	/* a later subtransaction that has reported it, and may roll back; else 0 */
 } Move;
 
 /* Of the current transaction, in its memory; the newest last. */
@@ -47,6 +48,8 @@ static OutboxPlace arrived;
 static void
 free_move(Move *move)
 {
+	if (move->ended_in != InvalidSubTransactionId)
+		return;
 	heap_freetuple(move->old.tuple);
 	pfree(move->old.values);
 	pfree(move);
@@ -75,10 +78,15 @@ take(const OutboxRule *rule, int depth, bool or_ended)
 		Move	   *move = list_nth(moves, i);
 		bool		is_here = rule != NULL && move->depth == depth;
 
+		if (move->ended_in != InvalidSubTransactionId)
+			continue;
 		if ((is_here && move->rule->id == rule->id && move->rule->root == rule->root) ||
 			(or_ended && (move->depth > depth || (is_here && !outbox_capture_covers(move->rule, rule->relid)))))
 		{
-			moves = list_delete_nth_cell(moves, i);
+			if (move->subid < GetCurrentSubTransactionId())
+				move->ended_in = GetCurrentSubTransactionId();
+			else
+				moves = list_delete_nth_cell(moves, i);
 			return move;
 		}
 	}
@@ -106,15 +114,22 @@ outbox_capture_flush_moves(void)
 	PopActiveSnapshot();
 }
 
-/* Forgets the moves of a subtransaction and of those that began later, which are parts of it. */
+/* Forgets the moves of a subtransaction and of those that began later, which are parts of it. Those it has ended are open again. */
 void
 outbox_capture_forget_moves(SubTransactionId first)
 {
+	ListCell   *cell;
+
 	arrived.id = 0;
-	while (moves != NIL && ((Move *) llast(moves))->subid >= first)
+	foreach(cell, moves)
 	{
-		free_move(llast(moves));
-		moves = list_delete_last(moves);
+		Move	   *move = lfirst(cell);
+
+		move->ended_in = move->ended_in >= first ? InvalidSubTransactionId : move->ended_in;
+		if (move->subid < first)
+			continue;
+		free_move(move);
+		moves = foreach_delete_current(moves, cell);
 	}
 }
 

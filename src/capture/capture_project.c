@@ -154,6 +154,16 @@ call(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old
 		elog(ERROR, "could not call %s: %s", capture->projection, SPI_result_code_string(result));
 }
 
+/* The SQL objects of earlier releases lack the function that decides this. */
+static bool
+is_closed(const OutboxRule *rule, OutboxCapture *capture)
+{
+	if (!capture->is_examined && outbox_rule_query("SELECT to_regproc('outbox.projection_is_closed')", 0, NULL) != NULL)
+		capture->is_closed = outbox_rule_query(psprintf("SELECT 1 WHERE outbox.projection_is_closed('%u', '%u')", capture->function, rule->root), 0, NULL) != NULL;
+	capture->is_examined = true;
+	return capture->is_closed;
+}
+
 /* Adds the events that the projection makes of the change; what it leaves open is model's. */
 void
 outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old,
@@ -163,8 +173,11 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
 
-	for (int i = 0; i < list_length(capture->exposed_schemas); i++)
-		outbox_capture_refuse_shadows(rule, list_nth_oid(capture->exposed_schemas, i));
+	if (OidIsValid(MyProc->tempNamespaceId) && !is_closed(rule, capture))
+	{
+		outbox_capture_refuse_shadows(rule, get_rel_namespace(rule->root));
+		outbox_capture_refuse_shadows(rule, get_namespace_oid("public", true));
+	}
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);

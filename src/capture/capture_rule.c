@@ -8,7 +8,6 @@
 #include "capture/capture.h"
 
 #include "access/table.h"
-#include "catalog/namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "funcapi.h"
@@ -34,13 +33,12 @@ note_drift(OutboxCapture *capture, const char *what, const char *name)
 }
 
 static const char *
-json_name(const char *name)
+json_text(const char *name)
 {
 	StringInfoData out;
 
 	initStringInfo(&out);
 	escape_json(&out, name);
-	appendStringInfoChar(&out, ':');
 	return out.data;
 }
 
@@ -49,12 +47,6 @@ static bool
 is_readable(Form_pg_attribute att)
 {
 	return !att->attisdropped && (att->attgenerated == '\0' || att->attgenerated == ATTRIBUTE_GENERATED_STORED);
-}
-
-static int
-compare_names(const ListCell *one, const ListCell *other)
-{
-	return strcmp(strVal(lfirst(one)), strVal(lfirst(other)));
 }
 
 static void
@@ -75,13 +67,12 @@ load_columns(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 			continue;
 		outbox_value_prepare(&column->value, desc, i + 1);
 		capture->shown = bms_add_member(capture->shown, i + 1);
-		column->name = json_name(strVal(name));
+		column->name = psprintf("%s:", json_text(strVal(name)));
 		capture->depends = capture->depends || column->value.depends;
 		capture->has_cast = capture->has_cast || column->value.has_cast;
 		capture->column_count++;
-		capture->sorted_names = lappend(capture->sorted_names, name);
+		capture->column_names = lappend(capture->column_names, name);
 	}
-	list_sort(capture->sorted_names, compare_names);
 }
 
 static void
@@ -114,10 +105,9 @@ load_headers(OutboxCapture *capture, TupleDesc desc, Jsonb *definition)
 {
 	List	   *columns = outbox_rule_texts(definition, "header_columns");
 
-	capture->header_names = outbox_rule_texts(definition, "header_names");
-	capture->header_count = Min(list_length(columns), list_length(capture->header_names));
-	capture->headers = palloc(sizeof(OutboxValue) * capture->header_count);
-	for (int i = 0; i < capture->header_count; i++)
+	capture->header_names = list_truncate(outbox_rule_texts(definition, "header_names"), list_length(columns));
+	capture->headers = palloc(sizeof(OutboxValue) * list_length(capture->header_names));
+	for (int i = 0; i < list_length(capture->header_names); i++)
 		load_column(capture, &capture->headers[i], desc, strVal(list_nth(columns, i)));
 }
 
@@ -166,10 +156,6 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 		note_drift(capture, "function", capture->projection);
 	else
 		volatility = func_volatile(capture->function);
-	/* The SQL objects of earlier releases lack this function. */
-	if (outbox_rule_query("SELECT to_regproc('outbox.projection_is_closed')", 0, NULL) == NULL ||
-		outbox_rule_query(psprintf("SELECT 1 WHERE outbox.projection_is_closed('%u', '%u')", capture->function, rule->root), 0, NULL) == NULL)
-		capture->exposed_schemas = list_make2_oid(get_rel_namespace(rule->root), get_namespace_oid("public", true));
 	capture->locks_later = volatility == PROVOLATILE_STABLE;
 	if (volatility != PROVOLATILE_VOLATILE)
 		return;
@@ -177,20 +163,6 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	/* If each row has its own aggregate id and the projection replaces it, that id names no aggregate at all. */
 	capture->locks_first = !(capture->identity.unique && bms_num_members(capture->identity.columns) == rule->key.count &&
 							 returns_column(capture->function, "aggregate_id"));
-}
-
-static const char *
-table_json(Oid table)
-{
-	StringInfoData out;
-
-	initStringInfo(&out);
-	appendStringInfoString(&out, "{\"schema\": ");
-	escape_json(&out, get_namespace_name(get_rel_namespace(table)));
-	appendStringInfoString(&out, ", \"table\": ");
-	escape_json(&out, get_rel_name(table));
-	appendStringInfoChar(&out, '}');
-	return out.data;
 }
 
 /* An OutboxRuleLoad. */
@@ -212,7 +184,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	for (int i = 0; i <= OUTBOX_OP_TRUNCATE; i++)
 		capture->event_types[i] = outbox_rule_text(definition, event_columns[i]);
 	has_all = capture->event_types[OUTBOX_OP_INSERT] && capture->event_types[OUTBOX_OP_UPDATE] && capture->event_types[OUTBOX_OP_DELETE];
-	capture->table_json = table_json(rule->relid);
+	capture->table_json = psprintf("{\"schema\": %s, \"table\": %s}", json_text(get_namespace_name(get_rel_namespace(rule->relid))), json_text(get_rel_name(rule->relid)));
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->split_key_changes = has_all && outbox_rule_bool(definition, "split_key_changes");
 	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");

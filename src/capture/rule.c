@@ -65,7 +65,7 @@ invalidate(Datum only_if_calls_function, Oid relid)
 	}
 }
 
-/* A function or a schema has changed: which one, isn't told. */
+/* A function, a schema or a cast has changed: which one, isn't told. */
 static void
 invalidate_functions(Datum arg, int cache_id, uint32 hash_value)
 {
@@ -86,6 +86,7 @@ find_entry(Oid trigger)
 		CacheRegisterRelcacheCallback(invalidate, BoolGetDatum(false));
 		CacheRegisterSyscacheCallback(PROCOID, invalidate_functions, (Datum) 0);
 		CacheRegisterSyscacheCallback(NAMESPACEOID, invalidate_functions, (Datum) 0);
+		CacheRegisterSyscacheCallback(CASTSOURCETARGET, invalidate_functions, (Datum) 0);
 	}
 	entry = hash_search(cache, &trigger, HASH_ENTER, &found);
 	if (!found)

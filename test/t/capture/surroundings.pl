@@ -97,15 +97,18 @@ foreach my $what (sort keys %open_bodies)
 	like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/,
 		"a writer's temporary table is refused before a projection runs that $what");
 }
-sql('ALTER TABLE shop.sales ADD state shop.state');
-foreach my $body ('RETURN to_jsonb($3)',
-	q{BEGIN ATOMIC SELECT jsonb_build_array($3.id, pg_current_xact_id()) WHERE $3.state IS DISTINCT FROM 'new'; END})
+sql('ALTER TABLE shop.sales ADD payments_state shop.state');
+foreach my $body ('RETURN to_jsonb($3)', q{RETURN to_jsonb($3.payments_state = 'new')},
+	q{BEGIN ATOMIC SELECT jsonb_build_array($3.id, pg_current_xact_id()) WHERE $3.payments_state IS NULL; END})
 {
 	sql("$replace $body");
 	is(messages($table), '', "a temporary table may hide any other for a projection that cannot reach it: $body");
 }
-sql("$replace RETURN to_jsonb(\$3); ALTER TABLE shop.sales ADD mood shop.mood");
-like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/, '... but not if its row has a type that runs code');
+sql("$replace RETURN to_jsonb(\$3); CREATE FUNCTION shop.state_json(shop.state) RETURNS json RETURN to_json(1)");
+like(messages("$table; CREATE CAST (shop.state AS json) WITH FUNCTION shop.state_json; INSERT INTO shop.sales VALUES (1)"),
+	qr/"vips" hides/, '... but not after one of its types has got a cast to json');
+sql("DROP CAST (shop.state AS json); ALTER TABLE shop.sales ADD mood shop.mood");
+like(messages($table), qr/^[^\n]*ERROR:.*"vips" hides/, '... nor if its row has a type that runs code');
 sql("$replace $open_bodies{'calls a function'}");
 is(messages('SET ROLE writer; CREATE TEMP TABLE staged AS SELECT 2 AS id; INSERT INTO shop.sales TABLE staged'), '', 'other temporary tables do no harm');
 
