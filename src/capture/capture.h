@@ -107,7 +107,6 @@ typedef struct OutboxCapture
 typedef struct OutboxCaptured
 {
 	int			count;
-	int			space;
 	int			removals;		/* so many of the first events say that the old row is gone */
 	OutboxNewEvent *events;
 } OutboxCaptured;
@@ -158,7 +157,7 @@ extern int outbox_capture_trigger_depth(void);
 /* capture_project.c */
 extern void outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old,
 								   const OutboxRowData *new, const OutboxNewEvent *model, OutboxCaptured *out);
-extern OutboxNewEvent *outbox_capture_add(OutboxCaptured *out);
+extern void outbox_capture_reserve(OutboxCaptured *out, uint64 more);
 
 /* capture_move.c */
 extern bool outbox_capture_is_move(const OutboxRule *rule, const TriggerData *trigger);

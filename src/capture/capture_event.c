@@ -229,7 +229,8 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 		/* Without its projection, a row's content is nobody's business. */
 		if (capture->projection != NULL)
 			event.payload = outbox_capture_json("null");
-		*outbox_capture_add(out) = event;
+		outbox_capture_reserve(out, 1);
+		out->events[out->count++] = event;
 	}
 }
 

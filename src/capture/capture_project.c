@@ -26,21 +26,13 @@
 
 static const char *const operation_names[OUTBOX_OP_COUNT] = {"insert", "update", "delete", "truncate", "snapshot"};
 
-/* Room for one more, which the caller fills. */
-OutboxNewEvent *
-outbox_capture_add(OutboxCaptured *out)
+/* Makes room for so many more events. */
+void
+outbox_capture_reserve(OutboxCaptured *out, uint64 more)
 {
-	if (out->events == NULL)
-	{
-		out->space = 4;
-		out->events = palloc(sizeof(OutboxNewEvent) * out->space);
-	}
-	else if (out->count == out->space)
-	{
-		out->space *= 2;
-		out->events = repalloc_huge(out->events, sizeof(OutboxNewEvent) * out->space);
-	}
-	return &out->events[out->count++];
+	Size		size = sizeof(OutboxNewEvent) * (out->count + more);
+
+	out->events = out->events == NULL ? palloc_extended(size, MCXT_ALLOC_HUGE) : repalloc_huge(out->events, size);
 }
 
 /* Saved plans outlive everything but this. */
@@ -121,7 +113,7 @@ read_event(const OutboxCapture *capture, HeapTuple tuple, TupleDesc desc, const 
 		isnull = !result_column("payload", JSONBOID, tuple, desc, function, &value);
 	if (isnull)
 		return;
-	event = outbox_capture_add(out);
+	event = &out->events[out->count++];
 	*event = *model;
 	event->payload = outbox_event_jsonb_bytes(DatumGetJsonbP(value));
 	read_text("event_type", tuple, desc, function, &event->event_type);
@@ -183,6 +175,7 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	prepare(rule, capture);
 	call(rule, operation, old, new);
 	MemoryContextSwitchTo(caller);
+	outbox_capture_reserve(out, SPI_processed);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		read_event(capture, SPI_tuptable->vals[i], SPI_tuptable->tupdesc, model, out);
 	SPI_finish();
