@@ -132,7 +132,7 @@ SELECT FROM outbox.capture('stay_2', 'stay', '{id}');
 INSERT INTO stay VALUES (601, '601', 1);
 SELECT * FROM pg_temp.marked_news();
 
--- A row is not followed into a partition that has been emptied or dropped since its move.
+-- The copy ends right if a trigger empties, rewrites or drops the partition that a row has moved to.
 CREATE TABLE book (id int, shelf int, PRIMARY KEY (id, shelf)) PARTITION BY LIST (shelf);
 CREATE TABLE book_1 PARTITION OF book FOR VALUES IN (1);
 CREATE TABLE book_2 PARTITION OF book FOR VALUES IN (2);
@@ -149,6 +149,14 @@ SELECT after_move('TRUNCATE book_2');
 ROLLBACK;
 BEGIN;
 SELECT after_move('DROP TABLE book_2');
+ROLLBACK;
+BEGIN;
+SELECT after_move('CLUSTER book_2 USING book_2_pkey');
+ROLLBACK;
+-- A second TRUNCATE keeps the partition's file.
+BEGIN;
+TRUNCATE book_2;
+SELECT after_move('TRUNCATE book_2');
 ROLLBACK;
 
 -- A move that was rolled back says nothing about a later one, which a foreign key makes and has yet to report.

@@ -11,6 +11,7 @@
 
 #include "access/xact.h"
 #include "catalog/partition.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
@@ -20,15 +21,6 @@
 PG_FUNCTION_INFO_V1(outbox_capture_row);
 PG_FUNCTION_INFO_V1(outbox_capture_cross);
 PG_FUNCTION_INFO_V1(outbox_capture_truncate);
-
-static void
-capture_if_wanted(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new)
-{
-	const OutboxCapture *capture = rule->detail;
-
-	if (!capture->confined || outbox_condition_holds(rule, operation, false, old, new))
-		outbox_capture_change(rule, operation, old, new);
-}
 
 /* AFTER INSERT, UPDATE or DELETE, FOR EACH ROW. */
 Datum
@@ -45,13 +37,13 @@ outbox_capture_row(PG_FUNCTION_ARGS)
 		return PointerGetDatum(NULL);
 	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, !TRIGGER_FIRED_BY_INSERT(trigger->tg_event), &first);
 	if (TRIGGER_FIRED_BY_INSERT(trigger->tg_event))
-		capture_if_wanted(rule, OUTBOX_OP_INSERT, NULL, &first);
+		outbox_capture_change(rule, OUTBOX_OP_INSERT, NULL, &first);
 	else if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
-		capture_if_wanted(rule, OUTBOX_OP_DELETE, &first, NULL);
+		outbox_capture_change(rule, OUTBOX_OP_DELETE, &first, NULL);
 	else
 	{
 		outbox_capture_read(rule, trigger->tg_relation, trigger->tg_newtuple, false, &second);
-		capture_if_wanted(rule, OUTBOX_OP_UPDATE, &first, &second);
+		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &first, &second);
 	}
 	return PointerGetDatum(NULL);
 }
@@ -122,7 +114,7 @@ outbox_capture_truncate(PG_FUNCTION_ARGS)
 							  .event_type = capture->event_types[OUTBOX_OP_TRUNCATE],
 							  .dataschema = capture->dataschema,
 							  .payload_kind = PAYLOAD_JSONB,
-							  .payload = outbox_capture_json(capture->table_json)};
+							  .payload = cstring_to_text(outbox_event_utf8(capture->table_json))};
 	outbox_event_check(&event);
 	outbox_append_events(&event, 1, OUTBOX_CONFLICT_ERROR);
 	return PointerGetDatum(NULL);

@@ -60,6 +60,7 @@ typedef enum OutboxFound
 {
 	OUTBOX_FOUND_UNKNOWN,
 	OUTBOX_FOUND_NONE,
+	OUTBOX_FOUND_GONE,			/* with its partition, so no delete has been reported */
 	OUTBOX_FOUND_SAME,
 	OUTBOX_FOUND_OTHER /* a row of the same aggregate that may have replaced it */
 } OutboxFound;
@@ -118,7 +119,6 @@ extern const OutboxRule *outbox_capture_rule(const TriggerData *trigger);
 extern void outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 								 const OutboxRowData *old, const OutboxRowData *new, OutboxCaptured *out);
 extern void outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture);
-extern bytea *outbox_capture_json(const char *json);
 extern CommandId outbox_capture_next_command(void);
 extern OutboxCaptured outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowData *old, const OutboxRowData *new);
 

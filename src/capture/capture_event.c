@@ -6,7 +6,7 @@
 
 #include "access/xact.h"
 #include "mb/pg_wchar.h"
-#include "utils/jsonb.h"
+#include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
 
@@ -76,18 +76,6 @@ make_payload(const OutboxCapture *capture, const OutboxRowData *old, const Outbo
 	/* Text is in the database's encoding, and JSON is UTF-8. */
 	event->payload_kind = GetDatabaseEncoding() == PG_UTF8 ? PAYLOAD_TEXT : PAYLOAD_BYTES;
 	event->content_type = "application/json";
-}
-
-/* A payload from JSON in the database's encoding. */
-bytea *
-outbox_capture_json(const char *json)
-{
-	StringInfoData body;
-
-	initStringInfo(&body);
-	appendStringInfoSpaces(&body, VARHDRSZ);
-	appendStringInfoString(&body, json);
-	return outbox_event_json_bytes(&body);
 }
 
 static void
@@ -228,7 +216,7 @@ outbox_capture_event(const OutboxRule *rule, OutboxOperation operation,
 	{
 		/* Without its projection, a row's content is nobody's business. */
 		if (capture->projection != NULL)
-			event.payload = outbox_capture_json("null");
+			event.payload = cstring_to_text("null");
 		outbox_capture_reserve(out, 1);
 		out->events[out->count++] = event;
 	}

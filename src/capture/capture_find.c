@@ -16,6 +16,7 @@
 #include "catalog/pg_inherits.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "storage/bufmgr.h"
 #include "utils/lsyscache.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
@@ -245,6 +246,19 @@ outbox_capture_link(const OutboxRule *rule, const OutboxRowData *old, const Outb
 	link->command = old->command;
 }
 
+/* A trigger may have dropped, detached, rewritten or emptied the partition that a row has moved to. */
+static bool
+is_still_there(const OutboxRule *rule, const Link *link)
+{
+	Relation	table = try_table_open(link->to.relid, AccessShareLock);
+	bool		is_there = table != NULL && table->rd_rel->relfilenode == link->file && outbox_capture_covers(rule, link->to.relid) &&
+		ItemPointerGetBlockNumber(&link->to.address) < RelationGetNumberOfBlocks(table);
+
+	if (table != NULL)
+		table_close(table, NoLock);
+	return is_there;
+}
+
 /* Follows a row's updates to its last version in one table, and returns whether that lives and agrees. */
 static bool
 follow_updates(const Search *search, OutboxPlace *place, bool *moved)
@@ -295,9 +309,8 @@ follow(const OutboxRule *rule, const OutboxRowData *row, OutboxRowData *present,
 			return OUTBOX_FOUND_UNKNOWN;
 		if (!OidIsValid(link->to.relid))
 			return OUTBOX_FOUND_NONE;
-		/* A trigger may have dropped, detached or rewritten that partition. */
-		if (link->file != GetSysCacheOid1(RELOID, Anum_pg_class_relfilenode, ObjectIdGetDatum(link->to.relid)) || !outbox_capture_covers(rule, link->to.relid))
-			return OUTBOX_FOUND_UNKNOWN;
+		if (!is_still_there(rule, link))
+			return OUTBOX_FOUND_GONE;
 		place = link->to;
 	}
 	return OUTBOX_FOUND_SAME;
@@ -312,7 +325,7 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	bool		moved = false;
 	OutboxFound found = removed ? OUTBOX_FOUND_NONE : follow(rule, row, present, &moved);
 
-	if (found != OUTBOX_FOUND_NONE || !by_key)
+	if (found == OUTBOX_FOUND_SAME || found == OUTBOX_FOUND_UNKNOWN || !by_key)
 		return found;
 	if (identity->unique)
 		search_table(&search, row->relid, true);
@@ -327,5 +340,5 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 		search = (Search) {rule, row, rule->key.columns, present};
 		(void) search_partitions(&search, identity->top);
 	}
-	return search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId ? OUTBOX_FOUND_NONE : OUTBOX_FOUND_OTHER;
+	return search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId ? found : OUTBOX_FOUND_OTHER;
 }

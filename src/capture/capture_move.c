@@ -39,6 +39,7 @@ typedef struct Move
 
 /* Of the current transaction, in its memory; the newest last. */
 static List *moves = NIL;
+static List *ended = NIL;		/* those that a rollback would make pending again */
 
 /* The row whose INSERT was the end of a move, until the capture's INSERT trigger has seen it. Its id is 0 otherwise. */
 static OutboxPlace arrived;
@@ -46,24 +47,34 @@ static OutboxPlace arrived;
 /* -------------------------------------------------------------------- moves */
 
 static void
+append(List **list, Move *move)
+{
+	MemoryContext caller = MemoryContextSwitchTo(TopTransactionContext);
+
+	*list = lappend(*list, move);
+	MemoryContextSwitchTo(caller);
+}
+
+static void
 free_move(Move *move)
 {
-	if (move->ended_in != InvalidSubTransactionId)
-		return;
 	heap_freetuple(move->old.tuple);
 	pfree(move->old.values);
 	pfree(move);
 }
 
-/* The row went nowhere. */
+/* Reports a move as an update, or as a delete if the new row is NULL. The rule is that of the last row's partition. */
 static void
-end_as_delete(Move *move)
+end_move(const OutboxRule *rule, Move *move, const OutboxRowData *new)
 {
+	OutboxOperation operation = new == NULL ? OUTBOX_OP_DELETE : OUTBOX_OP_UPDATE;
+
 	if (move->is_own)
-		outbox_capture_link(move->rule, &move->old, NULL);
-	if (outbox_condition_holds(move->rule, OUTBOX_OP_DELETE, true, &move->old, NULL))
-		outbox_capture_change(move->rule, OUTBOX_OP_DELETE, &move->old, NULL);
-	free_move(move);
+		outbox_capture_link(rule, &move->old, new);
+	if (outbox_condition_holds(rule, operation, true, &move->old, new))
+		outbox_capture_change(rule, operation, &move->old, new);
+	if (move->ended_in == InvalidSubTransactionId)
+		free_move(move);
 }
 
 /*
@@ -78,15 +89,13 @@ take(const OutboxRule *rule, int depth, bool or_ended)
 		Move	   *move = list_nth(moves, i);
 		bool		is_here = rule != NULL && move->depth == depth;
 
-		if (move->ended_in != InvalidSubTransactionId)
-			continue;
 		if ((is_here && move->rule->id == rule->id && move->rule->root == rule->root) ||
 			(or_ended && (move->depth > depth || (is_here && !outbox_capture_covers(move->rule, rule->relid)))))
 		{
-			if (move->subid < GetCurrentSubTransactionId())
-				move->ended_in = GetCurrentSubTransactionId();
-			else
-				moves = list_delete_nth_cell(moves, i);
+			moves = list_delete_nth_cell(moves, i);
+			move->ended_in = move->subid < GetCurrentSubTransactionId() ? GetCurrentSubTransactionId() : InvalidSubTransactionId;
+			if (move->ended_in != InvalidSubTransactionId)
+				append(&ended, move);
 			return move;
 		}
 	}
@@ -100,7 +109,7 @@ flush(const OutboxRule *rule, int depth)
 	Move	   *move;
 
 	while ((move = take(rule, depth, true)) != NULL)
-		end_as_delete(move);
+		end_move(move->rule, move, NULL);
 }
 
 /* Before the transaction commits or is prepared. */
@@ -121,14 +130,13 @@ outbox_capture_forget_moves(SubTransactionId first)
 	ListCell   *cell;
 
 	arrived.id = 0;
+	for (; ended != NIL && ((Move *) llast(ended))->ended_in >= first; ended = list_delete_last(ended))
+		append(&moves, llast(ended));
 	foreach(cell, moves)
 	{
-		Move	   *move = lfirst(cell);
-
-		move->ended_in = move->ended_in >= first ? InvalidSubTransactionId : move->ended_in;
-		if (move->subid < first)
+		if (((Move *) lfirst(cell))->subid < first)
 			continue;
-		free_move(move);
+		free_move(lfirst(cell));
 		moves = foreach_delete_current(moves, cell);
 	}
 }
@@ -179,14 +187,10 @@ arrive(const OutboxRule *rule, const TriggerData *trigger, Move *move)
 	outbox_capture_read(rule, trigger->tg_relation, trigger->tg_trigtuple, false, &new);
 	if (rule->desc->natts != move->rule->desc->natts || is_another_row(rule, trigger->tg_relation, &move->old, &new))
 	{
-		end_as_delete(move);
+		end_move(move->rule, move, NULL);
 		return;
 	}
-	if (move->is_own)
-		outbox_capture_link(rule, &move->old, &new);
-	if (outbox_condition_holds(rule, OUTBOX_OP_UPDATE, true, &move->old, &new))
-		outbox_capture_change(rule, OUTBOX_OP_UPDATE, &move->old, &new);
-	free_move(move);
+	end_move(rule, move, &new);
 	/* This comes last, because the owner's code resets it if it catches an error or writes a captured table. */
 	arrived = (OutboxPlace) {rule->id, new.relid, new.address};
 }

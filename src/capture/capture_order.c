@@ -124,12 +124,12 @@ settle(const OutboxRule *rule, const OutboxNewEvent *event, const OutboxRowData 
 	if (found == OUTBOX_FOUND_UNKNOWN)
 		return;
 	/* The row has left its aggregate. That needs no correction unless a delete has been reported since. */
-	if (!removed && found != OUTBOX_FOUND_SAME && before.removed > row->command)
+	if (found == OUTBOX_FOUND_GONE || (!removed && found != OUTBOX_FOUND_SAME && before.removed > row->command))
 	{
 		correct(rule, OUTBOX_OP_DELETE, row);
 		removed = true;
 	}
-	if (found == OUTBOX_FOUND_NONE)
+	if (found == OUTBOX_FOUND_NONE || found == OUTBOX_FOUND_GONE)
 		return;
 	if (removed)
 		correct(rule, OUTBOX_OP_INSERT, &present);
@@ -142,11 +142,14 @@ void
 outbox_capture_change(const OutboxRule *rule, OutboxOperation operation,
 					  const OutboxRowData *old, const OutboxRowData *new)
 {
+	const OutboxCapture *capture = rule->detail;
 	OutboxCaptured out;
 
+	if (capture->confined && !outbox_condition_holds(rule, operation, false, old, new))
+		return;
 	if (operation == OUTBOX_OP_UPDATE && !is_event(rule, old, new))
 		return;
-	outbox_capture_tell_drift(rule, rule->detail);
+	outbox_capture_tell_drift(rule, capture);
 	out = outbox_capture_events(rule, operation, old, new);
 	if (out.count > 0)
 		outbox_append_events(out.events, out.count, OUTBOX_CONFLICT_ERROR);
