@@ -140,6 +140,9 @@ ok(wait_until(120, \&short_claims_arrive), 'short claims get to an order behind 
 
 # --- a worker that has read an event, and hangs before it is due
 alter_system($node, 'outbox.workers = 1', q{outbox.poison_policy = 'block'});
+enqueue_many('last', 1);
+wait_for_query($node, $db, q{SELECT published_at IS NOT NULL FROM outbox.events WHERE aggregate_type = 'last'})
+  or die 'the worker does not read to the end';
 healthy('with a worker');
 my $pid = relay_pid($node, $db);
 my $scheduled = sql('SELECT sum(scheduled) FROM outbox.stat_relays');
