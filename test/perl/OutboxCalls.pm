@@ -24,7 +24,7 @@ my %VALUES = (
 	'aggregate_id uuid' => "'$EVENT'", 'event_type text[]' => q{'{placed}'}, 'payload jsonb[]' => q{ARRAY['{}']},
 	'rule_save.kind' => q{'guard'}, 'rule_save.settings' => q{(SELECT definition FROM outbox.rules WHERE kind = 'guard')}, json => q{'{}'},
 	'adopt.table' => q{'public.unadopted'}, stream => q{'ORDERS'}, durable => q{'billing'}, handler => q{'public.handle'},
-	conninfo => q{'host=/nonexistent'},
+	conninfo => q{'host=/nonexistent'}, 'count_giving_way.query' => q{'SELECT count(*) FROM public.orders'},
 	subject_template => q{'orders.{aggregate_id}'}, stream_config => q{'{}'}, caller => 'to_regrole(current_user)', 'caller name' => 'current_user',
 	role => 'current_user', 'role oid' => 'to_regrole(current_user)', 'role name' => q{'someone'},
 	target => q{'public.orders'}, table => q{'public.messages'}, 'unused_id.table' => q{'subscription'}, child => '0',
