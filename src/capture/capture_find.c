@@ -241,7 +241,9 @@ outbox_capture_link(const OutboxRule *rule, const OutboxRowData *old, const Outb
 		links = hash_create("outbox moved rows", 64, &info, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
 	links_of = GetTopFullTransactionId();
 	link = hash_search(links, &(OutboxPlace) {rule->id, old->relid, old->address}, HASH_ENTER, NULL);
-	link->to = new == NULL ? (OutboxPlace) {0} : (OutboxPlace) {rule->id, new->relid, new->address};
+	link->to = (OutboxPlace) {0};
+	if (new != NULL)
+		link->to = (OutboxPlace) {rule->id, new->relid, new->address};
 	link->file = GetSysCacheOid1(RELOID, Anum_pg_class_relfilenode, ObjectIdGetDatum(link->to.relid));
 	link->command = old->command;
 }
