@@ -60,9 +60,5 @@ use_postgres_with_assertions() {
 		build_postgres
 		say "$recipe" >"$ASSERT_BUILD/complete"
 	fi
-	# Each run installs the extension into a copy of its own, so the build stays as it is.
-	cp -a "$ASSERT_BUILD/pg-install" "$WORK/pg-install"
-	PG_BIN=$WORK/pg-install/bin
-	PG_CONFIG=$PG_BIN/pg_config
-	PATH=$PG_BIN:$PATH
+	use_postgres "$ASSERT_BUILD/pg-install/bin"
 }

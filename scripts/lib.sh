@@ -22,6 +22,11 @@ declare -gA BESIDE=()
 PATH=$PATH:/usr/sbin:/sbin
 unset LC_ALL PGHOST PGPORT PGUSER PGDATABASE PGOPTIONS PGSERVICE PGPASSFILE NATS_URL MAKEFLAGS
 export LANG=C.UTF-8
+# These would send "make install" to another place than the private copy of PostgreSQL.
+unset DESTDIR LINK_PREFIX
+
+# shellcheck source=scripts/private_postgres.sh
+. "$ROOT/scripts/private_postgres.sh"
 
 # ----------------------------------------------------------------- output
 
@@ -124,6 +129,7 @@ make_work_folder() {
 	trap 'exit 143' TERM
 	trap 'exit 129' HUP
 	WORK=$(mktemp -d "${TMPDIR:-/tmp}/outbox-$1.XXXXXX")
+	WORK=$(realpath "$WORK")
 	chmod 755 "$WORK"
 }
 
@@ -238,9 +244,7 @@ prepare_packages() {
 	fi
 	install_missing
 	[ -n "$PG_CONFIG" ] || find_pg_config || die 'PostgreSQL is installed, but pg_config does not find it'
-	export PG_CONFIG
-	PG_BIN=$("$PG_CONFIG" --bindir)
-	PATH=$PG_BIN:$PATH
+	use_postgres "$("$PG_CONFIG" --bindir)"
 	set_as_postgres
 }
 
@@ -307,9 +311,13 @@ copy_checkout() {
 	chmod -R a+rX "$WORK/src"
 }
 
-# In the copy, with the variables given.
-make_extension() {
+# install_extension [VARIABLE...]: builds a copy of the checkout, and installs it into a private copy of PostgreSQL.
+install_extension() {
+	use_private_postgres
+	copy_checkout
+	say "building"
 	quietly make -C "$WORK/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" "$@"
+	quietly make -C "$WORK/src" PG_CONFIG="$PG_CONFIG" LINK_PREFIX= "$@" install
 }
 
 # Builds the releases from the history, for the tests of updates and the twin: OUTBOX_RELEASES has a folder for each version.

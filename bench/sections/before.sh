@@ -1,15 +1,12 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A database without routes: this tree against the last release, which is built from the git history.
 
-# Installs the release into a copy of PostgreSQL, which finds its files relative to its programs.
+# Installs the release into a second copy of PostgreSQL.
 install_release() {
-	local commit folder
+	local commit
 	read -r release commit <"$ROOT/sql/update/RELEASED"
 	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
-	for folder in "$PG_BIN" "$("$PG_CONFIG" --pkglibdir)" "$("$PG_CONFIG" --sharedir)"; do
-		mkdir -p "$WORK/before$folder"
-		tar -C "$folder" --exclude=bitcode --exclude='outbox*' -chf - . | tar -C "$WORK/before$folder" -xf -
-	done
+	copy_postgres "$WORK/before"
 	mkdir -p "$WORK/before/src"
 	git -C "$ROOT" archive "$commit" | tar -C "$WORK/before/src" --no-same-owner -xf -
 	quietly make -C "$WORK/before/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$WORK/before" install
