@@ -22,8 +22,7 @@ ASSERT_SOURCE=
 # Takes the original tarball only. With Debian's patches, "make install" overwrites the system's libraries whatever the prefix.
 fetch_postgres_source() {
 	local major=$1 mirror release
-	apt-get indextargets | grep -q . || apt_update
-	mirror=$(apt-get indextargets --format "\$(REPO_URI)" | grep -m 1 '/debian/*$') || die 'apt-get knows no mirror of Debian'
+	mirror=$(configured_mirror) || die 'apt-get knows no mirror of Debian'
 	release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 	# Unstable calls itself by the name of the next release, whose packages are older.
 	! grep -q /sid /etc/debian_version || release=sid
@@ -50,15 +49,21 @@ build_postgres() {
 # Makes the server with assertions the one that PG_CONFIG and PATH name. Call it after prepare_packages.
 # It is built again when the installed server or the options above change.
 use_postgres_with_assertions() {
-	local version major recipe
+	local version major recipe lock cache=/var/cache
 	version=$("$PG_CONFIG" --version | cut -d ' ' -f 2)
 	major=${version%%[!0-9]*}
 	recipe="$version ${ASSERT_OPTIONS[*]} ${ASSERT_CONTRIB[*]}"
-	ASSERT_BUILD=${ASSERT_BUILD:-/var/cache/outbox/assert-$major}
+	[ "$EUID" = 0 ] || cache=${XDG_CACHE_HOME:-$HOME/.cache}
+	ASSERT_BUILD=${ASSERT_BUILD:-$cache/outbox/assert-$major}
+	# Two checkouts share the build, so the second waits for the first.
+	mkdir -p "$ASSERT_BUILD"
+	exec {lock}<"$ASSERT_BUILD"
+	flock "$lock"
 	if [ -n "$ASSERT_SOURCE" ] || [ "$(cat "$ASSERT_BUILD/complete" 2>/dev/null)" != "$recipe" ]; then
 		[ -n "$ASSERT_SOURCE" ] || fetch_postgres_source "$major"
 		build_postgres
 		say "$recipe" >"$ASSERT_BUILD/complete"
 	fi
+	exec {lock}<&-
 	use_postgres "$ASSERT_BUILD/pg-install/bin"
 }

@@ -20,11 +20,15 @@ declare -gA BESIDE=()
 
 # nats-server lives in /usr/sbin.
 PATH=$PATH:/usr/sbin:/sbin
-unset LC_ALL PGHOST PGPORT PGUSER PGDATABASE PGOPTIONS PGSERVICE PGPASSFILE NATS_URL MAKEFLAGS
+# The variables of libpq and of the sidecar would lead a client to the user's own servers.
+# shellcheck disable=SC2046
+unset $(compgen -e -X '!PG[A-Z]*') OUTBOX_{SOURCE,NATS,DATA,CONFIG,KEEP} NATS_URL LC_ALL MAKEFLAGS
 export LANG=C.UTF-8
 # These would send "make install" to another place than the private copy of PostgreSQL.
 unset DESTDIR LINK_PREFIX
 
+# shellcheck source=scripts/packages.sh
+. "$ROOT/scripts/packages.sh"
 # shellcheck source=scripts/private_postgres.sh
 . "$ROOT/scripts/private_postgres.sh"
 
@@ -97,14 +101,18 @@ end_child() {
 
 # Words to put in front of a command so that it runs as postgres, as neither the
 # server nor its tests run as root. setpriv becomes the command: $! is its pid.
+# An ordinary user runs the command as themselves, but without the files of their home.
 AS_POSTGRES=()
+SERVER_USER=${OUTBOX_SERVER_USER:-postgres}
 set_as_postgres() {
+	AS_POSTGRES=(env "HOME=$WORK")
 	[ "$EUID" = 0 ] || return 0
-	AS_POSTGRES=(setpriv --reuid=postgres --regid=postgres --init-groups
-		env "HOME=$WORK" USER=postgres LOGNAME=postgres)
+	id "$SERVER_USER" >/dev/null || die 'PostgreSQL does not run as root. Name another user in OUTBOX_SERVER_USER.'
+	AS_POSTGRES=(setpriv --reuid="$SERVER_USER" --regid="$(id -g "$SERVER_USER")" --init-groups
+		env "HOME=$WORK" "USER=$SERVER_USER" "LOGNAME=$SERVER_USER")
 }
 
-give_to_postgres() { [ "$EUID" != 0 ] || chown -R postgres: "$@"; }
+give_to_postgres() { [ "$EUID" != 0 ] || chown -R "$SERVER_USER:" "$@"; }
 
 clean_up() {
 	local status=$? pid
@@ -117,6 +125,8 @@ clean_up() {
 		stop_postgres
 		stop_nats
 		cd /
+		# Some tests take away their own right to a folder.
+		[[ -z $WORK || $EUID = 0 ]] || chmod -R u+rwX "$WORK"
 		[ -z "$WORK" ] || rm -rf "$WORK"
 	fi
 	exit "$status"
@@ -128,176 +138,10 @@ make_work_folder() {
 	trap 'exit 130' INT
 	trap 'exit 143' TERM
 	trap 'exit 129' HUP
+	umask 022
 	WORK=$(mktemp -d "${TMPDIR:-/tmp}/outbox-$1.XXXXXX")
 	WORK=$(realpath "$WORK")
 	chmod 755 "$WORK"
-}
-
-# --------------------------------------------------------------- packages
-
-MISSING=()
-APT_UPDATED=0
-
-# need PACKAGE COMMAND-OR-FILE...: remembers the package unless one of them exists.
-need() {
-	local package=$1 what
-	shift
-	for what in "$@"; do
-		case $what in
-			/*) compgen -G "$what" >/dev/null && return 0 ;;
-			*) command -v "$what" >/dev/null && return 0 ;;
-		esac
-	done
-	MISSING+=("$package")
-}
-
-apt_update() {
-	[ "$APT_UPDATED" = 0 ] || return 0
-	[ "$EUID" = 0 ] || die "packages are missing, and only root can install them: ${MISSING[*]}"
-	command -v apt-get >/dev/null || die "packages are missing, and there is no apt-get: ${MISSING[*]}"
-	DEBIAN_FRONTEND=noninteractive quietly apt-get -q update
-	APT_UPDATED=1
-}
-
-# Installs what need() found missing. Meanwhile no service starts, and
-# postgresql-common makes no cluster: these would be of no use here.
-install_missing() {
-	local policy=/usr/sbin/policy-rc.d no_cluster=/etc/postgresql-common/createcluster.d/outbox-none.conf
-	local status=0
-	[ ${#MISSING[@]} -gt 0 ] || return 0
-	apt_update
-	say "installing: ${MISSING[*]}"
-	mkdir -p "$(dirname "$no_cluster")"
-	echo 'create_main_cluster = false' >"$no_cluster"
-	if [ ! -e "$policy" ]; then
-		printf '#!/bin/sh\nexit 101\n' >"$policy"
-		chmod 755 "$policy"
-	else
-		policy=
-	fi
-	DEBIAN_FRONTEND=noninteractive quietly apt-get -q -y --no-install-recommends \
-		-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold install "${MISSING[@]}" || status=$?
-	rm -f "$no_cluster" ${policy:+"$policy"}
-	MISSING=()
-	[ "$status" = 0 ] || die 'could not install the packages'
-}
-
-# A server installed already, with or without its headers; else Debian's default.
-postgresql_major() {
-	local major
-	major=$(find /usr/lib/postgresql -mindepth 3 -maxdepth 3 -path '*/bin/postgres' 2>/dev/null |
-		cut -d/ -f5 | sort -n | tail -n 1)
-	if [ -z "$major" ]; then
-		major=$(apt-cache depends postgresql 2>/dev/null | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/\1/p' | head -n 1)
-	fi
-	printf '%s' "$major"
-}
-
-# True if $1 is the pg_config of a server that extensions can be built for. Debian's
-# postgresql-client-NN has pg_config and pgxs.mk, too, without the headers.
-usable_pg_config() {
-	[ -x "$1" ] && [ -e "$("$1" --pgxs)" ] && [ -e "$("$1" --includedir-server)/postgres.h" ] && [ -x "$("$1" --bindir)/postgres" ]
-}
-
-find_pg_config() {
-	local candidate
-	if [ -n "$PG_CONFIG" ]; then
-		usable_pg_config "$PG_CONFIG" || die "$PG_CONFIG: no server, or not its headers and PGXS"
-		return 0
-	fi
-	candidate=/usr/lib/postgresql/$(postgresql_major)/bin/pg_config
-	if usable_pg_config "$candidate"; then
-		PG_CONFIG=$candidate
-	elif candidate=$(command -v pg_config) && usable_pg_config "$candidate"; then
-		PG_CONFIG=$candidate
-	fi
-	[ -n "$PG_CONFIG" ]
-}
-
-# What it takes to build and run the extension, and then the packages given as
-# "PACKAGE COMMAND-OR-FILE...".
-prepare_packages() {
-	local line major
-	need make make
-	need gcc gcc
-	need libc6-dev /usr/include/stdio.h
-	need libnats-dev /usr/include/nats/nats.h /usr/local/include/nats/nats.h
-	need nats-server nats-server
-	need libpq-dev /usr/include/postgresql/libpq-fe.h /usr/local/include/libpq-fe.h
-	need libssl-dev /usr/include/openssl/ssl.h
-	need zlib1g-dev /usr/include/zlib.h
-	need libzstd-dev /usr/include/zstd.h
-	need libcurl4-openssl-dev '/usr/include/*/curl/curl.h'
-	need libncurses-dev /usr/include/curses.h
-	need pkg-config pkg-config
-	for line in "$@"; do
-		# shellcheck disable=SC2086
-		need $line
-	done
-	if ! find_pg_config; then
-		MISSING+=(postgresql)
-		apt_update
-		unset 'MISSING[-1]'
-		major=$(postgresql_major)
-		[ -n "$major" ] || die 'apt-get knows no PostgreSQL'
-		MISSING+=("postgresql-$major" "postgresql-server-dev-$major")
-	fi
-	install_missing
-	[ -n "$PG_CONFIG" ] || find_pg_config || die 'PostgreSQL is installed, but pg_config does not find it'
-	use_postgres "$("$PG_CONFIG" --bindir)"
-	set_as_postgres
-}
-
-# find_nats VARIABLE FROM BELOW RELEASE WHAT: exports VARIABLE as the path of a nats-server whose version is
-# at least FROM and less than BELOW. That is the system's if it fits, else that of a Debian release, unpacked and
-# not installed. If there is none, the variable stays unset, the tests of WHAT skip, and the reason is printed.
-find_nats() {
-	local variable=$1 from=$2 below=$3 release=$4 what=$5 log=$WORK/apt.log mirror='' program
-	[ -z "${!variable:-}" ] || return 0
-	program=$(command -v nats-server)
-	if ! nats_fits "$program" "$from" "$below"; then
-		program=$WORK/$release/usr/sbin/nats-server
-		if ! mirror=$(apt-get indextargets --format "\$(REPO_URI)" 2>/dev/null | grep -m 1 '/debian/*$') ||
-			! unpack_from_debian "$mirror" "$release" nats-server >"$log" 2>&1 ||
-			! "$program" --version >>"$log" 2>&1 || ! nats_fits "$program" "$from" "$below"; then
-			say "tests of $what skip: no fitting nats-server in Debian $release${mirror:+, $(tail -n 1 "$log")}"
-			return 0
-		fi
-	fi
-	export "$variable=$program"
-}
-
-# nats_fits PROGRAM FROM BELOW
-nats_fits() {
-	local version
-	version=$("$1" --version | sed 's/.*v//')
-	dpkg --compare-versions "$version" ge "$2" 2>/dev/null && dpkg --compare-versions "$version" lt "$3"
-}
-
-# The nats-server that takes atomic batches.
-find_newer_nats() { find_nats NEWER_NATS_SERVER 2.12 99 sid batches; }
-
-# The nats-server whose replicated streams call a message a duplicate before they have stored it.
-find_nats_2_10() { find_nats NATS_SERVER_2_10 2.10.14 2.11 trixie "nats-server 2.10"; }
-
-# private_apt TYPE MIRROR RELEASE: apt-get with APT_OPTIONS has lists and a cache of its own, in $WORK/apt, of that one place.
-APT_OPTIONS=()
-private_apt() {
-	local apt=$WORK/apt
-	mkdir -p "$apt"/{lists/partial,cache/archives/partial,download} || return 1
-	echo "$1 [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $2 $3 main" >"$apt/sources.list"
-	APT_OPTIONS=(-q -o "Dir::State=$apt" -o "Dir::State::status=/dev/null" -o "Dir::Cache=$apt/cache"
-		-o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- -o Acquire::Check-Valid-Until=false
-		-o Acquire::Languages=none -o "APT::Sandbox::User=$(id -un)")
-	timeout 120 apt-get "${APT_OPTIONS[@]}" update
-}
-
-# unpack_from_debian MIRROR RELEASE PACKAGE: into $WORK/RELEASE.
-unpack_from_debian() {
-	local download=$WORK/apt/download/$2
-	private_apt deb "$1" "$2" && mkdir -p "$download" &&
-		(cd "$download" && timeout 120 apt-get "${APT_OPTIONS[@]}" download "$3") &&
-		dpkg -x "$download/$3"_*.deb "$WORK/$2" && chmod -R a+rX "$WORK/$2"
 }
 
 # ------------------------------------------------------------------ build

@@ -10,6 +10,11 @@ is_subsystem() { grep -qxF -e "$1" <<<"$(all_subsystems)"; }
 # tap_files_of SUBSYSTEM...: prints their paths below test/t/.
 tap_files_of() { (cd "$ROOT/test/t" && find "$@" -name '*.pl' | sort); }
 
+all_tap_files() { (cd "$ROOT/test/t" && printf '%s\n' */*.pl | sort); }
+
+# listed_tap_files NAME: prints the files of test/t/NAME.list, which are the first words of its lines.
+listed_tap_files() { awk '/^[^#]/ { print $1 }' "$ROOT/test/t/$1.list" | sort -u; }
+
 # sql_tests_of SUBSYSTEM...: prints the names that test/regress/run takes.
 sql_tests_of() {
 	awk -v wanted=" $* " 'index(wanted, " " $1 " ") { for (i = 2; i <= NF; i++) print $i }' "$ROOT/$SUBSYSTEMS_LIST"

@@ -367,9 +367,6 @@ cost() {
 # ---------------------------------------------------------------------- run
 
 set_up_bridge() {
-	need nodejs node
-	need npm npm
-	install_missing
 	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	fresh_postgres "shared_preload_libraries = ''"
 	source_port=$PGPORT

@@ -6,7 +6,7 @@
 
 # count_instructions NAME PG_CONFIG
 count_instructions() {
-	record "$1" "$(PG_CONFIG=$2 "$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
+	record "$1" "$(BUILT_COPY=$WORK/src PG_CONFIG=$2 "$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
 }
 
 # nested release|tree|idle ROWS: the application's trigger fires before that of the capture, or before an idle one.
@@ -50,7 +50,6 @@ run_capture() {
 	local rounds=1
 	rows=$(pick 2000 100000 100000)
 	many=$((10 * rows))
-	prepare_packages 'valgrind valgrind'
 	install_release
 	count_instructions release "$WORK/before$PG_BIN/pg_config"
 	count_instructions tree "$PG_CONFIG"

@@ -142,9 +142,6 @@ subscribe_round() {
 }
 
 prepare_subscribe() {
-	need nodejs node
-	need npm npm
-	install_missing
 	quietly npm --prefix "$WORK/src/bench/peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	printf '%s\n' '\set aggregate random(1, 10000)' \
 		"INSERT INTO sent VALUES (outbox.enqueue('live', :aggregate::text, 'placed', :payload::jsonb))" >"$WORK/live.sql"

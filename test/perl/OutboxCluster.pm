@@ -17,6 +17,9 @@ use PostgreSQL::Test::Utils ();
 
 my $clusters = 0;
 
+# The superuser is postgres, whoever runs the tests.
+$ENV{PGUSER} = 'postgres';
+
 # ------------------------------------------------------------------- initdb
 
 # Copies have the system identifier of their template. So the first cluster of each file has
@@ -47,7 +50,8 @@ sub _initdb
 # PostgreSQL's own INITDB_TEMPLATE begins with version 17, and is one template for all.
 sub init
 {
-	my ($self, @options) = @_;
+	my ($self, %opt) = @_;
+	my @options = (%opt, extra => [ '--username=postgres', @{ $opt{extra} // [] } ]);
 	my $run = \&PostgreSQL::Test::Utils::system_or_bail;
 
 	return $self->SUPER::init(@options) if !$ENV{OUTBOX_TEST_TEMPLATES};
@@ -64,10 +68,10 @@ sub _without_psql
 {
 	my ($self, $db, $sql, %params) = @_;
 	my ($expanded, $user) = join("\0", @{ $params{extra_params} // [] }) =~ /\A(?:(-x)|-U\0([^\0]+))?\z/ or return;
-	my %login = (user => $user // scalar(getpwuid($>)), database => $db, application_name => $ENV{PGAPPNAME} // 'psql');
+	my %login = (user => $user // $ENV{PGUSER} // scalar(getpwuid($>)), database => $db, application_name => $ENV{PGAPPNAME} // 'psql');
 
 	return if !defined $sql || !length($db) || $self->host !~ m{^/};
-	return if grep { /^PG[A-Z]/ && !/^PG(?:HOST|PORT|DATABASE|APPNAME)$/ } keys %ENV;
+	return if grep { /^PG[A-Z]/ && !/^PG(?:HOST|PORT|USER|DATABASE|APPNAME)$/ } keys %ENV;
 	return if grep { !/^(?:stdout|stderr|timeout|timed_out|on_error_die|on_error_stop|extra_params)$/ } keys %params;
 	return if grep { defined($_) && ref($_) ne 'SCALAR' } @params{qw(stdout stderr)};
 	return if "@login{qw(user database)}" =~ /[^ -~]/;

@@ -1,7 +1,7 @@
 # OutboxReplayCases.pm
 #
 # Draws histories of two databases that share their archives, and then replays with their requests, targets and
-# damage. t/replay/target_has_all.pl and t/twin/replays.pl judge the outcome.
+# damage. OutboxReplayOracle.pm and t/twin/replays.pl judge the outcome.
 
 package OutboxReplayCases;
 
@@ -54,7 +54,8 @@ sub seed_replays
 sub allowed { my @choices = @_; return grep { !$is_steady || !/max_bytes/ } @choices }
 
 # Begins a run on servers that are new.
-#   node, clickhouse
+#   node
+#   clickhouse without it, there are only the log and files
 #   nats       with a monitoring port
 #   command    the path of outbox-replay; default: the one in PATH
 #   steady     1: draws nothing whose outcome depends on timing
@@ -86,7 +87,7 @@ sub create_database
 			'{"max_msgs_per_subject": 1}', '{"max_age": "200ms"}', '{"allow_msg_schedules": true}')),
 		archive_compression => pick(qw(gzip zstd)),
 		archive_directory => $history->{is_volatile} ? '' : $history->{directory},
-		archive_url => $clickhouse->url(table => $history->{table}));
+		archive_url => $clickhouse ? $clickhouse->url(table => $history->{table}) : '');
 
 	run($history, 'postgres', "CREATE DATABASE $name TEMPLATE template0 ENCODING '$encoding' LOCALE 'C';"
 		  . join('', map { "ALTER DATABASE $name SET outbox.$_ = '$settings{$_}';" } sort keys %settings));
@@ -154,10 +155,9 @@ sub purge
 	return;
 }
 
-sub draw_history
+sub draw_table
 {
-	my ($number) = @_;
-	my $history = { directory => archive_directory(), table => "events$number", text => '' };
+	my ($history) = @_;
 	my $definition = $clickhouse->definition =~ s/outbox_events/$history->{table}/r;
 
 	$history->{engine} = deal(qw(Replacing Replacing MergeTree volatile)) =~ s/volatile/pick(qw(Buffer Memory))/er;
@@ -166,7 +166,15 @@ sub draw_history
 	$definition =~ s/ENGINE = .*/ENGINE = Memory/s if $history->{engine} eq 'Memory';
 	$definition =~ s/,\s+day .*/) ENGINE = Buffer(default, outbox_events, 1, 999, 999, 9999, 9999, 9999999, 9999999)/s
 	  if $history->{engine} eq 'Buffer';
-	$clickhouse->query($definition);
+	return $clickhouse->query($definition);
+}
+
+sub draw_history
+{
+	my ($number) = @_;
+	my $history = { directory => archive_directory(), table => "events$number", engine => 'none', text => '' };
+
+	draw_table($history) if $clickhouse;
 	$history->{databases} = [ map { create_database($history, "$_$number") } qw(app hr) ];
 	foreach my $db (@{ $history->{databases} })
 	{
@@ -420,11 +428,12 @@ sub draw_replay
 {
 	my ($history, $stream) = @_;
 	my $case = { db => $history->{databases}[ deal(0, 1) ], stream => $stream, causes => [], text => '' };
+	my @sources = (qw(log archive), $clickhouse ? 'clickhouse' : ());
 
-	@$case{qw(by source)} = split(' ', deal(map { ("sql $_", "command $_") } qw(log archive clickhouse)));
+	@$case{qw(by source)} = split(' ', deal(map { ("sql $_", "command $_") } @sources));
 	$case->{place} = $case->{source} eq 'log' ? 'log' : 'archive';
 	# To the command, each name in a directory is a database of its own.
-	@$case{qw(by source)} = @{ pick([qw(sql archive)], [qw(command clickhouse)]) }
+	@$case{qw(by source)} = @{ pick([qw(sql archive)], $clickhouse ? [qw(command clickhouse)] : ()) }
 	  if "@$case{qw(by source)}" eq 'command archive' && @{ $case->{db}{names} } > 1;
 	$case->{filter} = draw_filter($case);
 	my @requested = map { $_->{message} } find_requested($case);
@@ -432,8 +441,9 @@ sub draw_replay
 	$case->{requested} = \@requested;
 	$case->{undo} = damage_source($case, $history);
 	draw_interruption($case, @requested) if !$is_steady;
-	$case->{address} = { archive => $history->{directory},
-		clickhouse => $clickhouse->url(table => $history->{table}, user => $case->{user}) }->{ $case->{source} };
+	$case->{address} = $history->{directory} if $case->{source} eq 'archive';
+	$case->{address} = $clickhouse->url(table => $history->{table}, user => $case->{user})
+	  if $case->{source} eq 'clickhouse';
 	return $case;
 }
 

@@ -24,7 +24,7 @@ sub cluster
 	my ($name, $bin, @initdb) = @_;
 	my $node = PostgreSQL::Test::Cluster->new($name, install_path => dirname($bin));
 
-	$node->init(extra => [ '--encoding=UTF8', '--locale=C', @initdb ]);
+	$node->init(extra => [ '--username=postgres', '--encoding=UTF8', '--locale=C', @initdb ]);
 	$node->append_conf('postgresql.conf', $conf);
 	return $node;
 }

@@ -35,16 +35,9 @@ sub files_in
 	return [ sort @files ];
 }
 
-SKIP:
-{
-	skip "this PostgreSQL is not the system's", 2 if $bindir !~ m{^/usr/};
-	foreach my $command (@commands)
-	{
-		my ($out) = run_command([ 'env', '-i', 'PATH=/usr/local/bin:/usr/bin:/bin', $command, '--version' ]);
-
-		like($out, qr/^$command \d/, "the installed $command is on the default PATH");
-	}
-}
+like(make('--dry-run', 'install-cli', 'bindir=/usr/lib/postgresql/15/bin'),
+	qr{ln -sfn '/usr/lib/postgresql/15/bin/$_' '/usr/local/bin/$_'},
+	"an install into the system's PostgreSQL links $_ into the default PATH") foreach @commands;
 
 my $root = PostgreSQL::Test::Utils::tempdir();
 my @linked = ("DESTDIR=$root", 'LINK_PREFIX=/links');
@@ -54,6 +47,9 @@ foreach my $command (@commands)
 {
 	is(readlink("$root/links/bin/$command"), "$bindir/$command", "$command is linked, also by a second install");
 	is(readlink("$root/links/share/man/man1/$command.1"), "$mandir/man1/$command.1", 'and so is its manual page');
+	my ($out) = run_command([ 'env', '-i', "PATH=$root/links/bin:/usr/bin:/bin", $command, '--version' ]);
+
+	like($out, qr/^$command \d/, 'a shell finds it there');
 }
 make('uninstall', @linked);
 is_deeply(files_in($root), [], 'make uninstall leaves no file and no link');

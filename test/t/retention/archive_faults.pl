@@ -174,7 +174,7 @@ SKIP:
 {
 	my $small = $ENV{OUTBOX_SMALL_DISK} // '';
 
-	skip 'no small file system, only the limit for the size of files', 5 if $small eq '';
+	skip 'needs root, to mount a small file system', 5 if $small eq '';
 	fill(10, 400000);
 	alter_system($node, "outbox.archive_directory = '$small'");
 	is_kept('a disk that is full', qr/could not write to ".*": No space left on device/);

@@ -61,6 +61,10 @@ like($out, qr/^slow +FAILED.*^repeated after a timeout: slow\n3 passed, 0 failed
 like($out, qr/^skips +skipped: not here$/m, 'a file that skips says why');
 like($events, qr/\Astart still\nend still\n/, 'a file that needs a quiet machine runs alone from the start');
 
+($code, $out) = run_files(1, partly => q{pass(); SKIP: { skip 'needs root', 2 }}, whole => 'pass();');
+is(scalar(() = $out =~ /^partly +skipped a part: needs root$/mg), 1, 'a file that skips a part says why, once');
+like($out, qr/\(1 of 2\)\n(?s:.*)\(2 of 2\)$/m, 'the output shows how many files have ended');
+
 # Each of these would pass in a second run.
 my %never = (
 	result => $TIMEOUT . q{is($first ? 1 : 2, 2, 'a result');},

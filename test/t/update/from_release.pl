@@ -246,7 +246,7 @@ $node->stop;
 ##########################################################################
 # pg_upgrade with the new library. The old cluster then goes on without that database.
 
-my $upgraded = PostgreSQL::Test::Cluster->new('upgraded', install_path => $install->{path});
+my $upgraded = OutboxCluster->new('upgraded', install_path => $install->{path});
 $upgraded->init;
 $upgraded->append_conf('postgresql.conf', "shared_preload_libraries = 'outbox'\noutbox.nats_url = '" . $nats->url . "'\n$conf");
 my $out = '';
