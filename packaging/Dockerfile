@@ -1,15 +1,13 @@
 # PostgreSQL with the extension outbox, on the official image:
 #
 #   docker build -t outbox -f packaging/Dockerfile .
-#   docker run -e POSTGRES_PASSWORD=... outbox postgres -c shared_preload_libraries=outbox -c outbox.nats_url=nats://...
+#   docker run -e POSTGRES_PASSWORD=... outbox postgres -c outbox.nats_url=nats://...
 #
 # and then CREATE EXTENSION outbox. Or as the sidecar of a managed database, see docs/managed.md:
 #
 #   docker run -e OUTBOX_SOURCE -e OUTBOX_NATS --health-cmd 'outbox-sidecar --check' outbox outbox-sidecar
 #
-# The steps are those of scripts/package, which
-# runs them in bare Debian systems: packages are built by packaging/debs, and
-# installed by apt-get with nothing but what they depend on.
+# docs/containers.md describes the image. test/package/image/run runs these steps in a bare Debian system.
 
 ARG POSTGRES=15-bookworm
 
@@ -22,6 +20,13 @@ COPY --from=build /packages /packages
 RUN apt-get update \
     && apt-get install -y --no-install-recommends /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb libnss-wrapper \
     && rm -rf /packages /var/lib/apt/lists/*
+# A new cluster preloads the library, also while its init scripts run. The include comes first, so that the user's
+# own lines win. It is optional, so that the official image can still start the volume.
+RUN echo "shared_preload_libraries = 'outbox'" >/etc/outbox-preload.conf \
+    && sed -i --follow-symlinks "1i include_if_exists = '/etc/outbox-preload.conf'" \
+        /usr/share/postgresql/$PG_MAJOR/postgresql.conf.sample
+# The wrapper adds the library for a cluster that was made elsewhere, or that has a list of its own.
+COPY packaging/postgres-wrapper /usr/local/bin/postgres
 # In the image's volume, which is /var/lib/postgresql/data before PostgreSQL 18, and its parent from then on.
 ENV OUTBOX_DATA=/var/lib/postgresql/data/sidecar
-CMD ["postgres", "-c", "shared_preload_libraries=outbox"]
+CMD ["postgres"]
