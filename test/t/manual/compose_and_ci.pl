@@ -1,0 +1,98 @@
+# compose.yaml, the project's workflow and the manual's job pass "docker compose config" and actionlint, and the manual
+# agrees with them. Neither program needs a container engine. test/package/image/run runs the commands of these files.
+
+use strict;
+use warnings;
+
+use IPC::Run;
+use JSON::PP;
+use OutboxDocs;
+use OutboxNode;
+use Test::More;
+
+foreach my $program (qw(docker-compose actionlint))
+{
+	plan skip_all => "no $program in PATH" unless grep { -x "$_/$program" } split(/:/, $ENV{PATH});
+}
+plan skip_all => 'docker-compose is older than version 2' if qx(docker-compose version --short) =~ /^1\./;
+
+delete local @ENV{ grep { /^(COMPOSE_|OUTBOX_\w+_PORT$)/ } keys %ENV };
+
+# Returns the services of compose.yaml as Compose understands them. A warning is fatal too.
+sub services
+{
+	my (@options) = @_;
+	my @command = ('docker-compose', '--env-file', '/dev/null', '-f', checkout() . '/compose.yaml', @options);
+	my $valid = IPC::Run::run([ @command, qw(config --format json) ], '<', \'', '>', \my $json, '2>', \my $errors);
+
+	die "compose.yaml: $errors" if !$valid || $errors ne '';
+	return decode_json($json)->{services};
+}
+
+sub addresses
+{
+	my ($service) = @_;
+
+	return join(' ', map { ($_->{host_ip} // '*') . ":$_->{published}" } @{ $service->{ports} // [] });
+}
+
+# Returns "valid", or the findings.
+sub lint_workflow
+{
+	my ($text) = @_;
+	my $valid = IPC::Run::run([qw(actionlint -)], '<', \$text, '>', \my $findings, '2>&1');
+
+	return $valid ? 'valid' : $findings;
+}
+
+# ------------------------------------------------------------------ Compose
+
+my $services = services(qw(--profile managed));
+
+is_deeply([ sort keys %{ services() } ], [qw(nats postgres)], 'PostgreSQL and NATS start by default');
+is_deeply([ sort keys %$services ], [qw(kit nats postgres sidecar source)], 'the profile adds the kit and a sidecar');
+foreach my $name (qw(postgres nats source sidecar))
+{
+	ok($services->{$name}{healthcheck}{test}, "$name has a health check");
+	is($services->{$name}{volumes}[0]{type}, 'volume', "$name has a volume");
+}
+foreach my $name (qw(postgres kit sidecar))
+{
+	my $build = $services->{$name}{build};
+
+	ok(-f "$build->{context}/$build->{dockerfile}" && !$services->{$name}{image}, "$name is built, and never pulled");
+}
+foreach my $name (grep { $services->{$_}{ports} } sort keys %$services)
+{
+	my ($address, $variable) = page_text('docs/containers.md') =~ /^\| `$name`.*(127\.0\.0\.1:\d+).*\| `(\w+)` \|$/m
+	  or die "the manual has no address of $name";
+
+	is(addresses($services->{$name}), $address, "$name is only on loopback, at the manual's port");
+	local $ENV{$variable} = 15000;
+	is(addresses(services(qw(--profile managed))->{$name}), '127.0.0.1:15000', "$variable moves it");
+}
+
+my ($major) = page_text('packaging/Dockerfile') =~ /^ARG POSTGRES=(\d+)/m;
+my @named = map { page_text($_) =~ /docker compose (?:exec|start|stop) (\w+)/g } pages();
+
+like("@{ $services->{kit}{command} }", qr{/postgresql/$major/extension/}, "the kit's path has the image's version");
+ok(@named && !grep({ !$services->{$_} } @named), "the manual's commands name services that exist") or diag("@named");
+like(page_text('docs/testing.md'), qr/'\Q$services->{nats}{image}\E'/, 'Testcontainers gets the same image of NATS');
+
+# ----------------------------------------------------------- GitHub Actions
+
+my $workflow = page_text('.github/workflows/ci.yml');
+my ($job) = map { $_->{text} } grep { $_->{language} eq 'yaml' } blocks('docs/testing.md');
+my $address = addresses($services->{postgres});
+my $password = $services->{postgres}{environment}{POSTGRES_PASSWORD};
+
+is(lint_workflow($workflow), 'valid', "the project's workflow");
+like($workflow, qr{image: debian:12\n.*- run: \.ci/run\n}s, 'runs .ci/run on Debian 12');
+like($workflow, qr{install .*\bgit\n.*actions/checkout.*fetch-depth: 0}s, 'with the history');
+like($workflow, qr/^ +options: .*--privileged/m, 'and with the right to mount');
+
+is(lint_workflow($job), 'valid', "the manual's job");
+like($job, qr{DATABASE_URL: \Qpostgresql://postgres:$password\E\@\Q$address\E/}, 'connects to the service postgres');
+like(lint_workflow($job =~ s/submodules:/submodule:/r), qr/"submodule"/, 'actionlint would notice a wrong input');
+
+done_testing();
