@@ -30,6 +30,10 @@ foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' }
 }
 is(join("\n", @naming), '', 'only upgrading.md and the changelog name older releases');
 
+my $after_notes = page_text('docs/upgrading.md') =~ s/.*?^#+ From \d//msr;
+
+unlike($after_notes, qr/^## /m, 'upgrading.md has the notes on releases after all other sections');
+
 # Each relay's medians. One that falls behind has no latency.
 my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;
 my %medians;
