@@ -17,8 +17,10 @@ RUN PG_SUPPORTED_VERSIONS=$PG_MAJOR /outbox/packaging/debs --nocheck /packages
 
 FROM postgres:${POSTGRES}
 COPY --from=build /packages /packages
+# The build got the newest minor release's headers, and an older server may lack their symbols. So update the server.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb libnss-wrapper \
+    && apt-get install -y --no-install-recommends postgresql-$PG_MAJOR libnss-wrapper \
+        /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb \
     && rm -rf /packages /var/lib/apt/lists/*
 # A new cluster preloads the library, also while its init scripts run. The include comes first, so that the user's
 # own lines win. It is optional, so that the official image can still start the volume.
