@@ -1,0 +1,229 @@
+// Command consumer adds up the revenue. It handles each event once, in the order of the stream.
+// ../../README.md says what happens after each kind of failure.
+//
+//	consumer [DURABLE]
+package main
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"os/signal"
+	"sort"
+	"syscall"
+	"time"
+
+	"github.com/lib/pq"
+	"github.com/nats-io/nats.go"
+)
+
+const (
+	stream = "OUTBOX"
+	inbox  = "go"
+)
+
+type message struct {
+	*nats.Msg
+	*nats.MsgMetadata
+}
+
+// handle is the place for your own work. It runs in the batch's transaction.
+func handle(tx *sql.Tx, m message) error {
+	var order struct {
+		Total json.Number `json:"total"`
+	}
+	if err := json.Unmarshal(m.Data, &order); err != nil {
+		return err
+	}
+	_, err := tx.Exec(`INSERT INTO revenue AS r (consumer, orders, total) VALUES ($1, 1, $2)
+		ON CONFLICT (consumer) DO UPDATE SET orders = r.orders + 1, total = r.total + excluded.total`,
+		inbox, order.Total)
+	return err
+}
+
+// commit commits the entries in the inbox together with the effects of the new events.
+func commit(db *sql.DB, batch []message) error {
+	ids := make([]string, len(batch))
+	for i, m := range batch {
+		if ids[i] = m.Header.Get("ce-id"); ids[i] == "" {
+			return fmt.Errorf("message %d has no ce-id", m.Sequence.Stream)
+		}
+	}
+	tx, err := db.Begin()
+	if err != nil {
+		return err
+	}
+	// After the commit, the rollback does nothing.
+	defer func() { _ = tx.Rollback() }()
+
+	var isNew pq.BoolArray
+	if err = tx.QueryRow(`SELECT outbox.inbox_accept_many($1, $2)`, inbox, pq.Array(ids)).Scan(&isNew); err != nil {
+		return err
+	}
+	counted := 0
+	for i, m := range batch {
+		if !isNew[i] {
+			continue
+		}
+		if err = handle(tx, m); err != nil {
+			return fmt.Errorf("message %d, event %s: %w", m.Sequence.Stream, ids[i], err)
+		}
+		counted++
+	}
+	if err = tx.Commit(); err != nil {
+		return err
+	}
+	fmt.Printf("counted %d, seen before %d\n", counted, len(batch)-counted)
+	return nil
+}
+
+// isComplete reports whether the batch has every delivery since the state "before", and every message that was
+// unacknowledged in that state. If not, it could overtake earlier messages that are lost or with another process.
+func isComplete(batch []message, before *nats.ConsumerInfo) bool {
+	redelivered := map[uint64]bool{}
+	for i, m := range batch {
+		if m.Sequence.Consumer != before.Delivered.Consumer+1+uint64(i) {
+			return false
+		}
+		if m.NumDelivered > 1 {
+			redelivered[m.Sequence.Stream] = true
+		}
+	}
+	return before.NumAckPending == 0 || (len(batch) == before.NumAckPending && len(redelivered) == len(batch))
+}
+
+// batchSize makes unacknowledged messages a batch of their own. It asks only for what is there, as a fetch may wait
+// to be full.
+func batchSize(info *nats.ConsumerInfo) int {
+	switch {
+	case info.NumAckPending > 0:
+		return info.NumAckPending
+	case info.NumPending == 0:
+		return 1
+	case info.NumPending < uint64(info.Config.MaxAckPending):
+		return int(info.NumPending)
+	default:
+		return info.Config.MaxAckPending
+	}
+}
+
+// fetch returns the next batch, in the order of the stream. With an error, it returns the messages to give back.
+func fetch(consumer *nats.Subscription) ([]message, error) {
+	before, err := consumer.ConsumerInfo()
+	if err != nil {
+		return nil, err
+	}
+	fetched, err := consumer.Fetch(batchSize(before), nats.MaxWait(time.Second))
+	if err != nil && !errors.Is(err, nats.ErrTimeout) {
+		return nil, err
+	}
+	var batch []message
+	for _, m := range fetched {
+		metadata, err := m.Metadata()
+		if err != nil {
+			return batch, err
+		}
+		batch = append(batch, message{m, metadata})
+	}
+	if len(batch) > 0 && !isComplete(batch, before) {
+		return batch, errors.New("earlier messages may be missing")
+	}
+	sort.Slice(batch, func(i, j int) bool { return batch[i].Sequence.Stream < batch[j].Sequence.Stream })
+	return batch, nil
+}
+
+// consumeBatch fetches, commits and acknowledges one batch. After a failure, it asks NATS to deliver the batch again.
+// If an Ack or a Nak is lost, NATS delivers the message again after ack_wait.
+func consumeBatch(consumer *nats.Subscription, db *sql.DB) error {
+	batch, err := fetch(consumer)
+	if len(batch) == 0 {
+		return err
+	}
+	if err == nil {
+		err = commit(db, batch)
+	}
+	if err != nil {
+		for _, m := range batch {
+			_ = m.Nak()
+		}
+		return err
+	}
+	last := len(batch) - 1
+	for _, m := range batch[:last] {
+		_ = m.Ack()
+	}
+	// Wait for the last acknowledgement, so that the next ConsumerInfo does not count this batch.
+	return batch[last].AckSync()
+}
+
+// openConsumer creates the durable consumer if it is missing. An existing one keeps its settings, as others may rely
+// on them.
+func openConsumer(connection *nats.Conn, durable string) (*nats.Subscription, error) {
+	js, err := connection.JetStream()
+	if err != nil {
+		return nil, err
+	}
+	info, err := js.ConsumerInfo(stream, durable)
+	if errors.Is(err, nats.ErrConsumerNotFound) {
+		info, err = js.AddConsumer(stream, &nats.ConsumerConfig{
+			Durable:       durable,
+			FilterSubject: "outbox.order.>",
+			AckPolicy:     nats.AckExplicitPolicy,
+			MaxAckPending: 100, // This is also the size of a batch.
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	config := info.Config
+	if config.AckPolicy != nats.AckExplicitPolicy || config.MaxDeliver > 0 || config.MaxAckPending <= 0 {
+		return nil, fmt.Errorf("%s needs explicit acknowledgements, a max_ack_pending and no max_deliver", durable)
+	}
+	fmt.Println("reading batches of up to", config.MaxAckPending)
+	return js.PullSubscribe(config.FilterSubject, durable, nats.Bind(stream, durable))
+}
+
+func main() {
+	durable := "go"
+	if len(os.Args) > 1 {
+		durable = os.Args[1]
+	}
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+
+	// PGHOST, PGDATABASE and so on name the server. The option saves a round trip for each statement.
+	db, err := sql.Open("postgres", "binary_parameters=yes")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	connection, err := nats.Connect(os.Getenv("NATS_URL"),
+		nats.UserInfo(os.Getenv("NATS_USER"), os.Getenv("NATS_PASSWORD")),
+		nats.CustomInboxPrefix("_INBOX_"+durable),
+		nats.MaxReconnects(-1))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer connection.Close()
+	consumer, err := openConsumer(connection, durable)
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	random := rand.New(rand.NewSource(time.Now().UnixNano()))
+	for running.Err() == nil {
+		if connection.IsClosed() {
+			log.Fatal(connection.LastError())
+		}
+		if err := consumeBatch(consumer, db); err != nil {
+			log.Print("will retry: ", err)
+			// The pause is random, so that two instances do not keep splitting a batch.
+			time.Sleep(time.Duration(random.Intn(1000)) * time.Millisecond)
+		}
+	}
+}
