@@ -10,3 +10,10 @@ CREATE TABLE revenue (
     orders   bigint  NOT NULL DEFAULT 0,
     total    numeric NOT NULL DEFAULT 0
 );
+
+-- The consumers in Node and Go call this for all events of a batch in one statement.
+CREATE FUNCTION add_revenue(consumer_name text, amount numeric) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO revenue AS r (consumer, orders, total) VALUES (consumer_name, 1, amount)
+    ON CONFLICT (consumer) DO UPDATE SET orders = r.orders + 1, total = r.total + excluded.total;
+END $$;

@@ -9,13 +9,11 @@ const STREAM = 'OUTBOX'
 const DURABLE = process.argv[2] || 'node'
 const INBOX = 'node'
 
-// Put your own work here. It runs in the batch's transaction, and must throw if it fails.
-async function handle(db, message) {
-	const order = message.json()
-	await db.query(
-		`INSERT INTO revenue AS r (consumer, orders, total) VALUES ($1, 1, $2)
-		 ON CONFLICT (consumer) DO UPDATE SET orders = r.orders + 1, total = r.total + excluded.total`,
-		[INBOX, order.total])
+// Put your own work here. It gets the new messages in order, runs in their transaction, and must throw if it fails.
+// A loop with a statement for each message is just as correct, but slower.
+async function handle(db, messages) {
+	const totals = messages.map(message => message.json().total)
+	await db.query('SELECT add_revenue($1, total) FROM unnest($2::numeric[]) AS total', [INBOX, totals])
 }
 
 function eventId(message) {
@@ -32,11 +30,7 @@ async function commit(pool, batch) {
 		await db.query('BEGIN')
 		const { rows } = await db.query('SELECT outbox.inbox_accept_many($1, $2) AS is_new', [INBOX, ids])
 		const accepted = batch.filter((_, i) => rows[0].is_new[i])
-		for (const message of accepted) {
-			await handle(db, message).catch(error => {
-				throw new Error(`message ${message.seq}, event ${eventId(message)}: ${error.message}`)
-			})
-		}
+		await handle(db, accepted)
 		// If handle() has swallowed an SQL error, COMMIT rolls back without raising another.
 		const { command } = await db.query('COMMIT')
 		if (command !== 'COMMIT') throw new Error('the transaction was rolled back')
@@ -46,6 +40,15 @@ async function commit(pool, batch) {
 		throw error
 	}
 	db.release()
+}
+
+// Commits the messages of a failed batch up to the one that fails, and names that one.
+async function commitOneByOne(pool, batch) {
+	for (const message of batch) {
+		await commit(pool, [message]).catch(error => {
+			throw new Error(`message ${message.seq}, event ${eventId(message)}: ${error.message}`)
+		})
+	}
 }
 
 // NATS delivers later messages while earlier ones are lost or with another process. A batch overtakes none of them
@@ -70,7 +73,10 @@ async function consumeBatch(consumer, pool) {
 		if (!isComplete(batch, before)) throw new Error('earlier messages may be missing')
 
 		batch.sort((a, b) => a.seq - b.seq)
-		await commit(pool, batch)
+		await commit(pool, batch).catch(error => {
+			console.error('the batch failed:', error.message)
+			return commitOneByOne(pool, batch)
+		})
 		for (const message of batch.slice(0, -1)) message.ack()
 		// Wait for the last acknowledgement, so that the next info() does not count this batch.
 		await batch[batch.length - 1].ackAck()

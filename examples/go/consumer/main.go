@@ -32,17 +32,20 @@ type message struct {
 	*nats.MsgMetadata
 }
 
-// handle is the place for your own work. It runs in the batch's transaction.
-func handle(tx *sql.Tx, m message) error {
-	var order struct {
-		Total json.Number `json:"total"`
+// handle is the place for your own work. It gets the new messages in order, and runs in their transaction.
+// A loop with a statement for each message is just as correct, but slower.
+func handle(tx *sql.Tx, messages []message) error {
+	var totals pq.StringArray
+	for _, m := range messages {
+		var order struct {
+			Total json.Number `json:"total"`
+		}
+		if err := json.Unmarshal(m.Data, &order); err != nil {
+			return err
+		}
+		totals = append(totals, order.Total.String())
 	}
-	if err := json.Unmarshal(m.Data, &order); err != nil {
-		return err
-	}
-	_, err := tx.Exec(`INSERT INTO revenue AS r (consumer, orders, total) VALUES ($1, 1, $2)
-		ON CONFLICT (consumer) DO UPDATE SET orders = r.orders + 1, total = r.total + excluded.total`,
-		inbox, order.Total)
+	_, err := tx.Exec(`SELECT add_revenue($1, total) FROM unnest($2::numeric[]) AS total`, inbox, totals)
 	return err
 }
 
@@ -65,20 +68,29 @@ func commit(db *sql.DB, batch []message) error {
 	if err = tx.QueryRow(`SELECT outbox.inbox_accept_many($1, $2)`, inbox, pq.Array(ids)).Scan(&isNew); err != nil {
 		return err
 	}
-	counted := 0
+	var accepted []message
 	for i, m := range batch {
-		if !isNew[i] {
-			continue
+		if isNew[i] {
+			accepted = append(accepted, m)
 		}
-		if err = handle(tx, m); err != nil {
-			return fmt.Errorf("message %d, event %s: %w", m.Sequence.Stream, ids[i], err)
-		}
-		counted++
+	}
+	if err = handle(tx, accepted); err != nil {
+		return err
 	}
 	if err = tx.Commit(); err != nil {
 		return err
 	}
-	fmt.Printf("counted %d, seen before %d\n", counted, len(batch)-counted)
+	fmt.Printf("counted %d, seen before %d\n", len(accepted), len(batch)-len(accepted))
+	return nil
+}
+
+// commitOneByOne commits the messages of a failed batch up to the one that fails, and names that one.
+func commitOneByOne(db *sql.DB, batch []message) error {
+	for _, m := range batch {
+		if err := commit(db, []message{m}); err != nil {
+			return fmt.Errorf("message %d, event %s: %w", m.Sequence.Stream, m.Header.Get("ce-id"), err)
+		}
+	}
 	return nil
 }
 
@@ -145,7 +157,10 @@ func consumeBatch(consumer *nats.Subscription, db *sql.DB) error {
 		return err
 	}
 	if err == nil {
-		err = commit(db, batch)
+		if err = commit(db, batch); err != nil {
+			log.Print("the batch failed: ", err)
+			err = commitOneByOne(db, batch)
+		}
 	}
 	if err != nil {
 		for _, m := range batch {
@@ -196,8 +211,8 @@ func main() {
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 
-	// PGHOST, PGDATABASE and so on name the server. The option saves a round trip for each statement.
-	db, err := sql.Open("postgres", "binary_parameters=yes")
+	// The empty string leaves the connection to PGHOST, PGDATABASE and so on.
+	db, err := sql.Open("postgres", "")
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -183,7 +183,7 @@ sub test_errors
 
 	sql("INSERT INTO faults VALUES (5, 'fail')");
 	place(150);
-	ok(says($consumer, qr/planned failure.*planned failure/s), 'it retries a failed batch');
+	ok(says($consumer, qr/(?:will retry: .*planned failure.*){2}/s), 'it retries a failed batch');
 	check_effects('after an error');
 
 	my $id = sql("SELECT outbox.enqueue_text('order', '1', 'changed', 'no JSON')");
