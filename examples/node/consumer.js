@@ -51,40 +51,49 @@ async function commitOneByOne(pool, batch) {
 	}
 }
 
+// Returns the number of the last delivery, and how many messages are unacknowledged and not yet delivered.
+async function readState(consumer) {
+	const info = await consumer.info()
+	return { delivery: info.delivered.consumer_seq, unacknowledged: info.num_ack_pending, backlog: info.num_pending }
+}
+
 // NATS delivers later messages while earlier ones are lost or with another process. A batch overtakes none of them
 // if it has every delivery since the state "before", and every message that was unacknowledged in that state.
 function isComplete(batch, before) {
-	const next = before.delivered.consumer_seq + 1
-	if (batch.some((message, i) => message.info.deliverySequence !== next + i)) return false
-	if (before.num_ack_pending === 0) return true
+	if (batch.some((message, i) => message.info.deliverySequence !== before.delivery + 1 + i)) return false
+	if (before.unacknowledged === 0) return true
 	const distinct = new Set(batch.map(message => message.seq))
-	return distinct.size === before.num_ack_pending && batch.every(message => message.redelivered)
+	return distinct.size === before.unacknowledged && batch.every(message => message.redelivered)
 }
 
 // Fetches, commits and acknowledges one batch. After a failure, it asks NATS to deliver the batch again.
-async function consumeBatch(consumer, pool) {
+// Returns the state for the next call, or null if that must ask the server, which can be slow.
+async function consumeBatch(consumer, limit, pool, state) {
 	const batch = []
 	try {
-		const before = await consumer.info()
+		const before = state || await readState(consumer)
 		// Unacknowledged messages are a batch of their own. Ask only for what is there, as a fetch waits to be full.
-		const size = before.num_ack_pending || Math.min(before.num_pending, before.config.max_ack_pending) || 1
-		for await (const message of await consumer.fetch({ max_messages: size, expires: 1000 })) batch.push(message)
-		if (batch.length === 0) return
+		const size = before.unacknowledged || Math.min(before.backlog, limit) || 1
+		for await (const message of await consumer.fetch({ max_messages: size, expires: 5000 })) batch.push(message)
+		if (batch.length === 0) return null
 		if (!isComplete(batch, before)) throw new Error('earlier messages may be missing')
 
+		const last = batch[batch.length - 1].info
 		batch.sort((a, b) => a.seq - b.seq)
 		await commit(pool, batch).catch(error => {
 			console.error('the batch failed:', error.message)
 			return commitOneByOne(pool, batch)
 		})
 		for (const message of batch.slice(0, -1)) message.ack()
-		// Wait for the last acknowledgement, so that the next info() does not count this batch.
+		// Wait for the last acknowledgement, so that none is still on its way when the program ends.
 		await batch[batch.length - 1].ackAck()
+		return { delivery: last.deliverySequence, unacknowledged: 0, backlog: last.pending }
 	} catch (error) {
 		console.error('will retry:', error.message)
 		for (const message of batch) message.nak()
 		// The pause is random, so that two instances do not keep splitting a batch.
 		await sleep(Math.random() * 1000)
+		return null
 	}
 }
 
@@ -103,7 +112,7 @@ async function openConsumer(nats) {
 	if (config.ack_policy !== AckPolicy.Explicit || config.max_deliver > 0 || !(config.max_ack_pending > 0))
 		throw new Error(`${DURABLE} needs explicit acknowledgements, a max_ack_pending and no max_deliver`)
 	console.log(`reading batches of up to ${config.max_ack_pending}`)
-	return manager.jetstream().consumers.get(STREAM, DURABLE)
+	return { consumer: await manager.jetstream().consumers.get(STREAM, DURABLE), limit: config.max_ack_pending }
 }
 
 async function main() {
@@ -123,10 +132,11 @@ async function main() {
 		inboxPrefix: `_INBOX_${DURABLE}`,
 		maxReconnectAttempts: -1,
 	})
-	const consumer = await openConsumer(nats)
+	const { consumer, limit } = await openConsumer(nats)
+	let state = null
 	while (!stopping) {
 		if (nats.isClosed()) throw await nats.closed()
-		await consumeBatch(consumer, pool)
+		state = await consumeBatch(consumer, limit, pool, state)
 	}
 	await nats.close()
 	await pool.end()

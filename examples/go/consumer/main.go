@@ -124,13 +124,9 @@ func batchSize(info *nats.ConsumerInfo) int {
 	}
 }
 
-// fetch returns the next batch, in the order of the stream. With an error, it returns the messages to give back.
-func fetch(consumer *nats.Subscription) ([]message, error) {
-	before, err := consumer.ConsumerInfo()
-	if err != nil {
-		return nil, err
-	}
-	fetched, err := consumer.Fetch(batchSize(before), nats.MaxWait(time.Second))
+// fetch returns the next batch, in the order of delivery. With an error, it returns the messages to give back.
+func fetch(consumer *nats.Subscription, before *nats.ConsumerInfo) ([]message, error) {
+	fetched, err := consumer.Fetch(batchSize(before), nats.MaxWait(5*time.Second))
 	if err != nil && !errors.Is(err, nats.ErrTimeout) {
 		return nil, err
 	}
@@ -145,35 +141,57 @@ func fetch(consumer *nats.Subscription) ([]message, error) {
 	if len(batch) > 0 && !isComplete(batch, before) {
 		return batch, errors.New("earlier messages may be missing")
 	}
-	sort.Slice(batch, func(i, j int) bool { return batch[i].Sequence.Stream < batch[j].Sequence.Stream })
 	return batch, nil
 }
 
-// consumeBatch fetches, commits and acknowledges one batch. After a failure, it asks NATS to deliver the batch again.
-// If an Ack or a Nak is lost, NATS delivers the message again after ack_wait.
-func consumeBatch(consumer *nats.Subscription, db *sql.DB) error {
-	batch, err := fetch(consumer)
-	if len(batch) == 0 {
-		return err
+// giveBack asks NATS to deliver the batch again. If a request is lost, NATS does so after ack_wait.
+func giveBack(batch []message) {
+	for _, m := range batch {
+		_ = m.Nak()
 	}
-	if err == nil {
-		if err = commit(db, batch); err != nil {
-			log.Print("the batch failed: ", err)
-			err = commitOneByOne(db, batch)
-		}
-	}
-	if err != nil {
-		for _, m := range batch {
-			_ = m.Nak()
-		}
-		return err
-	}
+}
+
+// acknowledge waits for the last acknowledgement, so that none is still on its way when the program ends.
+func acknowledge(batch []message) error {
 	last := len(batch) - 1
 	for _, m := range batch[:last] {
-		_ = m.Ack()
+		if err := m.Ack(); err != nil {
+			return err
+		}
 	}
-	// Wait for the last acknowledgement, so that the next ConsumerInfo does not count this batch.
 	return batch[last].AckSync()
+}
+
+// consume handles batches until one fails or none comes. It asks for the durable's state only once, as that can be
+// slow. After that, each batch tells the state.
+func consume(running context.Context, consumer *nats.Subscription, db *sql.DB) error {
+	state, err := consumer.ConsumerInfo()
+	if err != nil {
+		return err
+	}
+	for running.Err() == nil {
+		batch, err := fetch(consumer, state)
+		if err != nil || len(batch) == 0 {
+			giveBack(batch)
+			return err
+		}
+		last := batch[len(batch)-1]
+		sort.Slice(batch, func(i, j int) bool { return batch[i].Sequence.Stream < batch[j].Sequence.Stream })
+		if err = commit(db, batch); err != nil {
+			log.Print("the batch failed: ", err)
+			if err = commitOneByOne(db, batch); err != nil {
+				giveBack(batch)
+				return err
+			}
+		}
+		if err = acknowledge(batch); err != nil {
+			return err
+		}
+		state.Delivered.Consumer = last.Sequence.Consumer
+		state.NumAckPending = 0
+		state.NumPending = last.NumPending
+	}
+	return nil
 }
 
 // openConsumer creates the durable consumer if it is missing. An existing one keeps its settings, as others may rely
@@ -235,7 +253,7 @@ func main() {
 		if connection.IsClosed() {
 			log.Fatal(connection.LastError())
 		}
-		if err := consumeBatch(consumer, db); err != nil {
+		if err := consume(running, consumer, db); err != nil {
 			log.Print("will retry: ", err)
 			// The pause is random, so that two instances do not keep splitting a batch.
 			time.Sleep(time.Duration(random.Intn(1000)) * time.Millisecond)

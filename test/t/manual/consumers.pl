@@ -198,7 +198,7 @@ sub test_errors
 	ok(says($consumer, qr/message $sequence has no ce-id/), 'it names a message without an id');
 	$nats->api('STREAM.MSG.DELETE.OUTBOX', qq({"seq": $sequence, "no_erase": true}));
 	check_effects('after a bad message is deleted');
-	end_consumer($consumer, 'TERM');
+	end_consumer($consumer, 'KILL');
 	return;
 }
 
@@ -215,7 +215,7 @@ sub test_lost_connections
 	hold_batch();
 	$nats->restart;
 	check_effects('after an idle connection is lost, and NATS restarts');
-	end_consumer($consumer, 'TERM');
+	end_consumer($consumer, 'KILL');
 	return;
 }
 
@@ -228,7 +228,7 @@ sub test_kill
 	sql('DELETE FROM faults');
 	$consumer = start_consumer();
 	check_effects('after kill -9 in a batch');
-	end_consumer($consumer, 'TERM');
+	end_consumer($consumer, 'KILL');
 	return;
 }
 
@@ -247,7 +247,7 @@ sub test_lost_message
 	wait_for_query($node, 'postgres', 'SELECT count(*) >= 9 FROM effects') or die 'effects are missing';
 	is(sql("SELECT string_agg(event::text, '' ORDER BY id) FROM effects"), '123456789', 'none passes a lost message');
 	check_effects('after a message is lost');
-	end_consumer($consumer, 'TERM');
+	end_consumer($consumer, 'KILL');
 	return;
 }
 
@@ -264,7 +264,7 @@ sub test_two_instances
 
 	place(40) foreach 1 .. 5;
 	check_effects('with two instances');
-	end_consumer($_, 'TERM') foreach $old, $new;
+	end_consumer($_, 'KILL') foreach $old, $new;
 	return;
 }
 
@@ -277,7 +277,7 @@ sub test_existing_durables
 	place(10);
 	check_effects('with a durable that allows one message at a time');
 	ok(says($consumer, qr/batches of up to 1$/m), 'it keeps that limit, and says so');
-	end_consumer($consumer, 'TERM');
+	end_consumer($consumer, 'KILL');
 	delete_durable();
 
 	configure_durable(max_deliver => 3);
