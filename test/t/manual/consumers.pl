@@ -105,6 +105,8 @@ sub configure_durable
 	return;
 }
 
+sub set_ack_wait { return configure_durable(max_ack_pending => 100, ack_wait => $_[0] * 1_000_000_000) }
+
 sub delete_durable { return $nats->api('CONSUMER.DELETE.OUTBOX.billing', '') }
 
 # Asks for one message that nobody will acknowledge. The request lasts while the caller keeps the socket.
@@ -129,6 +131,12 @@ FROM generate_series($placed + 1, $placed + $count) n
 SQL
 	$placed += $count;
 	wait_published($node, 'postgres', undef) or die 'the events are not published';
+	return;
+}
+
+sub await_no_requests
+{
+	wait_until(60, sub { durable()->{num_waiting} == 0 }) or die 'an old request still waits';
 	return;
 }
 
@@ -219,14 +227,20 @@ sub test_lost_connections
 	return;
 }
 
+# The lost batch is not redelivered until the new process has been given later messages.
 sub test_kill
 {
+	await_no_requests();
+	set_ack_wait(3600);
 	my $consumer = start_consumer();
 
 	hold_batch();
 	end_consumer($consumer, 'KILL');
 	sql('DELETE FROM faults');
+	my $deliveries = durable()->{delivered}{consumer_seq};
 	$consumer = start_consumer();
+	wait_until(60, sub { durable()->{delivered}{consumer_seq} > $deliveries }) or die 'the consumer does not fetch';
+	set_ack_wait(2);
 	check_effects('after kill -9 in a batch');
 	end_consumer($consumer, 'KILL');
 	return;
@@ -235,7 +249,7 @@ sub test_kill
 # The loss comes while the consumer's fetch is waiting, so only the numbers of the deliveries show it.
 sub test_lost_message
 {
-	wait_until(60, sub { durable()->{num_waiting} == 0 }) or die 'an old request still waits';
+	await_no_requests();
 	my $socket = lose_next_message();
 	wait_until(60, sub { durable()->{num_waiting} == 1 }) or die 'the request does not arrive';
 	my $consumer = start_consumer();
@@ -302,7 +316,7 @@ foreach my $name (sort keys %programs)
 		test_backlog();
 
 		# Redeliveries would otherwise take 30 seconds.
-		configure_durable(max_ack_pending => 100, ack_wait => 2_000_000_000);
+		set_ack_wait(2);
 		test_errors();
 		test_lost_connections();
 		test_kill();
