@@ -1495,6 +1495,12 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);
 
+-- ---- sql/update/1.4.0/rewind.sql
+
+-- The columns for outbox.rewind_subscription().
+ALTER TABLE outbox.subscription ADD COLUMN rewound text;
+ALTER TABLE outbox.subscription_position ADD COLUMN stream_history text;
+
 -- ---- sql/install/consume/tables.sql
 
 CALL outbox.copy_comments('outbox.events', 'outbox.message');
@@ -1586,6 +1592,56 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 -- ---- sql/install/consume/subscribe.sql
 
 CALL outbox.fix_settings('outbox.subscribe_for');
+CREATE OR REPLACE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+BEGIN
+    -- A consumer locks its row here before it writes to any of the other tables.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    IF forget THEN
+        IF EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = ANY (own)) THEN
+            RAISE NOTICE 'the NATS consumer keeps its position'
+                USING DETAIL = 'A new subscription of this name does not get the earlier messages.',
+                HINT = 'To handle them again, subscribe and call outbox.rewind_subscription().';
+        END IF;
+        PERFORM outbox.discard_messages(own, NULL, true);
+        DELETE FROM outbox.parked_message p USING outbox.subscription s
+        WHERE s.id = ANY (own) AND p.left_by = s.stream || '/' || s.durable;
+        -- An inbox stays while another subscription uses it. One that was chosen by name may be any consumer's.
+        PERFORM outbox.inbox_forget(name)
+        FROM outbox.subscription s, concat(coalesce(s.route, s.stream), '/', durable) name
+        WHERE s.id = own[1] AND NOT EXISTS (
+            SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND NOT p.waits) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
+            HINT = format('Pass forget => true to remove them, or retry them with SELECT outbox.retry_parked(%L, %L);',
+                          stream, durable);
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+                  JOIN outbox.subscription o ON outbox.inbox_of(o) = outbox.inbox_of(s) AND o.id <> ALL (own)
+                  WHERE s.id = ANY (own)) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has messages that wait for a retry',
+            DETAIL = 'Another subscription shares its inbox, and may have skipped them as duplicates.',
+            HINT = 'Repair the handler, or pass forget => true to remove them.';
+    ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
+        RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
+            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction.';
+    END IF;
+    -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
+    WITH kept AS (
+        UPDATE outbox.parked_message p
+        SET subscription = 0, left_by = s.stream || '/' || s.durable, attempts = 0, due_at = NULL
+        FROM outbox.subscription s WHERE s.id = p.subscription AND s.id = ANY (own)
+        RETURNING outbox.inbox_of(s) AS consumer, (p.message).event_id)
+    DELETE FROM outbox.inbox i USING kept k WHERE i.consumer = k.consumer AND i.event_id = k.event_id;
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_claim c WHERE c.subscription = ANY (own);
+    DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -1598,9 +1654,214 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/alter.sql
 
+CREATE OR REPLACE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
+                             WHEN from_now IS NULL THEN s.from_time END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF altered.from_time IS DISTINCT FROM was.from_time
+            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'The subscription has already started, and keeps its position.',
+                HINT = 'To begin elsewhere, subscribe with another durable consumer. '
+                       'To begin at the start, call outbox.rewind_subscription().';
+        END IF;
+    END LOOP;
+    IF inbox <> '' AND EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = carried COLLATE "C") THEN
+        RAISE NOTICE 'the entries of inbox "%" were copied to "%"', carried, inbox
+            USING DETAIL = 'The subscription still skips the events that it has handled, also in a replay.',
+            HINT = 'To handle them again, keep the default inbox and call outbox.rewind_subscription().';
+    END IF;
+    PERFORM outbox.check_order(altered) WHERE ordered IS NOT NULL OR poison_policy IS NOT NULL;
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 INSERT INTO outbox.privileges
 SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
+
+-- ---- sql/install/consume/take_over.sql
+
+CREATE TABLE outbox.subscription_claim (
+    subscription integer PRIMARY KEY,
+    takes_over   boolean NOT NULL    -- false: its worker has seen somebody else use the consumer
+);
+COMMENT ON TABLE outbox.subscription_claim IS 'subscriptions that wait for their NATS consumer, or are to take it over';
+CREATE FUNCTION outbox.take_over_consumer_for(caller oid, stream text, durable text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+BEGIN
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.managed_subscriptions(caller, stream, durable);
+    UPDATE outbox.subscription s SET revision = s.revision + 1 WHERE s.id = ANY (own);
+    INSERT INTO outbox.subscription_claim SELECT unnest(own), true
+    ON CONFLICT (subscription) DO UPDATE SET takes_over = true;
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.take_over_consumer_for IS
+'what outbox.take_over_consumer() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.take_over_consumer(stream text, durable text) RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.take_over_consumer IS
+'lets a subscription replace the NATS consumer of its name, even if that has another filter or somebody else uses it.
+The call counts once, when the subscription next connects';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{subscription_claim, take_over_consumer_for}'::name[]);
+
+-- ---- sql/install/consume/rewind.sql
+
+CREATE FUNCTION outbox.check_inbox_to_rewind(own integer[]) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    guest outbox.subscription;
+BEGIN
+    SELECT o.* INTO guest
+    FROM outbox.subscription s JOIN outbox.subscription o USING (route, durable)
+    WHERE s.id = ANY (own) AND o.id <> ALL (own);
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot rewind one partition of a subscription',
+            DETAIL = 'The partitions share an inbox.',
+            HINT = format('Rewind all of them with SELECT outbox.rewind_subscription(%L, %L);',
+                          guest.route, guest.durable);
+    END IF;
+    -- An inbox that was chosen by name may be any consumer's, also that of a program outside the database.
+    SELECT o.* INTO guest
+    FROM outbox.subscription s JOIN outbox.subscription o ON o.inbox = outbox.inbox_of(s)
+    WHERE s.id = ANY (own) AND o.inbox <> coalesce(o.route, o.stream) || '/' || o.durable
+    ORDER BY o.id = ANY (own) DESC, o.id;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot rewind a subscription that shares its inbox',
+            DETAIL = format('Inbox "%s" was chosen by name, so another consumer may need its entries.', guest.inbox),
+            HINT = format('Rebuild from a backfill or a replay, as in docs/read-models.md. Or first end the sharing '
+                          'with SELECT outbox.alter_subscription(%L, %L, inbox => '''');',
+                          coalesce(guest.route, guest.stream), guest.durable);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_inbox_to_rewind IS 'part of outbox.rewind_subscription(): refuses a shared inbox';
+CREATE FUNCTION outbox.check_streams_to_rewind(own integer[]) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lacking record;
+BEGIN
+    SELECT s.stream, p.stream_history INTO lacking
+    FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
+    WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole'
+    ORDER BY p.stream_history, s.stream;
+    IF NOT FOUND THEN
+        RETURN;
+    ELSIF lacking.stream_history IS NULL THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('it is not known whether stream "%s" has all its messages', lacking.stream),
+            DETAIL = 'The subscription has not connected since the extension was updated.',
+            HINT = 'Let it connect and try again, or pass partial => true.';
+    END IF;
+    RAISE object_not_in_prerequisite_state
+        USING MESSAGE = format('stream "%s" cannot deliver all its messages again', lacking.stream),
+        DETAIL = CASE lacking.stream_history
+                     WHEN 'unacknowledged' THEN 'Its retention policy removes messages when they are acknowledged.'
+                     ELSE 'Its first messages have been removed.' END,
+        HINT = 'Rebuild from a backfill or a replay, as in docs/read-models.md. '
+               'To handle only what the stream still has, pass partial => true.';
+END $$;
+COMMENT ON FUNCTION outbox.check_streams_to_rewind IS
+'part of outbox.rewind_subscription(): refuses a stream that no longer has its beginning';
+CREATE FUNCTION outbox.check_session_to_rewind(own integer[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        RAISE invalid_transaction_state USING MESSAGE = 'cannot rewind a subscription at this isolation level',
+            DETAIL = 'The transaction would not see what the handler has done since its snapshot.',
+            HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
+    ELSIF EXISTS (SELECT FROM outbox.subscription_states() w WHERE w.id = ANY (own) AND w.pid = pg_backend_pid()) THEN
+        RAISE object_in_use USING MESSAGE = 'a handler cannot rewind its own subscription',
+            DETAIL = 'The worker records its position after the handler has run.',
+            HINT = 'Call outbox.rewind_subscription() in another session.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_session_to_rewind IS
+'part of outbox.rewind_subscription(): refuses a transaction in which the rewind would be incomplete';
+CREATE FUNCTION outbox.rewind_subscription_for(caller oid, stream text, durable text, partial boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    inbox_name text;
+BEGIN
+    PERFORM outbox.check_session_to_rewind(own);
+    -- The lock waits for the workers' transactions, and the new revision keeps those workers from beginning another.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    PERFORM outbox.check_inbox_to_rewind(own);
+    PERFORM outbox.check_streams_to_rewind(own) WHERE partial IS NOT TRUE;
+    UPDATE outbox.subscription s
+    SET revision = s.revision + 1, from_time = NULL, rewound = CASE WHEN partial THEN 'partial' ELSE 'whole' END
+    WHERE s.id = ANY (own);
+    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_failure f WHERE f.subscription = ANY (own);
+    -- The copies of an entry under former names of the inbox must not pass for handled.
+    PERFORM outbox.discard_messages(own, NULL, true);
+    DELETE FROM outbox.parked_message p USING outbox.subscription s
+    WHERE s.id = ANY (own) AND p.left_by = s.stream || '/' || s.durable;
+    -- outbox.inbox_forget() would also remove the inbox's retention.
+    SELECT outbox.inbox_of(s) INTO inbox_name FROM outbox.subscription s WHERE s.id = own[1];
+    DELETE FROM outbox.inbox_version v WHERE v.consumer = inbox_name COLLATE "C";
+    DELETE FROM outbox.inbox i WHERE i.consumer = inbox_name COLLATE "C";
+    PERFORM outbox.tell_consumers(true);
+END $$;
+COMMENT ON FUNCTION outbox.rewind_subscription_for IS
+'what outbox.rewind_subscription() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.rewind_subscription(stream text, durable text, partial boolean DEFAULT false) RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.rewind_subscription IS
+'makes the handler get the stream again from its start, in all partitions. It removes the subscription''s inbox entries
+and parked messages. Call it before you empty the read model, in the same transaction';
+INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'rewind_subscription', NULL, '1.4.0');
+INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
+    unnest('{check_inbox_to_rewind, check_streams_to_rewind, check_session_to_rewind,
+             rewind_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/partitions.sql
 
@@ -1647,11 +1908,95 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    waits CONSTANT text := 'waits for its NATS consumer';
+BEGIN
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE WHEN s.state = 'paused' THEN 'subscription_paused'
+                        WHEN s.state <> 'not connected' OR starts_with(s.last_error, waits) IS NOT TRUE
+                        THEN 'subscription_stopped'
+                        -- A spare has the same subscriptions as the active sidecar, and must pass its check.
+                        WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                        THEN 'subscription_standby'
+                        ELSE 'consumer_in_use' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           WHEN starts_with(s.last_error, waits)
+                           THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
+                                       'the consumer, run SELECT outbox.take_over_consumer(%L, %L);',
+                                       s.stream, s.durable)
+                           WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+                AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
+            UNION ALL
+            SELECT 'subscription_stopped',
+                   format('subscription %s/%s cannot start again: role "%s" was renamed or dropped, or can''t log in',
+                          s.stream, s.durable, s.run_as),
+                   format('As a superuser, replace ROLE by a login role in SELECT outbox.alter_subscription(%L, %L, '
+                          'run_as => ''ROLE'');', coalesce(s.route, s.stream), s.durable)
+            FROM outbox.subscription s
+            WHERE NOT s.paused AND s.run_as NOT IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin)
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format(CASE WHEN max(p.attempts) = 0
+                          THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                          ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
+                          s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
     also_found_by => 'outbox.partition_findings',
     section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');
+CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.subscription_findings',
+    section => 'Consumer in use', meaning => 'a subscription waits for a NATS consumer that may be somebody else''s',
+    remedy => 'Subscribe under another durable name, or take the consumer over.');
+CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
+    remedy => 'Subscribe under another durable name, or take the consumer over.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
     remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '
@@ -1670,7 +2015,30 @@ CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.s
 CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Message parked', meaning => 'a subscription has parked messages',
     remedy => 'Repair the handler and retry the messages, or discard them.');
+CREATE FUNCTION outbox.blocked_subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'subscription_blocked',
+               format('subscription %s/%s has more than 1000 failed messages, which hold up all aggregates; '
+                      'messages waiting in the stream: %s', s.stream, s.durable, w.pending),
+               CASE WHEN s.poison_policy = 'block'
+                    THEN format('Repair the handler. To let other aggregates go on until then, as role %I run '
+                                'SELECT outbox.alter_subscription(%L, %L, poison_policy => ''park'');',
+                                s.run_as, coalesce(s.route, s.stream), s.durable) END
+        FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+        WHERE w.state = 'active' AND w.pending > 0
+          AND EXISTS (SELECT FROM outbox.subscription_failure f WHERE f.subscription = s.id)
+          AND EXISTS (SELECT FROM outbox.parked_message p
+                      WHERE p.subscription = s.id AND p.due_at IS NOT NULL OFFSET 999);
+END $$;
+COMMENT ON FUNCTION outbox.blocked_subscription_findings() IS
+'subscriptions that have no room for more failed messages, for outbox.health()';
+CALL outbox.declare_reason('subscription_blocked', 'critical', found_by => 'outbox.blocked_subscription_findings',
+    section => 'Too many messages fail', meaning => 'so many messages fail that a subscription takes no new ones',
+    remedy => 'Repair the handler, or what it depends on. Its role sees the whole error in outbox.subscriptions.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_findings', NULL, '1.4.0');
 
 -- ---- sql/install/bridge/configuration.sql
 

@@ -195,6 +195,7 @@ start_connection(int64 now)
 	char		reason[OUTBOX_TEXT_SIZE];
 
 	outbox_consumer_load(&consumer, &config);
+	outbox_consumer_claim_load(&consumer, &config);
 	if (is_first)
 	{
 		outbox_consumer_begin(&consumer, false);
@@ -219,10 +220,12 @@ start_connection(int64 now)
 static void
 note_running(const BrokerConsumeStatus *status)
 {
+	outbox_consumer_claim_end(&consumer);
 	consumer.running = true;
 	consumer.stream_created_ns = status->stream_created_ns;
 	/* Of this process's own connections it is known that none of their messages has ended it. */
 	consumer.suspects_up_to = pg_atomic_exchange_u32(&consumer.self->died, 0) != 0 ? status->tried_up_to : 0;
+	consumer.suspects_after = status->acknowledged_up_to;
 	consumer_queue_reset(&consumer.queue, status->position);
 	outbox_consumer_account_begin(&consumer, status);
 	failed_connections = 0;
@@ -278,7 +281,7 @@ take_arrived(const BrokerConsumeStatus *status)
 		if (message == NULL)
 			outbox_out_of_memory();
 		message->attempts = attempts;
-		message->alone = attempts > 0 || received->sequence <= consumer.suspects_up_to;
+		message->alone = attempts > 0 || outbox_consumer_suspects(&consumer, received->sequence);
 	}
 	/* The delivery number must cover all that was taken, and what is drained must be older than the taking. */
 	broker_consume_get_status(consumer.connection, &after);
@@ -316,6 +319,8 @@ look_after_connection(int64 now)
 		end_connection(status.text, now);
 	else if (consumer.running)
 		take_arrived(&status);
+	else if (status.waits_because[0] != '\0')
+		outbox_consumer_claim_wait(&consumer, &status);
 }
 
 /* -------------------------------------------------------------- the process */

@@ -36,6 +36,7 @@ typedef struct ConsumerAccount
 	int			doubts_seen;
 	bool		rewrite_seen;
 	BrokerStreamMark mark;
+	BrokerStreamHistory history; /* as this connection has recorded it */
 	bool		unsaved;
 	/* This is not recorded yet. */
 	int64		missed;
@@ -70,6 +71,7 @@ typedef struct Consumer
 
 	/* The connection, and what came by it. */
 	BrokerConsumer *connection; /* NULL: none */
+	bool has_claim; /* a row in outbox.subscription_claim */
 	bool		running;		/* it has got so far as to receive */
 	int64		stream_created_ns;
 	bool		full;			/* it receives nothing until messages leave the queue */
@@ -79,13 +81,21 @@ typedef struct Consumer
 	int batch_limit; /* at most batch_size */
 	bool is_trying; /* a message may be to blame if the process ends now */
 	bool follows_death; /* the last process ended like that, or the server crashed */
-	uint64 suspects_up_to; /* that process had the messages up to this sequence */
+	uint64 suspects_after; /* that process had the messages after this sequence ... */
+	uint64 suspects_up_to; /* ... and up to this one */
 
 	/* Its messages in outbox.parked_message. */
 	bool		holds;			/* some may hold back their aggregates */
 	int64		retry_at;		/* when the next one is due */
 	int64 reviewed; /* OutboxSubscriptions.parked_changes when all were last looked at; -1: never */
 } Consumer;
+
+/* Whether the message may have ended the last process. */
+static inline bool
+outbox_consumer_suspects(const Consumer *consumer, uint64 sequence)
+{
+	return sequence > consumer->suspects_after && sequence <= consumer->suspects_up_to;
+}
 
 /* consumer_apply.c: each a transaction of its own, or several. */
 
@@ -106,6 +116,11 @@ extern void outbox_consumer_account_begin(Consumer *consumer, const BrokerConsum
 /* Returns the attempts that the message has had. */
 extern int outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence);
 extern void outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *status);
+
+/* consumer_claim.c: outside a transaction, call load before each connection, wait while it waits, and end when it runs. */
+extern void outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config);
+extern void outbox_consumer_claim_wait(Consumer *consumer, const BrokerConsumeStatus *status);
+extern void outbox_consumer_claim_end(Consumer *consumer);
 
 /* consumer_names.c: its refusals have this SQLSTATE. */
 #define OUTBOX_ERRCODE_STAND_IN ERRCODE_INVALID_SCHEMA_DEFINITION

@@ -13,6 +13,7 @@
 #include "consume/consumer_store.h"
 
 #include "catalog/pg_type.h"
+#include "utils/builtins.h"
 
 #include "runtime/clock.h"
 
@@ -86,6 +87,22 @@ record_missed(Consumer *consumer)
 	account->doubts = 0;
 }
 
+/* Records what outbox.rewind_subscription() needs to know of the stream. The position's row must exist. */
+static void
+record_history(Consumer *consumer, BrokerStreamHistory history)
+{
+	static const char *const names[] = {
+		[BROKER_HISTORY_WHOLE] = "whole", [BROKER_HISTORY_TRIMMED] = "trimmed", [BROKER_HISTORY_UNACKNOWLEDGED] = "unacknowledged"};
+	static SPIPlanPtr plan = NULL;
+	Oid types[2] = {INT4OID, TEXTOID};
+	Datum values[2] = {Int32GetDatum(consumer->id)};
+
+	Assert(history != BROKER_HISTORY_UNKNOWN);
+	values[1] = CStringGetTextDatum(names[history]);
+	outbox_consumer_run_own(&plan, "UPDATE outbox.subscription_position p SET stream_history = $2 WHERE p.subscription = $1", 2, types, values);
+	consumer->account.history = history;
+}
+
 void
 outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *status)
 {
@@ -141,10 +158,12 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 	/* While messages wait, the transaction that handles them records the delivery number. */
 	account->unsaved |= account->reached != reached || (account->delivery != status->delivery && consumer->queue.waiting == 0);
 	account->delivery = status->delivery;
-	if (!account->unsaved)
+	if (!account->unsaved && account->history == status->history)
 		return;
 	outbox_consumer_begin(consumer, true);
 	outbox_consumer_record_position(consumer);
+	if (account->history != status->history)
+		record_history(consumer, status->history);
 	if (account->missed > 0 || account->doubts > 0)
 		record_missed(consumer);
 	outbox_consumer_commit();

@@ -159,6 +159,24 @@ record(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, ConsumerTr
 
 /* ---------------------------------------------------------------- a failure */
 
+/* Whether the error tells of the state of this server, or of one that the handler uses, and not of the message. */
+static bool
+is_temporary(int code)
+{
+	switch (ERRCODE_TO_CATEGORY(code))
+	{
+		case ERRCODE_CONNECTION_EXCEPTION:
+		case ERRCODE_TRANSACTION_ROLLBACK:
+		case ERRCODE_INSUFFICIENT_RESOURCES:
+			return true;
+		case ERRCODE_OPERATOR_INTERVENTION:
+			/* A message can be the reason why its handler exceeds statement_timeout. */
+			return code != ERRCODE_QUERY_CANCELED;
+		default:
+			return code == ERRCODE_LOCK_NOT_AVAILABLE || code == ERRCODE_IO_ERROR || code == ERRCODE_FDW_UNABLE_TO_ESTABLISH_CONNECTION;
+	}
+}
+
 /* The cause of a failed try that ran alone. */
 static ConsumerCause
 cause_of(const ErrorData *error, const ConsumerTry *try)
@@ -169,8 +187,7 @@ cause_of(const ErrorData *error, const ConsumerTry *try)
 		return CAUSE_DEATH;
 	if (!try->began || code == ERRCODE_READ_ONLY_SQL_TRANSACTION || code == ERRCODE_DISK_FULL || code == OUTBOX_ERRCODE_STAND_IN)
 		return CAUSE_SUBSCRIPTION;
-	if (ERRCODE_TO_CATEGORY(code) == ERRCODE_TRANSACTION_ROLLBACK || ERRCODE_TO_CATEGORY(code) == ERRCODE_INSUFFICIENT_RESOURCES ||
-		code == ERRCODE_LOCK_NOT_AVAILABLE || code == ERRCODE_ADMIN_SHUTDOWN)
+	if (is_temporary(code))
 		return CAUSE_CONFLICT;
 	return CAUSE_MESSAGE;
 }
@@ -253,7 +270,7 @@ gather(Consumer *consumer, ConsumerTry *try)
 		if (!is_skipped(consumer, queued->message))
 		{
 			/* A message that may have ended a process is tried from the table, which counts such ends. */
-			if (queued->sequence == first_held || queued->sequence <= consumer->suspects_up_to)
+			if (queued->sequence == first_held || outbox_consumer_suspects(consumer, queued->sequence))
 				(void) outbox_consumer_set_aside(consumer, try, queued);
 			else
 				try->items[try->count++] = (Handled) {queued, outbox_consumer_message(consumer, queued)};

@@ -261,12 +261,14 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block'"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block', s.rewound = 'whole'"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
 	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
 	config->start_new = !outbox_spi_is_null(0, 11);
+	config->rewinds = !outbox_spi_is_null(0, 15);
+	config->expects_all = DatumGetBool(outbox_spi_value(0, 15));
 	if (consumer->name == NULL)
 		read_subscription(consumer);
 	outbox_consumer_run_own(&position_plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns FROM outbox.subscription_position p WHERE p.subscription = $1",
@@ -274,6 +276,8 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	config->has_position = SPI_processed > 0;
 	if (config->has_position)
 	{
+		/* A rewind deletes the position, so this one is from after the last rewind. */
+		config->rewinds = config->expects_all = false;
 		config->stream_created_ns = DatumGetInt64(outbox_spi_value(0, 1));
 		config->position = (uint64) DatumGetInt64(outbox_spi_value(0, 2));
 		config->reached = (uint64) DatumGetInt64(outbox_spi_value(0, 3));

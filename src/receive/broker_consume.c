@@ -214,19 +214,27 @@ broker_consume_fd(const BrokerConsumer *consumer)
 	return consumer->post->wake_fd;
 }
 
+/* Makes the descriptor silent. The caller holds the lock, so that no later news is lost. */
+static void
+clear_wakes(const BrokerConsumer *consumer)
+{
+	uint64_t wakes;
+	ssize_t got = read(consumer->post->wake_fd, &wakes, sizeof(wakes));
+
+	(void) got;
+}
+
 BrokerReceived *
 broker_consume_take(BrokerConsumer *consumer)
 {
 	BrokerReceived *message;
-	uint64_t	wakes;
-	ssize_t		got;
 
 	pthread_mutex_lock(&consumer->lock);
 	message = consumer->arrived_head;
 	/* The descriptor stays readable while messages wait, so only the first of them has to wake the owner. */
-	got = message == NULL ? read(consumer->post->wake_fd, &wakes, sizeof(wakes)) : 0;
-	(void) got;
-	if (message != NULL)
+	if (message == NULL)
+		clear_wakes(consumer);
+	else
 	{
 		consumer->arrived_head = message->next_in_queue;
 		if (consumer->arrived_head == NULL)
@@ -264,6 +272,8 @@ broker_consume_get_status(BrokerConsumer *consumer, BrokerConsumeStatus *status)
 	/* A message that the server has stored is not from its future. */
 	if (consumer->status.mark.stored_ns / 1000 > now_us + consumer->clock_offset_us)
 		consumer->clock_offset_us = consumer->status.mark.stored_ns / 1000 - now_us;
+	if (consumer->status.state == BROKER_CONSUME_STARTING)
+		clear_wakes(consumer);
 	*status = consumer->status;
 	status->server_time_us = now_us + consumer->clock_offset_us;
 	status->delivery = consumer->last_delivery;

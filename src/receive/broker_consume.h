@@ -24,13 +24,31 @@ typedef struct BrokerStreamMark
 	int64_t		stored_ns;
 } BrokerStreamMark;
 
+/* Every description that a subscription gives a consumer begins like this. */
+#define BROKER_DESCRIPTION_PREFIX "outbox: "
+
+/* What a stream could deliver again. */
+typedef enum BrokerStreamHistory
+{
+	BROKER_HISTORY_UNKNOWN,
+	BROKER_HISTORY_WHOLE, /* it has its beginning */
+	BROKER_HISTORY_TRIMMED,
+	BROKER_HISTORY_UNACKNOWLEDGED /* it has interest or work-queue retention */
+} BrokerStreamHistory;
+
 typedef struct BrokerConsumeConfig
 {
 	const char *durable;
+	char description[64]; /* names the owner in the durable consumer */
+	bool takes_over; /* replace the consumer even if somebody else uses it */
+	bool seen_in_use; /* somebody else has used it while the owner waited */
 	const char *filter;			/* NULL or "": all of the stream's subjects */
 	bool		has_position;
 	uint64_t	position;		/* the owner is done with everything up to this sequence ... */
 	int64_t		stream_created_ns;	/* ... of the stream that was created then; 0: unknown */
+	/* Without a position: */
+	bool rewinds; /* begin at the start of the stream, wherever the consumer stands */
+	bool expects_all; /* and what the stream has removed before is missed */
 	/* Without a position, and without a consumer in the stream that has one: */
 	bool		start_new;		/* only what was stored since ... */
 	int64_t		start_age_us;	/* ... so long ago, when broker_consume_start() is called */
@@ -71,11 +89,16 @@ typedef struct BrokerConsumeStatus
 	BrokerConsumeState state;
 	char		server[BROKER_TEXT_SIZE];
 	char		text[BROKER_TEXT_SIZE];
+	/* STARTING: */
+	char waits_because[BROKER_TEXT_SIZE]; /* the durable consumer may be somebody else's; "": no such wait */
+	bool seen_in_use;
 	/* RUNNING: */
+	BrokerStreamHistory history;
 	int64_t		stream_created_ns;
 	int64_t		stream_max_age_ms;	/* 0: unlimited */
 	uint64_t	position;		/* where it begins: behind this sequence */
 	uint64_t	tried_up_to;	/* earlier connections may have received messages up to it */
+	uint64_t acknowledged_up_to; /* and had finished all up to this one */
 	bool		stream_is_new;	/* not the one of the position: from its beginning */
 	bool		contiguous;		/* every sequence of the stream is for this consumer, so a gap is a loss */
 	bool		is_bucket;		/* a key-value bucket, where a value that was replaced is no loss */
@@ -101,7 +124,7 @@ typedef struct BrokerConsumeStatus
 /* NULL: out of memory, descriptors or threads. Both configurations are copied. */
 extern BrokerConsumer *broker_consume_start(const BrokerConfig *connection, const BrokerConsumeConfig *config);
 
-/* A descriptor that is readable when there may be news; broker_consume_take() makes it silent. */
+/* A descriptor that is readable when there may be news; broker_consume_take() makes it silent, and so does a status of STARTING. */
 extern int	broker_consume_fd(const BrokerConsumer *consumer);
 
 /* The next message, which stays valid until broker_consume_finish(); NULL: none now. */

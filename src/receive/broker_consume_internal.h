@@ -81,6 +81,11 @@ extern BrokerSight broker_consume_ask_stream(BrokerConsumer *consumer, const cha
 extern BrokerSight broker_consume_ask_durable(BrokerConsumer *consumer, jsConsumerInfo **info, char *error);
 extern bool broker_consume_complain(char *error, const char *action, const char *what, natsStatus status, jsErrCode code);
 
+/* broker_consume_claim.c */
+extern bool broker_consume_names_us(const BrokerConsumer *consumer, const jsConsumerInfo *info);
+extern bool broker_consume_names_another(const BrokerConsumer *consumer, const jsConsumerInfo *info);
+extern bool broker_consume_claim(BrokerConsumer *consumer, bool *has_waited, char *error);
+
 /* broker_consume_limits.c */
 extern bool broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, bool exists, char *error);
 extern bool broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error);
@@ -93,6 +98,7 @@ extern bool broker_consume_recover(BrokerConsumer *consumer);
 
 /* broker_consume_watch.c */
 extern void broker_consume_doubt(BrokerConsumer *consumer, uint64_t first, uint64_t last);
+extern void broker_consume_note_history(BrokerConsumer *consumer);
 extern void broker_consume_look(BrokerConsumer *consumer, bool thorough);
 
 /* broker_consume_open.c */

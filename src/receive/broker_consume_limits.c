@@ -70,7 +70,7 @@ broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, boo
 	return true;
 }
 
-/* Gives the durable consumer this ack wait and the owner's window, without moving it. */
+/* Gives the durable consumer this ack wait and the owner's window and description, without moving it. */
 bool
 broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
 {
@@ -84,8 +84,17 @@ broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
 	wanted = *info->Config;
 	wanted.AckWait = (int64_t) ack_wait_ms * 1000000;
 	wanted.MaxAckPending = INT64_C(2) * consumer->config.window;
-	if (wanted.AckWait != info->Config->AckWait || wanted.MaxAckPending != info->Config->MaxAckPending)
+	wanted.Description = consumer->config.description;
+	if (wanted.AckWait != info->Config->AckWait || wanted.MaxAckPending != info->Config->MaxAckPending ||
+		broker_consume_names_another(consumer, info))
 		done = broker_consume_configure(consumer, &wanted, true, error);
+	else if (!broker_consume_names_us(consumer, info))
+	{
+		/* A user who may only read a consumer that was made for it goes on without the description. */
+		consumer->may_be_denied = true;
+		(void) broker_consume_configure(consumer, &wanted, true, error);
+		consumer->may_be_denied = false;
+	}
 	jsConsumerInfo_Destroy(info);
 	return done;
 }

@@ -19,7 +19,7 @@
 #include "receive/broker_consume_internal.h"
 
 /* The description of a consumer that is there only to find out where to begin. */
-#define PROBE "outbox: finds out where to begin"
+#define PROBE BROKER_DESCRIPTION_PREFIX "finds out where to begin"
 
 #define MAX_PROBES 5
 
@@ -161,6 +161,7 @@ create_consumer(BrokerConsumer *consumer, const char *name, char *error)
 
 	jsConsumerConfig_Init(&wanted);
 	wanted.Durable = name;
+	wanted.Description = config->description;
 	wanted.AckPolicy = js_AckExplicit;
 	wanted.AckWait = (int64_t) config->ack_wait_ms * 1000000;
 	wanted.MaxAckPending = 2 * config->window;
@@ -245,6 +246,7 @@ probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t 
 	natsMsg	   *answer = NULL;
 	jsConsumerInfo *info = NULL;
 	natsStatus	status;
+	bool was_created;
 
 	if (start_ns != 0)
 		write_start(start, sizeof(start), start_ns);
@@ -261,8 +263,11 @@ probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t 
 		return false;
 	*created_ns = info->Created;
 	*position = info->Delivered.Stream;
+	was_created = is_probe(info);
 	jsConsumerInfo_Destroy(info);
-	return delete_consumer(consumer, durable, error);
+	if (!was_created)
+		broker_text(error, "another client has just created consumer \"%s\"", durable);
+	return was_created && delete_consumer(consumer, durable, error);
 }
 
 /*
@@ -324,8 +329,12 @@ static bool
 see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean, char *error)
 {
 	BrokerConsumeConfig *config = &consumer->config;
+	/* What a work queue holds outside its consumer's filter is unhandled, however far that consumer has come. */
+	bool has_other_work = consumer->stream.facts.workqueue_retention && info != NULL && (config->takes_over || !is_like_ours(consumer, info));
 
-	if (!config->has_position && info != NULL && !is_probe(info))
+	if (!config->has_position && (config->rewinds || has_other_work))
+		config->position = 0;
+	else if (!config->has_position && info != NULL && !is_probe(info))
 		config->position = position_of(info, clean);
 	else if (!config->has_position && config->start_new && !consumer->stream.facts.workqueue_retention)
 	{
@@ -451,29 +460,29 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 	bool		retains = consumer->stream.facts.interest_retention || consumer->stream.facts.workqueue_retention;
 	bool		ahead = retains && is_ahead_of_owner(consumer, info);
 	bool		behind = (uint64_t) earlier((int64_t) info->Delivered.Stream, consumer->stream.extent.last_sequence) < consumer->config.position;
+	/* Only a deletion ends the requests of the consumer's former user. */
+	bool evicts = consumer->config.takes_over && !broker_consume_names_us(consumer, info);
+	bool fits;
 	bool		kept;
 
-	if (info->Config->DeliverSubject != NULL && info->Config->DeliverSubject[0] != '\0')
-	{
-		broker_text(error, "consumer \"%s\" is push based", consumer->config.durable);
-		return false;
-	}
 	follow_earlier_stream(consumer, info);
 	if (!retains && consumer->config.mark.sequence > 0 && behind)
 		return delete_consumer(consumer, consumer->config.durable, error) && begin_consumer(consumer, error);
 	/* A consumer that has not delivered what the owner has handled was restored, and its stream may give these sequences to other messages. */
 	if (consumer->config.delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < consumer->config.position)
 		consumer->config.position = position_of(info, false);
-	kept = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= (uint64_t) consumer->stream.extent.last_sequence : is_clean(consumer, info);
+	fits = retains ? is_like_ours(consumer, info) && !ahead && info->Delivered.Stream <= (uint64_t) consumer->stream.extent.last_sequence : is_clean(consumer, info);
+	kept = fits && !evicts && !consumer->config.rewinds;
 	consumer->recovering = kept && info->NumAckPending > 0;
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.tried_up_to = kept && !consumer->recovering ? 0 : info->Delivered.Stream;
+	consumer->status.acknowledged_up_to = info->AckFloor.Stream;
 	/* Should a request of an earlier connection still take something, it shows. */
 	consumer->last_delivery = kept ? info->Delivered.Consumer : 0;
 	pthread_mutex_unlock(&consumer->lock);
 	if (ahead && !consumer->status.contiguous)
 		broker_consume_doubt(consumer, consumer->config.position + 1, info->AckFloor.Stream);
-	if (!see_to_position(consumer, info, kept && !consumer->recovering, error))
+	if (!see_to_position(consumer, info, fits && info->NumAckPending == 0, error))
 		return false;
 	if (!kept)
 		return replace_consumer(consumer, true, error);
@@ -525,21 +534,39 @@ begin_account(BrokerConsumer *consumer, char *error)
 	return true;
 }
 
+/* The owner expects every message that the stream has ever had. Gaps and broker_consume_look() show most that are gone. */
+static void
+begin_whole_account(BrokerConsumer *consumer)
+{
+	const BrokerStream *stream = &consumer->stream;
+	bool has_removed = stream->facts.messages < stream->extent.last_sequence - stream->extent.base_sequence;
+
+	consumer->accounted = stream->extent.base_sequence;
+	if (has_removed && !consumer->status.contiguous && consumer->status.history == BROKER_HISTORY_UNACKNOWLEDGED)
+		broker_consume_doubt(consumer, consumer->accounted + 1, stream->extent.last_sequence);
+}
+
 /* Prepares the durable consumer, and says where the owner's account of messages begins. */
 static bool
 prepare(BrokerConsumer *consumer, char *error)
 {
 	const BrokerConsumeConfig *config = &consumer->config;
 	bool		had_position = config->has_position;
+	bool has_waited = false;
 
-	if (!look_at_stream(consumer, error) || !check_filter(consumer, error))
+	if (!look_at_stream(consumer, error) || !check_filter(consumer, error) || !broker_consume_claim(consumer, &has_waited, error))
 		return false;
+	if (has_waited && !look_at_stream(consumer, error))
+		return false;
+	broker_consume_note_history(consumer);
 	consumer->accounted = config->reached > config->position ? config->reached : config->position;
 	if (consumer->accounted > (uint64_t) consumer->stream.extent.last_sequence)
 		consumer->accounted = consumer->stream.extent.last_sequence;
 	if (!see_to_consumer(consumer, error))
 		return false;
-	if ((!had_position || consumer->status.stream_is_new) && !begin_account(consumer, error))
+	if (config->expects_all)
+		begin_whole_account(consumer);
+	else if ((!had_position || config->rewinds || consumer->status.stream_is_new) && !begin_account(consumer, error))
 		return false;
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.reached = consumer->accounted;

@@ -51,6 +51,25 @@ removes_by_limits(const OutboxStreamFacts *facts, bool is_bucket)
 		(facts->max_bytes > 0 && facts->bytes + 2 * (facts->bytes / facts->messages) > facts->max_bytes);
 }
 
+/* Tells the owner what the stream could deliver again, by the stream's last answer. */
+void
+broker_consume_note_history(BrokerConsumer *consumer)
+{
+	const BrokerStream *stream = &consumer->stream;
+	BrokerStreamHistory history = BROKER_HISTORY_WHOLE;
+
+	if (stream->facts.interest_retention || stream->facts.workqueue_retention)
+		history = BROKER_HISTORY_UNACKNOWLEDGED;
+	else if (stream->extent.first_sequence > stream->extent.base_sequence + 1 && removes_by_limits(&stream->facts, consumer->status.is_bucket))
+		history = BROKER_HISTORY_TRIMMED;
+	if (history == consumer->status.history)
+		return;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->status.history = history;
+	pthread_mutex_unlock(&consumer->lock);
+	broker_wake(consumer->post->wake_fd);
+}
+
 /*
  * Returns whether messages that waited for us have gone. The count of nats-server 2.9
  * is off while acknowledged messages are removed, so it is compared only while we acknowledge none.
@@ -136,6 +155,12 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 		broker_consume_end(consumer, "the durable consumer was deleted");
 	if (sight != BROKER_SIGHT_SEEN)
 		return;
+	if (broker_consume_names_another(consumer, info))
+	{
+		broker_consume_end(consumer, "another database has taken over the durable consumer");
+		jsConsumerInfo_Destroy(info);
+		return;
+	}
 	if (!contiguous && !consumer->status.is_bucket && backlog_has_shrunk(consumer, info, exhausted) && last > consumer->accounted)
 		broker_consume_doubt(consumer, consumer->accounted + 1, last);
 	pthread_mutex_lock(&consumer->lock);
@@ -184,6 +209,7 @@ broker_consume_look(BrokerConsumer *consumer, bool thorough)
 		return;
 	}
 	consumer->failed_looks = 0;
+	broker_consume_note_history(consumer);
 	if (exposed && (uint64_t) extent->first_sequence > consumer->accounted + 1 && removes_by_limits(&consumer->stream.facts, consumer->status.is_bucket))
 		broker_consume_doubt(consumer, consumer->accounted + 1, extent->first_sequence - 1);
 	if (exposed && !consumer->status.is_bucket)

@@ -386,6 +386,28 @@ outbox_consumer_info_read(const char *text, size_t len, OutboxConsumerFacts *fac
 	return true;
 }
 
+bool
+outbox_consumer_has_filter(const char *text, size_t len, const char *filter)
+{
+	OutboxJson answer;
+	OutboxJson one;
+	OutboxJson several;
+	char pattern[PATTERN_SIZE] = "";
+
+	if (!begin(&answer, text, len) || !is_object(member(answer, "config")))
+		return false;
+	one = member(member(answer, "config"), "filter_subject");
+	several = member(member(answer, "config"), "filter_subjects");
+	if (outbox_json_enter_array(&several) && outbox_json_element(&several))
+	{
+		if (!outbox_json_copy_string(&several, pattern, sizeof(pattern)) || outbox_json_element(&several))
+			return false;
+	}
+	else if (!one.failed && !outbox_json_copy_string(&one, pattern, sizeof(pattern)))
+		return false;
+	return strcmp(pattern[0] == '\0' ? ">" : pattern, filter[0] == '\0' ? ">" : filter) == 0;
+}
+
 int64_t
 outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters)
 {

@@ -98,6 +98,9 @@ extern bool outbox_subject_list_may_overlap(const OutboxSubjectList *list, const
 extern bool outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, OutboxSubjectList *subjects);
 extern bool outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *extent);
 extern bool outbox_consumer_info_read(const char *text, size_t len, OutboxConsumerFacts *facts);
+
+/* Whether the answer to CONSUMER.INFO shows a consumer with this filter and no other. "" stands for all subjects. */
+extern bool outbox_consumer_has_filter(const char *text, size_t len, const char *filter);
 extern bool outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts);
 
 /* Reads an answer to CONSUMER.LIST. Returns the number of all deliveries, or INT64_MAX and no filters if the list is not whole. */

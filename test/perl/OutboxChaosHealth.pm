@@ -27,7 +27,8 @@ my $NEVER = 9**9**9;
 my @broker = qw(not_connected stream_trouble circuit_open);
 my @relay = (@broker, qw(backlog_late not_armed paused events_retried relay_missing relays_off relay_starting relay_frozen relay_waits_for_lock tables_locked));
 my @poison = qw(dead_letters aggregates_blocked);
-my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing messages_parked));
+my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing),
+	qw(messages_parked consumer_in_use subscription_blocked));
 
 # The silences that are long enough to matter, as [ first time, last time ].
 sub silences

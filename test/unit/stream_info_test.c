@@ -159,6 +159,24 @@ deliveries(int total, const char *config, OutboxSubjectList *filters)
 	return outbox_consumer_list_read(text, strlen(text), filters);
 }
 
+static bool
+has_filter(const char *members, const char *filter)
+{
+	char text[256];
+
+	snprintf(text, sizeof(text), "{\"config\":{%s}}", members);
+	return outbox_consumer_has_filter(text, strlen(text), filter);
+}
+
+static void
+test_consumer_filter(void)
+{
+	ok(has_filter("", "") && has_filter("", ">") && !has_filter("", "a"), "no filter is the same as all subjects");
+	ok(has_filter("\"filter_subject\":\"a.\\u003e\"", "a.>") && !has_filter("\"filter_subject\":\"a\"", ""), "a filter is compared");
+	ok(has_filter("\"filter_subjects\":[\"a\"]", "a") && !has_filter("\"filter_subjects\":[\"a\",\"b\"]", "a"), "a list must have only that one");
+	ok(!outbox_consumer_has_filter("{}", 2, ""), "an answer without a consumer fits no filter");
+}
+
 static void
 test_consumers(void)
 {
@@ -190,6 +208,7 @@ int
 main(void)
 {
 	test_consumers();
+	test_consumer_filter();
 	test_widening();
 	test_overwriting();
 	test_extents();

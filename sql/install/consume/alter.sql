@@ -76,9 +76,15 @@ BEGIN
             AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
             RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
                 DETAIL = 'The subscription has already started, and keeps its position.',
-                HINT = 'To begin elsewhere, subscribe with another durable consumer.';
+                HINT = 'To begin elsewhere, subscribe with another durable consumer. '
+                       'To begin at the start, call outbox.rewind_subscription().';
         END IF;
     END LOOP;
+    IF inbox <> '' AND EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = carried COLLATE "C") THEN
+        RAISE NOTICE 'the entries of inbox "%" were copied to "%"', carried, inbox
+            USING DETAIL = 'The subscription still skips the events that it has handled, also in a replay.',
+            HINT = 'To handle them again, keep the default inbox and call outbox.rewind_subscription().';
+    END IF;
     PERFORM outbox.check_order(altered) WHERE ordered IS NOT NULL OR poison_policy IS NOT NULL;
     PERFORM outbox.check_filter(
         CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';

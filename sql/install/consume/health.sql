@@ -3,10 +3,18 @@
 CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
+DECLARE
+    waits CONSTANT text := 'waits for its NATS consumer';
 BEGIN
     IF EXISTS (SELECT FROM outbox.subscription) THEN
         RETURN QUERY
-            SELECT CASE s.state WHEN 'paused' THEN 'subscription_paused' ELSE 'subscription_stopped' END,
+            SELECT CASE WHEN s.state = 'paused' THEN 'subscription_paused'
+                        WHEN s.state <> 'not connected' OR starts_with(s.last_error, waits) IS NOT TRUE
+                        THEN 'subscription_stopped'
+                        -- A spare has the same subscriptions as the active sidecar, and must pass its check.
+                        WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                        THEN 'subscription_standby'
+                        ELSE 'consumer_in_use' END,
                    format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
                           -- The view would show a handler's whole error to this function's owner.
                           (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
@@ -16,6 +24,10 @@ BEGIN
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
                            THEN outbox.stream_remedy(s.state, s.last_error)
+                           WHEN starts_with(s.last_error, waits)
+                           THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
+                                       'the consumer, run SELECT outbox.take_over_consumer(%L, %L);',
+                                       s.stream, s.durable)
                            WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
                                 'create consumers on it. The subscription keeps trying.' END END
@@ -72,6 +84,12 @@ CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outb
     section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
     remedy => 'If the subscription does not recover, see the server log, and check that one of max_worker_processes '
               'is free.');
+CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.subscription_findings',
+    section => 'Consumer in use', meaning => 'a subscription waits for a NATS consumer that may be somebody else''s',
+    remedy => 'Subscribe under another durable name, or take the consumer over.');
+CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
+    section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
+    remedy => 'Subscribe under another durable name, or take the consumer over.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
     remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '
@@ -91,4 +109,29 @@ CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.sub
     section => 'Message parked', meaning => 'a subscription has parked messages',
     remedy => 'Repair the handler and retry the messages, or discard them.');
 
+-- At the limit of outbox.consumer_next(), failed messages stay in the worker's memory, in the place of new ones.
+CREATE FUNCTION outbox.blocked_subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'subscription_blocked',
+               format('subscription %s/%s has more than 1000 failed messages, which hold up all aggregates; '
+                      'messages waiting in the stream: %s', s.stream, s.durable, w.pending),
+               CASE WHEN s.poison_policy = 'block'
+                    THEN format('Repair the handler. To let other aggregates go on until then, as role %I run '
+                                'SELECT outbox.alter_subscription(%L, %L, poison_policy => ''park'');',
+                                s.run_as, coalesce(s.route, s.stream), s.durable) END
+        FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+        WHERE w.state = 'active' AND w.pending > 0
+          AND EXISTS (SELECT FROM outbox.subscription_failure f WHERE f.subscription = s.id)
+          AND EXISTS (SELECT FROM outbox.parked_message p
+                      WHERE p.subscription = s.id AND p.due_at IS NOT NULL OFFSET 999);
+END $$;
+COMMENT ON FUNCTION outbox.blocked_subscription_findings() IS
+'subscriptions that have no room for more failed messages, for outbox.health()';
+CALL outbox.declare_reason('subscription_blocked', 'critical', found_by => 'outbox.blocked_subscription_findings',
+    section => 'Too many messages fail', meaning => 'so many messages fail that a subscription takes no new ones',
+    remedy => 'Repair the handler, or what it depends on. Its role sees the whole error in outbox.subscriptions.');
+
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_findings', NULL, '1.4.0');

@@ -190,6 +190,11 @@ BEGIN
     -- A consumer locks its row here before it writes to any of the other tables.
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     IF forget THEN
+        IF EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = ANY (own)) THEN
+            RAISE NOTICE 'the NATS consumer keeps its position'
+                USING DETAIL = 'A new subscription of this name does not get the earlier messages.',
+                HINT = 'To handle them again, subscribe and call outbox.rewind_subscription().';
+        END IF;
         PERFORM outbox.discard_messages(own, NULL, true);
         DELETE FROM outbox.parked_message p USING outbox.subscription s
         WHERE s.id = ANY (own) AND p.left_by = s.stream || '/' || s.durable;
@@ -222,6 +227,7 @@ BEGIN
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_loss p WHERE p.subscription = ANY (own);
+    DELETE FROM outbox.subscription_claim c WHERE c.subscription = ANY (own);
     DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
     PERFORM outbox.tell_consumers(true);
 END $$;

@@ -54,6 +54,7 @@ CREATE TABLE outbox.subscription (
     poison_policy text NOT NULL DEFAULT 'skip' CHECK (poison_policy IN ('skip', 'park', 'block')),
     inbox        text COLLATE "C" CHECK (pg_catalog.octet_length(inbox) BETWEEN 1 AND 255),    -- null: stream/durable
     skip_markers boolean NOT NULL DEFAULT false,
+    rewound      text,                           -- whole or partial: without a position, begin at the stream's start
     UNIQUE (stream, durable)
 );
 COMMENT ON TABLE outbox.subscription IS 'what outbox.subscribe() was told; read it through outbox.subscriptions';
@@ -70,7 +71,8 @@ CREATE TABLE outbox.subscription_position (
     delivery          bigint NOT NULL DEFAULT 0,         -- the durable consumer's number of the last delivery
     open              bigint[] NOT NULL DEFAULT '{}',    -- received and not done
     mark_sequence     bigint NOT NULL DEFAULT 0,         -- a message of the stream ...
-    mark_stored_ns    bigint NOT NULL DEFAULT 0          -- ... and when it was stored, which tells whether the stream has gone back
+    mark_stored_ns    bigint NOT NULL DEFAULT 0,         -- ... and its time, which shows if the stream has gone back
+    stream_history    text                               -- whole, trimmed or unacknowledged; null: before 1.4.0
 ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 COMMENT ON TABLE outbox.subscription_position IS 'up to which message of the stream everything is done';
 

@@ -173,6 +173,8 @@ my @calls = (
 	q{SELECT * FROM outbox.handled_by('00000000-0000-0000-0000-000000000001')},
 	q{SELECT outbox.pause_subscription('OUTBOX', 'trap')}, q{SELECT outbox.resume_subscription('OUTBOX', 'trap')},
 	q{SELECT outbox.retry_parked('OUTBOX', 'trap')}, q{SELECT outbox.discard_parked('OUTBOX', 'trap', 1)}, q{SELECT outbox.forget_missed('OUTBOX', 'trap')},
+	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', inbox => '')},
+	q{SELECT outbox.take_over_consumer('OUTBOX', 'trap')}, q{SELECT outbox.rewind_subscription('OUTBOX', 'trap')},
 	q{SELECT count(*) FROM outbox.own_parked_messages}, q{SELECT count(*) FROM outbox.subscriptions}, q{SELECT outbox.unsubscribe('OUTBOX', 'trap', forget => true)},
 	q{SELECT events FROM outbox.replay(aggregate_type => 'north', aggregate_id => '1', subject => 'outbox.>', from_time => 'yesterday')},
 	q{SELECT outbox.replay_cancel(batch_id) FROM outbox.replay(target_stream => 'OUTBOX')},

@@ -1,0 +1,69 @@
+/*
+ * consumer_claim.c
+ *	  The database's side of a subscription's wait for its durable consumer.
+ *
+ * broker_consume_claim.c decides when the wait ends. What it needs to know across
+ * connections and restarts is a row of outbox.subscription_claim.
+ */
+#include "consume/consumer_store.h"
+
+#include "access/xlog.h"
+#include "catalog/pg_type.h"
+#include "miscadmin.h"
+
+/* Runs a statement on the subscription's id, in a transaction of its own. */
+static void
+change_claim(const Consumer *consumer, SPIPlanPtr *plan, const char *query)
+{
+	MemoryContext context = CurrentMemoryContext;
+	Oid type = INT4OID;
+	Datum value = Int32GetDatum(consumer->id);
+
+	outbox_consumer_begin(consumer, true);
+	outbox_consumer_run_own(plan, query, 1, &type, &value);
+	outbox_consumer_commit();
+	MemoryContextSwitchTo(context);
+}
+
+void
+outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid type = INT4OID;
+	Datum value = Int32GetDatum(consumer->id);
+
+	snprintf(config->description, sizeof(config->description), BROKER_DESCRIPTION_PREFIX "system " INT64_FORMAT ", database %u",
+			 (int64) GetSystemIdentifier(), MyDatabaseId);
+	outbox_consumer_begin(consumer, false);
+	outbox_consumer_run_own(&plan, "SELECT c.takes_over FROM outbox.subscription_claim c WHERE c.subscription = $1", 1, &type, &value);
+	consumer->has_claim = SPI_processed > 0;
+	config->takes_over = consumer->has_claim && DatumGetBool(outbox_spi_value(0, 1));
+	config->seen_in_use = consumer->has_claim && !config->takes_over;
+	outbox_consumer_commit();
+}
+
+void
+outbox_consumer_claim_wait(Consumer *consumer, const BrokerConsumeStatus *status)
+{
+	static SPIPlanPtr plan = NULL;
+
+	if (status->seen_in_use && !consumer->has_claim)
+	{
+		change_claim(consumer, &plan, "INSERT INTO outbox.subscription_claim VALUES ($1, false) ON CONFLICT DO NOTHING");
+		consumer->has_claim = true;
+		ereport(LOG,
+				(errmsg("outbox consumer \"%s\" %s", consumer->name, status->waits_because),
+				 errhint("Subscribe under another name. See docs/failures.md, \"Consumer in use\".")));
+	}
+	outbox_consumer_say(consumer, status->waits_because);
+}
+
+void
+outbox_consumer_claim_end(Consumer *consumer)
+{
+	static SPIPlanPtr plan = NULL;
+
+	if (consumer->has_claim)
+		change_claim(consumer, &plan, "DELETE FROM outbox.subscription_claim c WHERE c.subscription = $1");
+	consumer->has_claim = false;
+}

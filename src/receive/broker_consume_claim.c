@@ -1,0 +1,183 @@
+/*
+ * broker_consume_claim.c
+ *	  Waits until nobody else uses the durable consumer.
+ *
+ * A subscription names its database in the consumer's description. Another name there
+ * does not prove that the consumer is taken, because a dump, pg_upgrade and a recreated
+ * database all change the name. So such a consumer is adopted once it has been quiet.
+ *
+ * An idle user has a request waiting. One with a backlog has none, but it receives,
+ * acknowledges or reports progress within the ack wait. This file only reads from NATS.
+ */
+#include "receive/broker_consume_internal.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define QUIET_US INT64_C(1000000)
+
+/* The server can count the request of a closed connection for two more seconds. */
+#define STALE_REQUEST_US INT64_C(3000000)
+
+/* outbox.subscription_findings() knows a waiting subscription by these words, and also looks for "by another database". */
+#define WAITS "waits for its NATS consumer, "
+
+/* One answer of the server. A consumer that does not exist has zeros. */
+typedef struct Usage
+{
+	bool exists;
+	bool is_ours;
+	bool is_of_subscription;
+	int64_t ack_wait_us;
+	int64_t requests;
+	int64_t unacknowledged;
+	int64_t last_active_ns;
+	char user[BROKER_TEXT_SIZE];
+} Usage;
+
+/* Returns whether some subscription has written the description. */
+static bool
+is_described(const jsConsumerInfo *info)
+{
+	const char *description = info->Config->Description;
+
+	return description != NULL && strncmp(description, BROKER_DESCRIPTION_PREFIX, strlen(BROKER_DESCRIPTION_PREFIX)) == 0;
+}
+
+bool
+broker_consume_names_us(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const char *description = info->Config->Description;
+
+	return strcmp(description == NULL ? "" : description, consumer->config.description) == 0;
+}
+
+bool
+broker_consume_names_another(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	return is_described(info) && !broker_consume_names_us(consumer, info);
+}
+
+/* Returns false if the server gives no answer, or if no subscription could use the consumer. */
+static bool
+ask_usage(BrokerConsumer *consumer, Usage *usage, char *error)
+{
+	jsConsumerInfo *info = NULL;
+	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
+	bool is_push;
+
+	*usage = (Usage) {.ack_wait_us = (int64_t) consumer->config.ack_wait_ms * 1000, .user = "another client"};
+	if (sight != BROKER_SIGHT_SEEN)
+		return sight == BROKER_SIGHT_ABSENT;
+	usage->exists = true;
+	usage->is_of_subscription = is_described(info);
+	/* Releases before 1.4.0 wrote no description, so a position is their only record. */
+	usage->is_ours = broker_consume_names_us(consumer, info) || (consumer->config.has_position && !usage->is_of_subscription);
+	/* The longer one counts, because a subscription shortens its consumer's ack wait while it recovers messages. */
+	if (info->Config->AckWait / 1000 > usage->ack_wait_us)
+		usage->ack_wait_us = info->Config->AckWait / 1000;
+	usage->requests = info->NumWaiting;
+	usage->unacknowledged = info->NumAckPending;
+	usage->last_active_ns = info->Delivered.Last;
+	if (usage->is_of_subscription)
+		broker_text(usage->user, "another database (%s)", info->Config->Description + strlen(BROKER_DESCRIPTION_PREFIX));
+	is_push = info->Config->DeliverSubject != NULL && info->Config->DeliverSubject[0] != '\0';
+	jsConsumerInfo_Destroy(info);
+	if (is_push)
+		broker_text(error, "consumer \"%s\" is push based", consumer->config.durable);
+	return !is_push;
+}
+
+/* Reads the server's own JSON, because libnats 3.4 does not know "filter_subjects". Returns false without an answer. */
+static bool
+compare_filter(BrokerConsumer *consumer, bool *is_same, char *error)
+{
+	BrokerSide side = {.settings = consumer->settings, .nc = consumer->nc, .borrowed = true};
+	const BrokerConfig *connection = &consumer->settings->config;
+	char name[BROKER_TEXT_SIZE];
+	natsMsg *answer;
+	natsStatus status;
+
+	snprintf(name, sizeof(name), "%s.%s", connection->stream, consumer->config.durable);
+	status = broker_side_ask(&side, "CONSUMER.INFO.", name, "", connection->connect_timeout_ms, &answer);
+	if (status != NATS_OK)
+		return broker_consume_complain(error, "look up consumer", consumer->config.durable, status, 0);
+	*is_same = outbox_consumer_has_filter(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), consumer->config.filter);
+	natsMsg_Destroy(answer);
+	return true;
+}
+
+/* Tells the owner why the connection waits. */
+static void
+report(BrokerConsumer *consumer, const Usage *usage, bool filter_fits)
+{
+	BrokerConsumeStatus *status = &consumer->status;
+
+	pthread_mutex_lock(&consumer->lock);
+	status->seen_in_use = consumer->config.seen_in_use;
+	if (!filter_fits)
+		broker_text(status->waits_because, WAITS "which has another filter and may belong to another client");
+	else if (status->seen_in_use)
+		broker_text(status->waits_because, WAITS "which is in use by %s", usage->user);
+	else
+		broker_text(status->waits_because, WAITS "which may still be in use by %s", usage->user);
+	pthread_mutex_unlock(&consumer->lock);
+	broker_wake(consumer->post->wake_fd);
+}
+
+/* Returns for how long the consumer must have been quiet. */
+static int64_t
+quiet_needed_us(const Usage *usage, bool seen_in_use)
+{
+	return (seen_in_use || usage->unacknowledged > 0) && usage->ack_wait_us > QUIET_US ? usage->ack_wait_us : QUIET_US;
+}
+
+/* A consumer that disappears must stay away for as long, because its user may be creating it again. */
+static bool
+wait_until_quiet(BrokerConsumer *consumer, Usage *usage, char *error)
+{
+	BrokerConsumeConfig *config = &consumer->config;
+	int64_t began_us = broker_now_us();
+	int64_t quiet_since_us = began_us;
+
+	while (!consumer->stop && !consumer->dead)
+	{
+		Usage before = *usage;
+		int64_t now_us = broker_now_us();
+		bool is_early = now_us - began_us < STALE_REQUEST_US;
+		bool filter_fits = true;
+		bool has_moved;
+
+		if (!ask_usage(consumer, usage, error))
+			return false;
+		if (usage->exists && !usage->is_of_subscription && !compare_filter(consumer, &filter_fits, error))
+			return false;
+		has_moved = usage->unacknowledged != before.unacknowledged || usage->last_active_ns != before.last_active_ns;
+		if ((has_moved && usage->exists) || (usage->requests > 0 && !is_early))
+			config->seen_in_use = true;
+		if (has_moved || usage->requests > 0 || usage->exists != before.exists || !filter_fits)
+			quiet_since_us = broker_now_us();
+		if (now_us - quiet_since_us >= quiet_needed_us(usage, config->seen_in_use))
+			return true;
+		report(consumer, usage, filter_fits);
+		broker_consume_pause(consumer, is_early ? QUIET_US / 4 : QUIET_US);
+	}
+	broker_text(error, "the connection was closed");
+	return false;
+}
+
+/*
+ * Returns true once the caller may create, change or replace the durable consumer, and false if the connection ends first.
+ * After a wait, what the caller knows of the stream is out of date.
+ */
+bool
+broker_consume_claim(BrokerConsumer *consumer, bool *has_waited, char *error)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+	Usage usage;
+
+	if (!ask_usage(consumer, &usage, error))
+		return false;
+	*has_waited = !config->takes_over && !usage.is_ours && (usage.exists || config->seen_in_use);
+	return !*has_waited || wait_until_quiet(consumer, &usage, error);
+}
