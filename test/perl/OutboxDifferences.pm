@@ -20,6 +20,8 @@ use List::Util qw(all any);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
 our @LIST = (
+	{ changelog => '`unsubscribe(forget => true)` and a new `inbox` give a notice',
+		part => 'subscriptions', topic => qr/^forgetting$/, apply => \&_notice_of_forgetting },
 	{ changelog => '`except_columns` also leaves out a new column that takes the name of a renamed one.',
 		part => 'captures', topic => qr/messages of|^captures$/, apply => \&_renamed_secrets },
 	{ changelog => 'A correction has the header `outbox-correction: true`.',
@@ -217,6 +219,16 @@ sub _warnings_of_unseen_columns
 
 		defined $column && $_->{query} =~ /condition => '[^']*\.$column\b/;
 	} @$new;
+}
+
+# --------------------------------------------------------------- subscriptions
+
+sub _notice_of_forgetting
+{
+	my ($old, $new) = @_;
+	my $notice = qr/NOTICE: +the NATS consumer keeps its position\nDETAIL: .*\nHINT: .*rewind_subscription\(\)\./;
+
+	return join("\n", map { $_->{text} } @$new) =~ /\A.*$notice\z/ ? @$new : ();
 }
 
 # --------------------------------------------------------------- the changelog

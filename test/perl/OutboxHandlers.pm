@@ -16,7 +16,7 @@ use OutboxSql;
 use OutboxSubscribe qw(prepare_publishing publish_messages);
 
 our @EXPORT = qw(draw_round is_counted expected observed shown wrong_fates remember event_id publish_up_to subscribe
-  prepare_round interruptions restore_handler repair end_round);
+  prepare_round interruptions restore_handler rewind repair end_round);
 
 my $UNTIL_REPAIRED = 1_000_000;
 my %counted = (error => 'P0001', deferred => '23503', commit => '22012', cancel => '57014', inlined => '3F000');
@@ -98,10 +98,18 @@ sub draw_round
 	my ($seed) = @_;
 
 	srand($seed);
-	return {
+	my $round = {
 		cases => [ map { draw_case("s${seed}_$_") } 1 .. 8 ],
 		early => [ pick(0, 1) ? pick(qw(restart restart crash terminate nats pause)) : () ],
 		late => [ (shuffle(qw(crash nats pause restart terminate unsubscribe)))[ 0 .. 2 ] ] };
+
+	# The twin plays neither of these, because the last release lacks their functions.
+	foreach my $case (@{ $round->{cases} })
+	{
+		$case->{rival} = pick(qw(none none database database_with_filter outside outside_with_filter));
+		$case->{"rewind_$_"} = pick('', qw(COMMIT COMMIT ROLLBACK)) foreach qw(failing repaired);
+	}
+	return $round;
 }
 
 # ------------------------------------------------------------------- the model
@@ -267,6 +275,17 @@ sub restore_handler
 
 	@$case{qw(missing was_missing)} = (0, 1);
 	return run("ALTER FUNCTION missing_$case->{stream} RENAME TO handle_$case->{stream}", $case);
+}
+
+# Rebuilds the case's effects in a transaction with this end. Returns the errors.
+sub rewind
+{
+	my ($case, $end) = @_;
+	my $script = "SET ROLE app; BEGIN; SELECT outbox.rewind_subscription('$case->{stream}', 'd'); "
+	  . "DELETE FROM effects WHERE stream = '$case->{stream}'; $end;";
+
+	remember("$script RESET ROLE;", $case);
+	return error_of($script);
 }
 
 # From now on no message fails.

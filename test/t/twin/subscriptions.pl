@@ -188,6 +188,18 @@ sub interrupt
 	});
 }
 
+sub compare_forgetting
+{
+	my ($name) = @_;
+	my $case = $checkout->{cases}[0];
+	my $call = "SELECT outbox.unsubscribe('$case->{stream}', 'd', forget => true);";
+	my @views;
+
+	remember($call, $case);
+	on_both(sub { my ($side) = @_; push @views, { forgetting => [ lines($side, without_context(error_of($call))) ] } });
+	return is_alike($name, [ differences('subscriptions', @views, {}) ], history_of($case));
+}
+
 sub play
 {
 	my ($seed) = @_;
@@ -204,6 +216,7 @@ sub play
 	on_both(sub { my (undef, @cases) = @_; repair(@cases); $_->{is_repaired} = 1 foreach @cases });
 	compare_cases('after the repair');
 	compare_verdicts("seed $seed, the verdicts");
+	compare_forgetting("seed $seed, the answer to forgetting");
 	return on_both(sub { my ($side, @cases) = @_; end_round($side->{nats}, @cases) });
 }
 
