@@ -64,7 +64,10 @@ wait_until_handled() {
 		WHILE (SELECT sum(applied) FROM outbox.subscription_states() JOIN outbox.subscription USING (id)) < $1 LOOP COMMIT; PERFORM pg_sleep(0.1); END LOOP; END \$\$"
 }
 
-unsubscribe() { sql -c 'SELECT outbox.unsubscribe(stream, durable, forget => failures > 0) FROM outbox.subscriptions' >/dev/null; }
+unsubscribe() {
+	sql -c 'SET client_min_messages = warning' \
+		-c 'SELECT outbox.unsubscribe(stream, durable, forget => failures > 0) FROM outbox.subscriptions' >/dev/null
+}
 
 # record_rate NAME ROWS
 record_rate() {
@@ -82,6 +85,17 @@ by_subscription() {
 	wait $!
 	record "$1_memory" "$(divide "$(cat "$WORK/memory")" 1024 1)"
 	record_rate "$1" "$3"
+}
+
+# The counter of handled messages goes on across a rewind.
+by_rebuild() {
+	subscribe small handle
+	wait_until_handled "$events"
+	record_rate first_pass "$events"
+	sql -c CHECKPOINT -c "SELECT outbox.rewind_subscription('small', '$durable'); TRUNCATE effects" >/dev/null
+	wait_until_handled $((2 * events))
+	unsubscribe
+	record_rate rebuild "$events"
 }
 
 with_filled_inbox() { PGDATABASE=filled by_subscription filled small "$events" handle; }
@@ -137,7 +151,7 @@ live() {
 
 subscribe_round() {
 	in_turns by_node "by_subscription ours small $events handle" by_sql "by_subscription failing small $good_events fail_some" \
-		with_filled_inbox "by_subscription large large $((10 * events)) handle"
+		by_rebuild with_filled_inbox "by_subscription large large $((10 * events)) handle"
 	in_turns 'live subscription' 'live node'
 }
 
@@ -173,6 +187,7 @@ run_subscribe() {
 	prepare_subscribe
 	each_round subscribe_round
 	record_ratios ratio_node ours node
+	record_ratios ratio_rebuild rebuild first_pass
 	record_ratios ratio_cpu ours_cpu sql_cpu
 	record_ratios ratio_p50 subscription_p50 node_p50
 	for name in failing large filled; do
@@ -200,6 +215,7 @@ report_subscribe() {
 	table_row 'Node consumer' "$(spread node)" '' ''
 	table_row 'the handler and the inbox from SQL alone' '' "$(spread sql_cpu 1)" ''
 	subscription_row 'one in 1,000 fails at every attempt' failing
+	table_row 'a rebuild after a rewind' "$(spread rebuild)" '' ''
 	subscription_row 'ten times the backlog' large
 	subscription_row "$inbox_rows rows in the inbox" filled
 	cat <<-TEXT
@@ -211,6 +227,7 @@ report_subscribe() {
 	target 'CPU / the handler and the inbox from SQL alone' ratio_cpu at_most 3
 	target 'rate if one in 1,000 fails at every attempt / without' ratio_failing at_least 0.7
 	target "commit to commit at $LIVE_RATE/s, median / Node consumer" ratio_p50 at_most 1
+	target 'rate of a rebuild / its first pass' ratio_rebuild at_least 0.8
 	target 'rate with ten times the backlog / without' ratio_large at_least 0.8
 	target 'memory with ten times the backlog / without' ratio_large_memory at_most 1.2
 	target "rate with $inbox_rows rows in the inbox / without" ratio_filled at_least 0.8
