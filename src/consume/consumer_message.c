@@ -39,44 +39,6 @@ enum
 	COLUMNS
 };
 
-/* Converts UTF-8 to the database's encoding. A character that this lacks is percent-encoded, so that different ids stay different. */
-static char *
-convert(const char *text)
-{
-	int encoding = GetDatabaseEncoding();
-	int left = (int) strlen(text);
-	Oid function = FindDefaultConversionProc(PG_UTF8, encoding);
-	size_t size = (size_t) left * MAX_CONVERSION_GROWTH + 1;
-	char *converted = palloc0(size);
-	char *to = converted;
-
-	while (left > 0)
-	{
-		/* Pieces keep the buffer's size within an int. */
-		int piece = Min(left, 1024);
-		int taken = 0;
-
-		if (OidIsValid(function))
-			taken = pg_do_encoding_conversion_buf(function, PG_UTF8, encoding, (unsigned char *) text, piece,
-												  (unsigned char *) to, piece * MAX_CONVERSION_GROWTH + 1, true);
-		if (taken == 0)
-			(void) snprintf(to, sizeof("%XX"), IS_HIGHBIT_SET(*text) ? "%%%02X" : "%c", (unsigned char) *text);
-		to += strlen(to);
-		text += Max(taken, 1);
-		left -= Max(taken, 1);
-	}
-	return converted;
-}
-
-/* Returns the text, or a copy that is valid in the database's encoding. Text that is not UTF-8 gets question marks. */
-static const char *
-safe_text(const char *text)
-{
-	if (outbox_decode_is_utf8(text, strlen(text)))
-		return GetDatabaseEncoding() == PG_UTF8 || GetDatabaseEncoding() == PG_SQL_ASCII || pg_is_ascii(text) ? text : convert(text);
-	return outbox_text_to_ascii(text);
-}
-
 /* Sorts by name, and then by the place in the message, which the addresses follow. */
 static int
 compare_headers(const void *one, const void *other)
@@ -93,7 +55,7 @@ push_text(JsonbParseState **state, JsonbIteratorToken token, const char *text)
 {
 	JsonbValue value = {.type = jbvString};
 
-	value.val.string.val = (char *) safe_text(text);
+	value.val.string.val = (char *) outbox_text_from_utf8(text);
 	value.val.string.len = (int) strlen(value.val.string.val);
 	(void) pushJsonbValue(state, token, &value);
 }
@@ -164,7 +126,7 @@ put_text(Datum *values, bool *nulls, int column, const char *value)
 {
 	nulls[column] = value == NULL;
 	if (value != NULL)
-		values[column] = CStringGetTextDatum(safe_text(value));
+		values[column] = CStringGetTextDatum(outbox_text_from_utf8(value));
 }
 
 /* The composite value that a handler gets. */
@@ -193,7 +155,7 @@ outbox_consumer_message(const Consumer *consumer, const QueuedMessage *message)
 	values[DATA] = values[PAYLOAD] = PointerGetDatum(cstring_to_text_with_len(received->data, received->data_len));
 	nulls[PAYLOAD] = !may_be_json(received) || !try_to_parse(&values[PAYLOAD]);
 	values[HEADERS] = headers_datum(received);
-	values[SUBJECT] = CStringGetTextDatum(safe_text(received->subject));
+	values[SUBJECT] = CStringGetTextDatum(outbox_text_from_utf8(received->subject));
 	values[STREAM] = CStringGetTextDatum(consumer->stream);
 	values[STREAM_SEQUENCE] = Int64GetDatum((int64) received->sequence);
 	values[PUBLISHED_AT] = TimestampTzGetDatum(received->published_ns / 1000 -

@@ -10,6 +10,9 @@
 /* Converts from the database's encoding, which needs a transaction. A text that is invalid in it is taken to be UTF-8 already. */
 extern const char *outbox_text_to_utf8(const char *text);
 
+/* Returns the text, or a copy that is valid in the database's encoding. Text that is not UTF-8 gets question marks. */
+extern const char *outbox_text_from_utf8(const char *text);
+
 /* Returns a value of type text. Bytes that are invalid in the database's encoding become question marks. */
 extern Datum outbox_text_datum(const char *text);
 

@@ -235,8 +235,6 @@ read_stream(BrokerScan *scan)
 {
 	BrokerScanResult *result = &scan->result;
 
-	if (!look(scan))
-		return;
 	if (scan->name[0] == '\0' && scan->erasure != NULL)
 		delete_messages(scan, scan->erasure);
 	if (scan->name[0] == '\0' || result->facts.interest_retention || result->facts.workqueue_retention)
@@ -267,8 +265,13 @@ scan_main(void *argument)
 	BrokerScan *scan = argument;
 	BrokerPost *post = scan->post;
 
-	if (broker_servers_try(scan->settings, 0, try_server, scan, scan->result.text))
-		read_stream(scan);
+	if (broker_servers_try(scan->settings, 0, try_server, scan, scan->result.text) && look(scan))
+	{
+		if (scan->lists_consumers)
+			broker_scan_list_consumers(scan);
+		else
+			read_stream(scan);
+	}
 	broker_scan_drop_consumer(scan);
 	broker_side_close(&scan->side);
 	atomic_store(&scan->ended, true);
@@ -280,8 +283,8 @@ scan_main(void *argument)
 
 /* ---------------------------------------------------------------- the owner */
 
-BrokerScan *
-broker_scan_start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure)
+static BrokerScan *
+start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure, bool lists_consumers)
 {
 	BrokerScan *scan = calloc(1, sizeof(BrokerScan));
 	pthread_t thread;
@@ -292,6 +295,7 @@ broker_scan_start(const BrokerConfig *config, const char *name, const BrokerEras
 	scan->sockets[0] = scan->sockets[1] = -1;
 	snprintf(scan->name, sizeof(scan->name), "%s", name);
 	scan->erasure = erasure;
+	scan->lists_consumers = lists_consumers;
 	scan->settings = broker_settings_create(config);
 	if (scan->settings != NULL && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, scan->sockets) == 0 &&
 		fcntl(scan->sockets[0], F_SETFL, O_NONBLOCK) == 0)
@@ -308,6 +312,18 @@ broker_scan_start(const BrokerConfig *config, const char *name, const BrokerEras
 	}
 	release(scan);
 	return NULL;
+}
+
+BrokerScan *
+broker_scan_start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure)
+{
+	return start(config, name, erasure, false);
+}
+
+BrokerScan *
+broker_scan_consumers(const BrokerConfig *config)
+{
+	return start(config, "", NULL, true);
 }
 
 int

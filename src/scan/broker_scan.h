@@ -1,6 +1,6 @@
 /*
  * broker_scan.h
- *	  Reads the headers of all messages in a stream, or deletes some of them.
+ *	  Reads the headers of all messages in a stream, deletes some of them, or lists its consumers.
  *
  * A thread does the reading. It writes an OutboxSighting for each message with an
  * id of our form to a socket, so it goes no faster than its owner reads. The rules
@@ -54,6 +54,12 @@ typedef struct BrokerScanResult
  * Returns NULL when out of memory, descriptors or threads.
  */
 extern BrokerScan *broker_scan_start(const BrokerConfig *config, const char *name, const BrokerErasure *erasure);
+
+/*
+ * Starts a scan that writes a record for each durable consumer: an OutboxConsumerBacklog, and then the name, the filters
+ * and an error, each with its NUL. The figures count only if the error is empty.
+ */
+extern BrokerScan *broker_scan_consumers(const BrokerConfig *config);
 
 /* The socket doesn't block. At its end of file, the result is complete. */
 extern int broker_scan_fd(const BrokerScan *scan);

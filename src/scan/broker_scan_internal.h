@@ -24,6 +24,7 @@ struct BrokerScan
 	int sockets[2]; /* the owner's end, and the thread's */
 	char name[64];
 	const BrokerErasure *erasure;
+	bool lists_consumers;
 
 	BrokerSide side;
 	_Atomic int64_t unused_limit_us;
@@ -56,5 +57,9 @@ extern void broker_inbox_close(BrokerInbox *inbox);
 /* broker_scan_pull.c */
 extern BrokerPull broker_scan_pull(BrokerScan *scan, int64_t up_to);
 extern void broker_scan_drop_consumer(BrokerScan *scan);
+extern bool broker_scan_send(BrokerScan *scan, const void *data, size_t size);
+
+/* broker_scan_consumers.c */
+extern void broker_scan_list_consumers(BrokerScan *scan);
 
 #endif /* OUTBOX_BROKER_SCAN_INTERNAL_H */

@@ -244,11 +244,12 @@ send_request(BrokerScan *scan, Request *request, int64_t up_to)
 }
 
 /* Returns false if the owner has stopped reading. */
-static bool
-hand_over(BrokerScan *scan, const Request *request)
+/* Writes to the scan's owner. If that fails, the result says why. */
+bool
+broker_scan_send(BrokerScan *scan, const void *data, size_t size)
 {
-	const char *at = (const char *) request->sightings;
-	size_t left = (size_t) request->count * sizeof(OutboxSighting);
+	const char *at = data;
+	size_t left = size;
 
 	while (left > 0)
 	{
@@ -295,7 +296,7 @@ broker_scan_pull(BrokerScan *scan, int64_t up_to)
 	}
 	if (status != NATS_OK)
 		result = note_silence(scan, status);
-	if (!hand_over(scan, request))
+	if (!broker_scan_send(scan, request->sightings, (size_t) request->count * sizeof(OutboxSighting)))
 		result = BROKER_PULL_FAILED;
 	free(request);
 	return result;

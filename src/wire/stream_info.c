@@ -1,6 +1,6 @@
 /*
  * stream_info.c
- *	  Reads the answers to STREAM.INFO, STREAM.CREATE, STREAM.MSG.GET, CONSUMER.CREATE, CONSUMER.LIST and INFO.
+ *	  Reads what JetStream's API answers about a stream, its messages, its consumers and its account.
  *
  * libnats has readers of its own, but each of its versions knows only the fields
  * of the servers of its time.
@@ -487,4 +487,87 @@ outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts)
 	if (__builtin_mul_overflow(number(member(account, "limits"), facts->in_memory ? "max_memory" : "max_storage"), factor, &facts->account_max_bytes))
 		facts->account_max_bytes = 0;
 	return true;
+}
+
+int64_t
+outbox_consumer_names_read(const char *text, size_t len, OutboxBuffer *names, int64_t *total)
+{
+	OutboxJson answer;
+	OutboxJson array;
+	char name[NAME_SIZE];
+	int64_t count = 0;
+
+	if (!begin(&answer, text, len) || is_object(member(answer, "error")))
+		return -1;
+	*total = number(answer, "total");
+	array = member(answer, "consumers");
+	if (outbox_json_null(&array))
+		return 0;
+	(void) outbox_json_enter_array(&array);
+	while (outbox_json_element(&array) && outbox_json_copy_string(&array, name, sizeof(name)))
+	{
+		outbox_buffer_put(names, name, strlen(name) + 1);
+		count++;
+	}
+	return array.failed ? -1 : count;
+}
+
+/* Appends a filter and a space. Returns false if the reader is not at a string that fits. */
+static bool
+put_filter(OutboxJson *value, OutboxBuffer *filters)
+{
+	char pattern[PATTERN_SIZE];
+
+	if (!outbox_json_copy_string(value, pattern, sizeof(pattern)))
+		return false;
+	outbox_buffer_put_text(filters, pattern);
+	outbox_buffer_put_text(filters, " ");
+	return true;
+}
+
+static bool
+read_filters(OutboxJson config, OutboxBuffer *filters)
+{
+	OutboxJson one = member(config, "filter_subject");
+	OutboxJson several = member(config, "filter_subjects");
+	bool is_whole = one.failed || put_filter(&one, filters);
+
+	(void) outbox_json_enter_array(&several);
+	while (is_whole && outbox_json_element(&several))
+		is_whole = put_filter(&several, filters);
+	return is_whole;
+}
+
+/* Returns 0 if the server gives no time. */
+static int64_t
+last_active(OutboxJson sequences)
+{
+	OutboxJson value = member(sequences, "last_active");
+	char text[NAME_SIZE];
+	int64_t unix_us;
+
+	return outbox_json_copy_string(&value, text, sizeof(text)) && outbox_read_time(text, &unix_us, NULL) ? unix_us : 0;
+}
+
+bool
+outbox_consumer_backlog_read(const char *text, size_t len, OutboxConsumerBacklog *backlog, OutboxBuffer *filters)
+{
+	OutboxJson answer;
+	int64_t delivered_us;
+	int64_t acknowledged_us;
+
+	if (!begin(&answer, text, len) || is_object(member(answer, "error")) || !is_object(member(answer, "config")))
+		return false;
+	delivered_us = last_active(member(answer, "delivered"));
+	acknowledged_us = last_active(member(answer, "ack_floor"));
+	*backlog = (OutboxConsumerBacklog) {
+		.is_durable = !member(member(answer, "config"), "durable_name").failed,
+		.has_leader = !member(member(answer, "cluster"), "leader").failed,
+		.undelivered = number(answer, "num_pending"),
+		.unacknowledged = number(answer, "num_ack_pending"),
+		.redelivered = number(answer, "num_redelivered"),
+		.ack_floor = number(member(answer, "ack_floor"), "stream_seq"),
+		.active_us = delivered_us > acknowledged_us ? delivered_us : acknowledged_us,
+	};
+	return read_filters(member(answer, "config"), filters);
 }

@@ -11,6 +11,8 @@
 
 #include "wire/buffer.h"
 
+#include "wire/buffer.h"
+
 /* All zero means that nothing is known. A limit of 0 is no limit. */
 typedef struct OutboxStreamFacts
 {
@@ -117,5 +119,23 @@ extern int64_t outbox_stream_time_ns(const char *text);
 
 /* Whether an answer to STREAM.MSG.GET has a message, and that message's headers don't contain the id. */
 extern bool outbox_stored_message_lacks(const char *text, size_t len, const char *id);
+
+/* How far a consumer is behind, from the answer to CONSUMER.INFO. */
+typedef struct OutboxConsumerBacklog
+{
+	bool is_durable;
+	bool has_leader; /* only a cluster names one */
+	int64_t undelivered;
+	int64_t unacknowledged;
+	int64_t redelivered;
+	int64_t ack_floor;
+	int64_t active_us; /* the Unix time of its last delivery or acknowledgement; 0: unknown */
+} OutboxConsumerBacklog;
+
+/* Also appends the consumer's filters, each with a space. Returns false if the answer is not readable. */
+extern bool outbox_consumer_backlog_read(const char *text, size_t len, OutboxConsumerBacklog *backlog, OutboxBuffer *filters);
+
+/* Appends the names of one answer to CONSUMER.NAMES, each with its NUL. Returns their number, or -1 if it is not readable. */
+extern int64_t outbox_consumer_names_read(const char *text, size_t len, OutboxBuffer *names, int64_t *total);
 
 #endif /* OUTBOX_STREAM_INFO_H */

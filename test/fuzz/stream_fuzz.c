@@ -40,6 +40,25 @@ check_valid(const char *config)
 	free(sibling.data);
 }
 
+static void
+check_consumers(const char *answer, size_t size)
+{
+	OutboxConsumerBacklog backlog;
+	OutboxBuffer names = {0};
+	OutboxBuffer filters = {0};
+	int64_t total;
+	int64_t count = outbox_consumer_names_read(answer, size, &names, &total);
+	int64_t ends = 0;
+
+	for (size_t at = 0; at < names.length; at++)
+		ends += names.data[at] == '\0';
+	property(count < 0 || count == ends);
+	if (outbox_consumer_backlog_read(answer, size, &backlog, &filters) && filters.length > 0)
+		property(memchr(filters.data, '\0', filters.length) == NULL);
+	free(names.data);
+	free(filters.data);
+}
+
 int
 LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
@@ -53,6 +72,7 @@ LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	(void) outbox_stream_info_read((const char *) data, size, &facts, &subjects);
 	(void) outbox_account_info_read((const char *) data, size, &facts);
 	outbox_stream_config_find_lacking("{\"a\": 1, \"b\": [2]}", (const char *) data, size, facts.lacking, sizeof(facts.lacking));
+	check_consumers((const char *) data, size);
 	if (outbox_stream_config_check(config, complaint))
 		check_valid(config);
 	free(config);
