@@ -2164,6 +2164,37 @@ SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
 
 -- ---- sql/install/erase/database.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase_data(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    positions bigint[] := ARRAY(SELECT e.position FROM outbox.erase_events(step) e);
+    events bigint;
+    parked bigint;
+BEGIN
+    UPDATE outbox.delivery d SET last_error = 'erased'
+    WHERE d.position = ANY (positions) AND d.last_error NOT IN ('', 'erased');
+    WITH changed AS (
+        UPDATE outbox.log l SET payload = '', payload_kind = 'x', headers = NULL, refusal = 'erased'
+        WHERE l.position = ANY (positions) AND l.aggregate_type = step->>'type' AND l.aggregate_id = step->>'id'
+          AND l.refusal IS DISTINCT FROM 'erased'
+        RETURNING l.tableoid
+    ), outdated AS (
+        -- A range that is being archived must be written again before it is removed.
+        UPDATE outbox.ring r SET erasures = (coalesce(r.erasures, 0) & 1048575) + 1
+        WHERE ('outbox.log_' || r.child)::regclass IN (SELECT c.tableoid FROM changed c)
+    )
+    SELECT count(*) INTO events FROM changed;
+    DELETE FROM outbox.verify_finding f WHERE f.position = ANY (positions);
+    -- The error of a replay's source may quote any event.
+    UPDATE outbox.replay_job j SET last_error = substr(j.last_error, 1, 16) || 'erased'
+    WHERE j.last_error ~ '^SQLSTATE .{5}: (?!erased$)';
+    SELECT coalesce(sum(outbox.discard_messages(ARRAY[p.subscription], p.id, true)), 0) INTO parked
+    FROM outbox.erase_parked(step) p WHERE p.is_proven;
+    IF parked > 0 THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+    RETURN jsonb_build_object('events', events, 'parked', parked);
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';
 
@@ -2173,8 +2204,139 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';
 
+-- ---- sql/install/erase/subscriptions.sql
+
+CREATE FUNCTION outbox.dismiss_subscriber(pid integer) RETURNS void
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_dismiss_subscriber'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'dismiss_subscriber' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.dismiss_subscriber(integer) IS
+'part of outbox.erase(): asks a subscription''s worker to end after its transaction. The launcher starts another';
+CREATE FUNCTION outbox.erase_replace_subscribers(streams text[]) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    still_running CONSTANT text := 'SELECT count(*) FROM outbox.subscription_states() w WHERE $1 @> to_jsonb(w.pid)';
+    -- A worker without a row belongs to a subscription that was just removed.
+    pids integer[] := ARRAY(
+        SELECT w.pid FROM outbox.subscription_states() w LEFT JOIN outbox.subscription s ON s.id = w.id
+        WHERE w.pid <> pg_backend_pid() AND (s.id IS NULL OR s.stream = ANY (streams)));
+BEGIN
+    PERFORM outbox.dismiss_subscriber(pid) FROM unnest(pids) pid;
+    PERFORM outbox.erase_wait(still_running, to_jsonb(pids), '5 s');
+    PERFORM pg_terminate_backend(w.pid) FROM outbox.subscription_states() w WHERE w.pid = ANY (pids);
+    -- A handler may be the caller. Its worker ends after this transaction, whose other messages it still has.
+    PERFORM outbox.dismiss_subscriber(pg_backend_pid());
+    RETURN outbox.erase_wait(still_running, to_jsonb(pids), '5 s') + (
+        SELECT count(*) FROM outbox.subscription_states() w JOIN outbox.subscription s ON s.id = w.id
+        WHERE w.pid = pg_backend_pid() AND s.stream = ANY (streams) AND s.batch_size > 1);
+END $$;
+COMMENT ON FUNCTION outbox.erase_replace_subscribers(text[]) IS
+'part of outbox.erase(): replaces the workers that read these streams, and returns how many may still have messages';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';
+
 -- ---- sql/install/erase/erase.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
+RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    again CONSTANT text := '; call outbox.erase() again';
+    step jsonb;
+    before record;
+    done jsonb;
+    late jsonb := '{"events": 0, "parked": 0}';
+    unproven bigint;
+    is_bridged boolean;
+    doubt text;
+    s record;
+    keeping_bytes text[];
+    cleaned text[];
+    subscribers bigint;
+BEGIN
+    PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
+    -- A bridge tries again at least every 10 seconds.
+    PERFORM outbox.erase_wait(
+        'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
+    WHERE NOT dry_run;
+    PERFORM outbox.refuse_spare();
+    -- Retention removes no range until the transaction ends.
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));
+    -- The position is taken afterwards, because only the log has an event that the source has trimmed meanwhile.
+    step := step || outbox.erase_start(aggregate_type, aggregate_id, dry_run);
+    SELECT count(*) FILTER (WHERE e.has_data) AS events, count(*) FILTER (WHERE e.is_open) AS open,
+           coalesce(array_agg(e.position) FILTER (WHERE e.is_open), '{}') AS positions
+    INTO before FROM outbox.erase_events(step) e;
+    IF dry_run THEN
+        done := jsonb_build_object('events', before.events,
+                                   'parked', (SELECT count(*) FROM outbox.erase_parked(step) p WHERE p.is_proven));
+    ELSE
+        step := outbox.erase_stop_senders(step) || '{"data": true}';
+        done := outbox.erase_commit(step);
+    END IF;
+    -- What the source still has may yet reach every other place.
+    doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
+    FOR s IN SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name) LOOP
+        RETURN QUERY
+            SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END,
+                   coalesce(s.detail, doubt);
+        IF s.keeps_bytes THEN
+            keeping_bytes := keeping_bytes || s.name;
+        END IF;
+        -- An earlier call, or one in the producer's database, may have deleted what a worker has received.
+        IF s.erased > 0 OR s.remaining IS NOT NULL THEN
+            cleaned := cleaned || s.name;
+        END IF;
+    END LOOP;
+    RETURN QUERY
+        SELECT 'NATS files', 0::bigint, NULL::bigint,
+               'overwriting is not safe on this server, so the bytes of deleted messages may '
+               'remain in the files of these streams: ' || array_to_string(keeping_bytes, ', ')
+        WHERE keeping_bytes IS NOT NULL;
+    IF NOT dry_run THEN
+        subscribers := outbox.erase_replace_subscribers(cleaned);
+        -- A subscription may have parked a message before that left its stream.
+        late := outbox.erase_commit(step);
+    END IF;
+    unproven := (SELECT count(*) FROM outbox.erase_parked(step) p WHERE NOT p.is_proven OR p.is_proven AND NOT dry_run);
+    -- A bare message that has outlived its event may be anybody's.
+    IF EXISTS (SELECT FROM outbox.parked_message p CROSS JOIN LATERAL (SELECT (p.message).*) m
+               WHERE m.aggregate_type IS NULL AND m.stream IN (SELECT outbox.erase_streams(step))
+                 AND outbox.position_of(m.event_id) IS NULL) THEN
+        unproven := NULL;
+    END IF;
+    is_bridged := EXISTS (SELECT FROM outbox.bridge_source);
+    RETURN QUERY
+        SELECT r.place, r.erased, CASE WHEN doubt IS NULL THEN r.remaining END,
+               CASE WHEN r.remaining IS DISTINCT FROM 0 THEN r.detail ELSE doubt END FROM (VALUES
+            ('log', true, (done->'events')::bigint + (late->'events')::bigint,
+             (SELECT count(*) FROM outbox.erase_events(step) e WHERE e.has_data AND NOT dry_run),
+             'some events were committed during the call' || again),
+            ('unpublished events', true,
+             CASE WHEN dry_run THEN before.open
+                  ELSE (SELECT count(*) FROM outbox.delivery d
+                        WHERE d.position = ANY (before.positions) AND d.state = 'x') END,
+             coalesce((step->'unfinished')::bigint, 0),
+             'no relay has discarded these events in time, so they may still be published' || again),
+            ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
+             'some messages name no aggregate, are not proven to be this database''s, or were just parked; '
+             || 'find them in outbox.parked_messages, and remove them with outbox.discard_parked()'),
+            ('subscriptions', subscribers > 0, 0, NULL,
+             'a worker that may have received messages has not ended' || again || ', outside of a handler'),
+            ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
+             'a transaction that had enqueued before the call did not end in time' || again),
+            ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),
+            ('source', is_bridged OR EXISTS (SELECT FROM outbox.removed_bridge), NULL,
+             CASE WHEN step ? 'ids' AND doubt IS NULL AND NOT dry_run THEN 0 END,
+             CASE WHEN NOT is_bridged THEN 'the bridge is removed, so its source was not asked; see outbox.bridge()'
+                  WHEN dry_run THEN 'a dry run does not count the source''s events'
+                  ELSE step->>'trouble' || again || ' on the active sidecar' END)
+        ) r (place, applies, erased, remaining, detail)
+        WHERE r.applies
+        UNION ALL
+        SELECT e.place, 0, NULL, e.detail FROM outbox.erase_elsewhere(step) e;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

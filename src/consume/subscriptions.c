@@ -40,6 +40,7 @@ PG_FUNCTION_INFO_V1(outbox_tell_consumers);
 PG_FUNCTION_INFO_V1(outbox_subscription_changed);
 PG_FUNCTION_INFO_V1(outbox_subscription_states);
 PG_FUNCTION_INFO_V1(outbox_subscription_progress);
+PG_FUNCTION_INFO_V1(outbox_dismiss_subscriber);
 
 #define LOOK_US INT64CONST(5000000)
 #define RETRY_US INT64CONST(1000000)
@@ -168,6 +169,24 @@ outbox_subscription_progress(PG_FUNCTION_ARGS)
 	if (!DatumGetBool(DirectFunctionCall2(has_function_privilege_id, ObjectIdGetDatum(states), CStringGetTextDatum("EXECUTE"))))
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_FUNCTION, "subscription_states");
 	return outbox_subscription_states(fcinfo);
+}
+
+/* outbox.dismiss_subscriber(pid). It does nothing for a process that is no subscription's worker in this database. */
+Datum
+outbox_dismiss_subscriber(PG_FUNCTION_ARGS)
+{
+	OutboxDatabase *database = outbox_shared == NULL ? NULL : outbox_shmem_find(MyDatabaseId);
+
+	for (int i = 0; database != NULL && i < OUTBOX_SUBSCRIPTIONS; i++)
+	{
+		OutboxSubscription *subscription = &database->consumers->subscriptions[i];
+
+		if (pg_atomic_read_u32(&subscription->pid) != PG_GETARG_UINT32(0))
+			continue;
+		pg_atomic_write_u32(&subscription->must_leave, 1);
+		outbox_shmem_wake_consumers(database);
+	}
+	PG_RETURN_VOID();
 }
 
 /* -------------------------------------------------------------- the launcher */

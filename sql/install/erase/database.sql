@@ -43,9 +43,6 @@ BEGIN
     -- The error of a replay's source may quote any event.
     UPDATE outbox.replay_job j SET last_error = substr(j.last_error, 1, 16) || 'erased'
     WHERE j.last_error ~ '^SQLSTATE .{5}: (?!erased$)';
-    -- A worker keeps a message in memory between its attempts, and would park it in the end. So it is replaced.
-    UPDATE outbox.subscription s SET revision = s.revision % 2147483647 + 1
-    WHERE s.id IN (SELECT f.subscription FROM outbox.subscription_failure f WHERE f.last_error = 'erased');
     SELECT coalesce(sum(outbox.discard_messages(ARRAY[p.subscription], p.id, true)), 0) INTO parked
     FROM outbox.erase_parked(step) p WHERE p.is_proven;
     IF parked > 0 THEN

@@ -191,6 +191,10 @@ DECLARE
     unproven bigint;
     is_bridged boolean;
     doubt text;
+    s record;
+    keeping_bytes text[];
+    cleaned text[];
+    subscribers bigint;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
     -- A bridge tries again at least every 10 seconds.
@@ -215,16 +219,26 @@ BEGIN
     END IF;
     -- What the source still has may yet reach every other place.
     doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
+    FOR s IN SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name) LOOP
+        RETURN QUERY
+            SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END,
+                   coalesce(s.detail, doubt);
+        IF s.keeps_bytes THEN
+            keeping_bytes := keeping_bytes || s.name;
+        END IF;
+        -- An earlier call, or one in the producer's database, may have deleted what a worker has received.
+        IF s.erased > 0 OR s.remaining IS NOT NULL THEN
+            cleaned := cleaned || s.name;
+        END IF;
+    END LOOP;
     RETURN QUERY
-        WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
-        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
-        FROM streams s
-        UNION ALL
-        SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
-                                      'remain in the files of these streams: ' || string_agg(s.name, ', ')
-        FROM streams s WHERE s.keeps_bytes HAVING count(*) > 0;
-    -- A subscription may have parked a message before that left its stream.
+        SELECT 'NATS files', 0::bigint, NULL::bigint,
+               'overwriting is not safe on this server, so the bytes of deleted messages may '
+               'remain in the files of these streams: ' || array_to_string(keeping_bytes, ', ')
+        WHERE keeping_bytes IS NOT NULL;
     IF NOT dry_run THEN
+        subscribers := outbox.erase_replace_subscribers(cleaned);
+        -- A subscription may have parked a message before that left its stream.
         late := outbox.erase_commit(step);
     END IF;
     unproven := (SELECT count(*) FROM outbox.erase_parked(step) p WHERE NOT p.is_proven OR p.is_proven AND NOT dry_run);
@@ -249,7 +263,9 @@ BEGIN
              'no relay has discarded these events in time, so they may still be published' || again),
             ('parked messages', true, (done->'parked')::bigint + (late->'parked')::bigint, unproven,
              'some messages name no aggregate, are not proven to be this database''s, or were just parked; '
-             || 'see outbox.parked_messages'),
+             || 'find them in outbox.parked_messages, and remove them with outbox.discard_parked()'),
+            ('subscriptions', subscribers > 0, 0, NULL,
+             'a worker that may have received messages has not ended' || again || ', outside of a handler'),
             ('open transactions', (step->'open')::bigint > 0 OR (late->'events')::bigint > 0, 0, NULL,
              'a transaction that had enqueued before the call did not end in time' || again),
             ('replays', (step->'replays')::bigint > 0, 0, NULL, 'a running replay has not answered' || again),

@@ -1,0 +1,76 @@
+# Messages that subscriptions have taken from the stream: no handler begins with one after outbox.erase() has
+# reported that nothing remains, and the result names the step for those that another database has parked.
+
+use strict;
+use warnings;
+
+use OutboxDocs;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "outbox.retry_max_delay = 200ms\nmax_worker_processes = 16");
+use_node($node);
+sql(<<'SQL');
+CREATE TABLE gate (is_open boolean);
+INSERT INTO gate VALUES (false);
+CREATE TABLE handled (n serial, payload jsonb, attempt integer);
+CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WHILE NOT (SELECT is_open FROM public.gate) LOOP
+        PERFORM pg_sleep(0.05);
+    END LOOP;
+    INSERT INTO public.handled (payload, attempt) VALUES (m.payload, m.attempt);
+END $$;
+SQL
+
+sub becomes { return wait_for_query($node, $_[1] // 'postgres', $_[0]) }
+sub remains { return sql("SELECT place FROM outbox.erase('customer', '$_[0]') WHERE remaining IS DISTINCT FROM 0") }
+
+# The customer's message is in the worker's memory: behind the running transaction, or within it.
+foreach my $batch_size (1, 100)
+{
+	sql(qq{UPDATE gate SET is_open = false; TRUNCATE handled;
+		SELECT outbox.enqueue('customer', id, 'e$batch_size', to_jsonb(id)) FROM unnest('{a, erased, b}'::text[]) id});
+	wait_published($node, 'postgres') or die 'not published';
+	sql("SELECT outbox.subscribe('OUTBOX', 'd$batch_size', 'public.handle', batch_size => $batch_size,
+		subject => 'outbox.customer.*.e$batch_size', max_attempts => 1)");
+	becomes("SELECT unacknowledged = 3 FROM outbox.stream_consumers('OUTBOX') WHERE durable = 'd$batch_size'")
+	  or die 'not received';
+	is(remains('erased'), '', "batches of $batch_size: nothing remains");
+	sql('UPDATE gate SET is_open = true');
+	becomes(q{SELECT count(*) = 2 FROM handled WHERE payload IN ('"a"', '"b"')}) or die 'not handled';
+	is(sql('SELECT payload, attempt FROM handled ORDER BY 1'), qq{"a"|1\n"b"|1},
+		'the handler gets only the other messages, and the erasure costs them no attempt');
+	sql("SELECT outbox.unsubscribe('OUTBOX', 'd1')") if $batch_size == 1;
+}
+
+becomes(q{SELECT state = 'active' AND waiting = 0 FROM outbox.subscriptions}) or die 'not active';
+my $pid = sql('SELECT pid FROM outbox.subscriptions');
+sql(q{SELECT outbox.erase('customer', 'a', dry_run => true)});
+is(sql('SELECT pid FROM outbox.subscriptions'), $pid, 'a dry run leaves the worker alone');
+kill('STOP', $pid);
+my $places = remains('a');
+kill('CONT', $pid);
+is($places, 'subscriptions', 'a worker that does not end is reported');
+is(remains('a'), '', 'until it has ended');
+
+# ---------------------------------------------------------------- another service's database
+
+sql('CREATE DATABASE billing');
+sql_in('billing', q{CREATE EXTENSION outbox;
+	CREATE FUNCTION fails(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE 'not today'; END $$;
+	SELECT outbox.subscribe('OUTBOX', 'billing', 'public.fails', max_attempts => 1, subject => 'outbox.*.*.moved')});
+sql(q{SELECT outbox.enqueue('customer', id, 'moved', '{}') FROM unnest('{42, 43}'::text[]) id});
+becomes('SELECT count(*) = 2 FROM outbox.parked_messages', 'billing') or die 'not parked';
+is(remains(42), '', 'the producer has erased');
+my $parked = q{SELECT remaining, detail FROM outbox.erase('customer', '42') WHERE place = 'parked messages'};
+like(sql_in('billing', $parked), qr/^1\|.*outbox\.discard_parked\(\)/, "the consumer's result names the step");
+my ($step) = grep { /discard_parked/ } map { $_->{text} } blocks('docs/personal-data.md');
+sql_in('billing', $step // '');
+is(sql_in('billing', $parked), '0|', "after the manual's step, nothing remains");
+is(sql_in('billing', 'SELECT aggregate_id FROM outbox.parked_messages'), 43, "and another customer's message stays");
+
+check_no_crash($node);
+done_testing();
