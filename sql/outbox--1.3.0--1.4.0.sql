@@ -590,6 +590,70 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    many_subjects CONSTANT bigint := 100000;
+    has_events boolean;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    -- A database that only consumes has a subject template too, but the stream's subjects are not made from it.
+    has_events := EXISTS (SELECT FROM outbox.log) OR EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0);
+    RETURN QUERY
+    SELECT 'stream ' || s.stream, f.problem, f.reason, f.remedy, f.severity
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s
+    CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
+                               count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
+                        FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (VALUES
+        (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
+         'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_age BETWEEN 1 AND 59999999999,
+         'keeps events for less than a minute',
+         format('Its max_age is %s seconds. A max_age without a unit is in nanoseconds.', trim_scale(s.max_age / 1e9)),
+         format('Raise it: nats stream edit %s --max-age=7d. In a stream_config, write "max_age": "7d".',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_bytes BETWEEN 1 AND 102399,
+         'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
+         format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.clustered AND s.replicas = 1,
+         'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
+         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting AND has_events OR ids.by_route),
+         'has a number of subjects that grows with the aggregates',
+         format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
+         format('Leave the aggregate''s id out of the subjects: %s, after changing the filters of consumers.',
+                CASE WHEN ids.routed AND NOT ids.by_setting THEN 'call outbox.route() with another subject_template'
+                     ELSE 'set outbox.subject_template to ''outbox.{aggregate_type}.{event_path}''' END),
+         CASE WHEN s.subjects >= many_subjects THEN 'warning' ELSE 'info' END),
+        (s.in_memory OR s.persists_late,
+         'acknowledges events that are not on disk', 'Published events are lost when its servers stop.',
+         'Create the stream with file storage and the default persist_mode.', 'warning'),
+        (NOT s.seen,
+         'takes events, but JetStream''s API does not show it', 'Its limits and storage are not checked, and batches, times to live and schedules are not used.',
+         'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
+    ) f (found, problem, reason, remedy, severity)
+    WHERE f.found
+    UNION ALL
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.lacking,
+           'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
+           format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
+                  outbox.shell_word(s.stream)), 'warning'
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_details() ORDER BY stream, looked_at DESC) s
+    WHERE s.lacking <> ''
+    UNION ALL
+    SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
+           'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',
+           format('Update outbox, or install libnats %s.', l.known_up_to), 'warning'
+    FROM outbox.nats_library() l WHERE NOT l.known;
+END $$;
 CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
     section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
     remedy => 'Give the account''s streams a max_age or max_bytes, remove messages, or raise the limit.');

@@ -57,10 +57,13 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 #variable_conflict use_column
 DECLARE
     many_subjects CONSTANT bigint := 100000;
+    has_events boolean;
 BEGIN
     IF NOT outbox.library_fits() THEN
         RETURN;
     END IF;
+    -- A database that only consumes has a subject template too, but the stream's subjects are not made from it.
+    has_events := EXISTS (SELECT FROM outbox.log) OR EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0);
     RETURN QUERY
     SELECT 'stream ' || s.stream, f.problem, f.reason, f.remedy, f.severity
     FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s
@@ -85,7 +88,7 @@ BEGIN
          'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
          format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
                 outbox.shell_word(s.stream)), 'warning'),
-        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting OR ids.by_route),
+        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting AND has_events OR ids.by_route),
          'has a number of subjects that grows with the aggregates',
          format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
          format('Leave the aggregate''s id out of the subjects: %s, after changing the filters of consumers.',

@@ -30,6 +30,7 @@ sub config_has
 # --- the defaults
 ok(wait_stream($node, 'OUTBOX', 'active'), 'a relay');
 config_has($nats, 'OUTBOX', num_replicas => 1, storage => 'file', max_age => 0, max_bytes => -1, duplicate_window => 120e9, subjects => ['outbox.>']);
+$node->safe_psql($db, q{SELECT outbox.enqueue('order', '1', 'placed', '{}'); SELECT outbox.flush()});
 ok(findings($node, 'OUTBOX', $no_limit, $subjects), 'lint() finds no limit, and subjects that grow');
 is($node->safe_psql($db, q{CREATE ROLE watcher; SELECT FROM outbox.grant_monitor('watcher'); SET ROLE watcher;
 	SELECT count(*) FROM outbox.lint() WHERE remedy ~ 'nats stream edit OUTBOX --max-age|outbox\.subject_template'}), 2, '... with remedies, for a monitor too');

@@ -27,7 +27,7 @@ sub replicas
 
 ok(replicas('OUTBOX', 3), 'three replicas on a cluster of three');
 ok(wait_until(60, sub { (stream_config($three[0], 'OUTBOX')->{num_replicas} // 0) == 3 }), '... as the server says, too');
-ok(findings($node, 'OUTBOX', $subjects), '... and lint() does not complain of them');
+ok(findings($node, 'OUTBOX'), '... and lint() does not complain of them');
 burst($node, $db, 'three', 10);
 ok(wait_published($node, $db, 10), '... events are published');
 
