@@ -85,3 +85,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "no metrics of outbox: the exporter or the server is down, or the extension is gone"
+      # These two need the queries of postgres-exporter-consumers.yml.
+      - alert: OutboxConsumerStalled
+        expr: outbox_consumer_waiting_messages > 0 and changes(outbox_consumer_ack_floor[2m]) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "consumer {{ $labels.durable }} of stream {{ $labels.stream }} has messages and makes no progress"
+          description: "Check its program. outbox.stream_consumers() in database {{ $labels.datname }} shows its last activity."
+      - alert: OutboxConsumerMissing
+        expr: outbox_consumer_watched_info unless outbox_consumer_waiting_messages
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "NATS gives no figures for consumer {{ $labels.durable }} of stream {{ $labels.stream }}"
+          description: "It does not exist, or outbox.stream_consumers() in database {{ $labels.datname }} fails for a watched stream."

@@ -71,7 +71,8 @@ my $scheduled = enqueue('reminder', q{not_before => 'infinity'});
 waits_for($scheduled, 'its not_before', 'a scheduled event');
 waits_for(enqueue('reminder'), "the earlier event $scheduled", "successor $_ names the first that waits") foreach 1, 2;
 
-sql(q{SELECT outbox.pause('mail', reason => 'by type'), outbox.pause(subject => 'outbox.sms.>', reason => 'by subject')});
+sql(q{SELECT outbox.pause('mail', reason => 'by type'),
+	outbox.pause(subject => 'outbox.sms.>', reason => 'by subject')});
 waits_for($id = enqueue('mail'), 'the end of a pause by postgres: by type', 'a paused type');
 waits_for(enqueue('sms'), 'the end of a pause by postgres: by subject', 'a paused subject');
 traces('reader', $id, 'waits|not shown', ['not shown: what else it waits for, which monitors see'],
@@ -90,7 +91,7 @@ traces('monitor', $id, 'state|waits', ['state: published'], 'a published event w
 
 $nats->stop;
 waits_for(enqueue('big'), 'the relay of stream OUTBOX: not connected', 'without NATS');
-waits_for($id = enqueue('order'), 'the relay of stream ORDERS: not connected', "a routed event names its route's stream");
+waits_for($id = enqueue('order'), 'the relay of stream ORDERS: not connected', 'a routed event');
 sql('SELECT outbox.disarm()');
 waits_for($id, 'the relay of stream ORDERS: not armed', 'a database that is not armed');
 

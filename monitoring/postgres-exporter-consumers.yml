@@ -1,0 +1,28 @@
+
+# Optional queries on the NATS consumers that the table public.watched_consumers names; see docs/read-models.md.
+# Append this file to postgres-exporter.yml. Each scrape then asks NATS once for each of their streams.
+
+outbox_consumer_watched:
+  query: |
+    SELECT current_database() AS datname, stream, durable, 1 AS info
+    FROM public.watched_consumers
+    WHERE NOT pg_is_in_recovery()
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - stream: {usage: "LABEL", description: "JetStream stream"}
+    - durable: {usage: "LABEL", description: "durable consumer"}
+    - info: {usage: "GAUGE", description: "always 1"}
+
+outbox_consumer:
+  query: |
+    SELECT current_database() AS datname, w.stream, c.durable,
+           c.backlog + c.unacknowledged AS waiting_messages, c.ack_floor
+    FROM (SELECT stream, array_agg(durable) AS durables FROM public.watched_consumers GROUP BY stream) w,
+         outbox.stream_consumers(w.stream) c
+    WHERE NOT pg_is_in_recovery() AND c.durable = ANY (w.durables) AND c.error IS NULL
+  metrics:
+    - datname: {usage: "LABEL", description: "database"}
+    - stream: {usage: "LABEL", description: "JetStream stream"}
+    - durable: {usage: "LABEL", description: "durable consumer"}
+    - waiting_messages: {usage: "GAUGE", description: "messages that the consumer has not acknowledged, delivered or not"}
+    - ack_floor: {usage: "GAUGE", description: "sequence of the stream up to which all messages are acknowledged"}
