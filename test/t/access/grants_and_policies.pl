@@ -171,6 +171,8 @@ my @calls = (
 	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', poison_policy => 'park', inbox => 'other')}, q{SELECT outbox.library_fits()},
 	q{SELECT outbox.scheduled_events(NULL, NULL)},
 	q{SELECT * FROM outbox.handled_by('00000000-0000-0000-0000-000000000001')},
+	q{SELECT t.* FROM (SELECT event_id FROM outbox.events LIMIT 1) e, outbox.trace(e.event_id) t},
+	q{SELECT * FROM outbox.stream_consumers('OUTBOX')},
 	q{SELECT outbox.pause_subscription('OUTBOX', 'trap')}, q{SELECT outbox.resume_subscription('OUTBOX', 'trap')},
 	q{SELECT outbox.retry_parked('OUTBOX', 'trap')}, q{SELECT outbox.discard_parked('OUTBOX', 'trap', 1)}, q{SELECT outbox.forget_missed('OUTBOX', 'trap')},
 	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', inbox => '')},
