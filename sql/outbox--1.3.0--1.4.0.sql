@@ -1562,7 +1562,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox
 -- ---- sql/update/1.4.0/rewind.sql
 
 -- The columns for outbox.rewind_subscription().
-ALTER TABLE outbox.subscription ADD COLUMN rewound text;
+ALTER TABLE outbox.subscription
+    ADD COLUMN rewound text,
+    ADD COLUMN rewound_from bigint,
+    ADD COLUMN stream_was_replaced boolean NOT NULL DEFAULT false;
 ALTER TABLE outbox.subscription_position ADD COLUMN stream_history text;
 
 -- ---- sql/install/consume/tables.sql
@@ -1810,7 +1813,7 @@ CREATE FUNCTION outbox.take_over_consumer(stream text, durable text) RETURNS voi
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.take_over_consumer IS
 'lets a subscription replace the NATS consumer of its name, even if that has another filter or somebody else uses it.
-The call counts once, when the subscription next connects';
+It applies only to the next connection of the subscription';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{subscription_claim, take_over_consumer_for}'::name[]);
@@ -1839,8 +1842,8 @@ BEGIN
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot rewind a subscription that shares its inbox',
             DETAIL = format('Inbox "%s" was chosen by name, so another consumer may need its entries.', guest.inbox),
-            HINT = format('Rebuild from a backfill or a replay, as in docs/read-models.md. Or first end the sharing '
-                          'with SELECT outbox.alter_subscription(%L, %L, inbox => '''');',
+            HINT = format('First end the sharing with SELECT outbox.alter_subscription(%L, %L, inbox => ''''); '
+                          'If the stream lacks earlier events, rebuild from a backfill or a replay.',
                           coalesce(guest.route, guest.stream), guest.durable);
     END IF;
 END $$;
@@ -1850,6 +1853,17 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lacking record;
 BEGIN
+    SELECT s.stream INTO lacking
+    FROM outbox.subscription s LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+    WHERE s.id = ANY (own) AND (s.stream_was_replaced OR p.stream_history = 'replaced'
+                                OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('stream "%s" was lost or restored', lacking.stream),
+            DETAIL = 'It lacks messages, or a repair has put old ones behind newer ones.',
+            HINT = 'Rebuild from a replay, as in docs/read-models.md. '
+                   'To handle the stream as it is, pass partial => true.';
+    END IF;
     SELECT s.stream, p.stream_history INTO lacking
     FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
     WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole'
@@ -1903,6 +1917,11 @@ BEGIN
     UPDATE outbox.subscription s
     SET revision = s.revision + 1, from_time = NULL, rewound = CASE WHEN partial THEN 'partial' ELSE 'whole' END
     WHERE s.id = ANY (own);
+    UPDATE outbox.subscription s
+    SET rewound_from = greatest(p.reached, p.stream_sequence),
+        stream_was_replaced = s.stream_was_replaced OR p.stream_history IS NOT DISTINCT FROM 'replaced'
+    FROM outbox.subscription_position p
+    WHERE p.subscription = s.id AND s.id = ANY (own);
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure f WHERE f.subscription = ANY (own);
     -- The copies of an entry under former names of the inbox must not pass for handled.
@@ -2125,6 +2144,9 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('%L is not the name of a stream', stream),
             DETAIL = 'A name has 1 to 255 bytes, and no spaces, dots or wildcards.',
             HINT = 'outbox.stream_status lists the streams of this database.';
+    ELSIF NOT outbox.library_fits() THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the library and the extension have different versions',
+            HINT = 'Finish the update: restart the server, and run ALTER EXTENSION outbox UPDATE.';
     END IF;
     -- NATS gives the names in pages, which overlap if a consumer is created between two of them.
     RETURN QUERY
@@ -2276,26 +2298,25 @@ UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_dismiss_subscriber'
 WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'dismiss_subscriber' AND prosrc = 'outbox_library_version';
 COMMENT ON FUNCTION outbox.dismiss_subscriber(integer) IS
 'part of outbox.erase(): asks a subscription''s worker to end after its transaction. The launcher starts another';
-CREATE FUNCTION outbox.erase_replace_subscribers(streams text[]) RETURNS bigint
+CREATE FUNCTION outbox.erase_replace_subscribers() RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    still_running CONSTANT text := 'SELECT count(*) FROM outbox.subscription_states() w WHERE $1 @> to_jsonb(w.pid)';
-    -- A worker without a row belongs to a subscription that was just removed.
-    pids integer[] := ARRAY(
-        SELECT w.pid FROM outbox.subscription_states() w LEFT JOIN outbox.subscription s ON s.id = w.id
-        WHERE w.pid <> pg_backend_pid() AND (s.id IS NULL OR s.stream = ANY (streams)));
+    others CONSTANT text :=
+        'SELECT count(*) FROM outbox.subscription_states() w WHERE $1 @> to_jsonb(w.pid) AND w.pid <> pg_backend_pid()';
+    pids integer[] := ARRAY(SELECT w.pid FROM outbox.subscription_states() w WHERE w.pid IS NOT NULL);
 BEGIN
     PERFORM outbox.dismiss_subscriber(pid) FROM unnest(pids) pid;
-    PERFORM outbox.erase_wait(still_running, to_jsonb(pids), '5 s');
+    -- Two handlers that erase would roll each other back. A handler's own worker still has the rest of its batch.
+    IF pg_backend_pid() = ANY (pids) THEN
+        RETURN outbox.erase_wait(others, to_jsonb(pids), '0.5 s') + (
+            SELECT count(*) FROM outbox.subscriptions s WHERE s.pid = pg_backend_pid() AND s.batch_size > 1);
+    END IF;
+    PERFORM outbox.erase_wait(others, to_jsonb(pids), '5 s');
     PERFORM pg_terminate_backend(w.pid) FROM outbox.subscription_states() w WHERE w.pid = ANY (pids);
-    -- A handler may be the caller. Its worker ends after this transaction, whose other messages it still has.
-    PERFORM outbox.dismiss_subscriber(pg_backend_pid());
-    RETURN outbox.erase_wait(still_running, to_jsonb(pids), '5 s') + (
-        SELECT count(*) FROM outbox.subscription_states() w JOIN outbox.subscription s ON s.id = w.id
-        WHERE w.pid = pg_backend_pid() AND s.stream = ANY (streams) AND s.batch_size > 1);
+    RETURN outbox.erase_wait(others, to_jsonb(pids), '5 s');
 END $$;
-COMMENT ON FUNCTION outbox.erase_replace_subscribers(text[]) IS
-'part of outbox.erase(): replaces the workers that read these streams, and returns how many may still have messages';
+COMMENT ON FUNCTION outbox.erase_replace_subscribers() IS
+'part of outbox.erase(): replaces the workers of all subscriptions, and returns how many may still have messages';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';
 
@@ -2313,9 +2334,6 @@ DECLARE
     unproven bigint;
     is_bridged boolean;
     doubt text;
-    s record;
-    keeping_bytes text[];
-    cleaned text[];
     subscribers bigint;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
@@ -2341,25 +2359,16 @@ BEGIN
     END IF;
     -- What the source still has may yet reach every other place.
     doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
-    FOR s IN SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name) LOOP
-        RETURN QUERY
-            SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END,
-                   coalesce(s.detail, doubt);
-        IF s.keeps_bytes THEN
-            keeping_bytes := keeping_bytes || s.name;
-        END IF;
-        -- An earlier call, or one in the producer's database, may have deleted what a worker has received.
-        IF s.erased > 0 OR s.remaining IS NOT NULL THEN
-            cleaned := cleaned || s.name;
-        END IF;
-    END LOOP;
     RETURN QUERY
-        SELECT 'NATS files', 0::bigint, NULL::bigint,
-               'overwriting is not safe on this server, so the bytes of deleted messages may '
-               'remain in the files of these streams: ' || array_to_string(keeping_bytes, ', ')
-        WHERE keeping_bytes IS NOT NULL;
+        WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
+        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
+        FROM streams s
+        UNION ALL
+        SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
+                                      'remain in the files of these streams: ' || string_agg(s.name, ', ')
+        FROM streams s WHERE s.keeps_bytes HAVING count(*) > 0;
     IF NOT dry_run THEN
-        subscribers := outbox.erase_replace_subscribers(cleaned);
+        subscribers := outbox.erase_replace_subscribers();
         -- A subscription may have parked a message before that left its stream.
         late := outbox.erase_commit(step);
     END IF;
@@ -2523,7 +2532,7 @@ BEGIN
         SELECT format('the relay of stream %s: %s', s.stream, s.state), s.since
         FROM outbox.stream_status s
         WHERE s.stream = coalesce(target, current_setting('outbox.stream'))
-          AND s.state NOT IN ('active', 'idle', 'paused');
+          AND s.state NOT IN ('active', 'idle', 'paused') AND NOT pg_is_in_recovery();
 END $$;
 COMMENT ON FUNCTION outbox.trace_obstacles IS 'part of outbox.trace(): what holds up an event, as monitors may see it';
 CREATE FUNCTION outbox.trace_in_log(caller oid, event_id uuid) RETURNS TABLE (fact text, value text, at timestamptz)
@@ -2559,7 +2568,8 @@ BEGIN
             (is_monitor OR has_table_privilege(caller, 'outbox.route_partitions', 'SELECT'),
              'subject now', e.subject, NULL),
             (true, 'attempts', e.attempts::text, NULL),
-            (true, 'last error', nullif(e.last_error, ''), NULL),
+            (e.last_error NOT IN ('', 'erased'), 'last error', e.last_error, NULL),
+            (e.last_error = 'erased', 'erased', 'by outbox.erase()', NULL),
             (e.publish_state = 'processing', 'waits for', 'its acknowledgement', NULL),
             (e.is_open AND e.not_before > clock_timestamp(), 'waits for', 'its not_before', e.not_before),
             (e.is_open AND e.next_attempt_at > clock_timestamp(), 'waits for', 'its next attempt', e.next_attempt_at),

@@ -268,7 +268,7 @@ take_arrived(const BrokerConsumeStatus *status)
 
 	while ((received = broker_consume_take(consumer.connection)) != NULL)
 	{
-		int attempts = outbox_consumer_account_note(&consumer, status, received->sequence);
+		ConsumerAwaited awaited = outbox_consumer_account_note(&consumer, status, received->sequence);
 		QueuedMessage *message;
 
 		pg_atomic_write_u64(&consumer.self->pending, received->pending);
@@ -280,8 +280,9 @@ take_arrived(const BrokerConsumeStatus *status)
 		message = consumer_queue_add(&consumer.queue, received->sequence, consumer.ordered ? outbox_consumer_order_key(received) : 0, received);
 		if (message == NULL)
 			outbox_out_of_memory();
-		message->attempts = attempts;
-		message->alone = attempts > 0 || outbox_consumer_suspects(&consumer, received->sequence);
+		message->alone = outbox_consumer_suspects(&consumer, received->sequence);
+		if (awaited.attempts > 0)
+			outbox_consumer_restore_failure(&consumer, message, awaited);
 	}
 	/* The delivery number must cover all that was taken, and what is drained must be older than the taking. */
 	broker_consume_get_status(consumer.connection, &after);

@@ -23,6 +23,7 @@ typedef struct ConsumerAwaited
 {
 	uint64 sequence;
 	int attempts;
+	int64 failed_at; /* of the last attempt, by outbox_clock_now() */
 } ConsumerAwaited;
 
 /* Which messages have come, and which are missing: consumer_account.c. */
@@ -111,10 +112,13 @@ extern void outbox_consumer_make_room(Consumer *consumer);
 /* Handles the messages of outbox.parked_message that are due, for a limited time. */
 extern void outbox_consumer_retry_parked(Consumer *consumer);
 
+/* Gives a message that has come again its attempts, and the rest of its delay. It needs no transaction. */
+extern void outbox_consumer_restore_failure(Consumer *consumer, QueuedMessage *queued, ConsumerAwaited awaited);
+
 /* consumer_account.c: call begin for each connection, note for each new message in order, and settle when all that has arrived is noted. */
 extern void outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *status);
 /* Returns the attempts that the message has had. */
-extern int outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence);
+extern ConsumerAwaited outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence);
 extern void outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *status);
 
 /* consumer_claim.c: outside a transaction, call load before each connection, wait while it waits, and end when it runs. */

@@ -92,14 +92,21 @@ static void
 record_history(Consumer *consumer, BrokerStreamHistory history)
 {
 	static const char *const names[] = {
-		[BROKER_HISTORY_WHOLE] = "whole", [BROKER_HISTORY_TRIMMED] = "trimmed", [BROKER_HISTORY_UNACKNOWLEDGED] = "unacknowledged"};
+		[BROKER_HISTORY_WHOLE] = "whole",
+		[BROKER_HISTORY_TRIMMED] = "trimmed",
+		[BROKER_HISTORY_REPLACED] = "replaced",
+		[BROKER_HISTORY_UNACKNOWLEDGED] = "unacknowledged",
+	};
 	static SPIPlanPtr plan = NULL;
 	Oid types[2] = {INT4OID, TEXTOID};
 	Datum values[2] = {Int32GetDatum(consumer->id)};
 
 	Assert(history != BROKER_HISTORY_UNKNOWN);
 	values[1] = CStringGetTextDatum(names[history]);
-	outbox_consumer_run_own(&plan, "UPDATE outbox.subscription_position p SET stream_history = $2 WHERE p.subscription = $1", 2, types, values);
+	/* Only the first connection to a replaced stream can tell, so that record stays. */
+	outbox_consumer_run_own(&plan, "UPDATE outbox.subscription_position p SET stream_history = $2"
+								   " WHERE p.subscription = $1 AND p.stream_history IS DISTINCT FROM 'replaced'",
+							2, types, values);
 	consumer->account.history = history;
 }
 
@@ -120,7 +127,7 @@ outbox_consumer_account_begin(Consumer *consumer, const BrokerConsumeStatus *sta
 	account->unsaved = true;
 }
 
-int
+ConsumerAwaited
 outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *status, uint64 sequence)
 {
 	ConsumerAccount *account = &consumer->account;
@@ -128,8 +135,8 @@ outbox_consumer_account_note(Consumer *consumer, const BrokerConsumeStatus *stat
 	pass(account, status, sequence - 1);
 	account->reached = Max(account->reached, sequence);
 	if (account->awaited_next < account->awaited_count && account->awaited[account->awaited_next].sequence == sequence)
-		return account->awaited[account->awaited_next++].attempts;
-	return 0;
+		return account->awaited[account->awaited_next++];
+	return (ConsumerAwaited) {.sequence = sequence};
 }
 
 void
@@ -137,6 +144,7 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 {
 	ConsumerAccount *account = &consumer->account;
 	uint64 reached = account->reached;
+	BrokerStreamHistory history = status->stream_is_new || status->rewritten_from > 0 ? BROKER_HISTORY_REPLACED : status->history;
 	MemoryContext context = CurrentMemoryContext;
 
 	pass(account, status, status->drained_up_to);
@@ -158,12 +166,12 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 	/* While messages wait, the transaction that handles them records the delivery number. */
 	account->unsaved |= account->reached != reached || (account->delivery != status->delivery && consumer->queue.waiting == 0);
 	account->delivery = status->delivery;
-	if (!account->unsaved && account->history == status->history)
+	if (!account->unsaved && account->history == history)
 		return;
 	outbox_consumer_begin(consumer, true);
 	outbox_consumer_record_position(consumer);
-	if (account->history != status->history)
-		record_history(consumer, status->history);
+	if (account->history != history)
+		record_history(consumer, history);
 	if (account->missed > 0 || account->doubts > 0)
 		record_missed(consumer);
 	outbox_consumer_commit();

@@ -222,13 +222,31 @@ keep_in_memory(QueuedMessage *queued, ConsumerVerdict verdict)
 	queued->alone = true;
 }
 
+static ConsumerVerdict
+judge(Consumer *consumer, ConsumerCause cause, const ConsumerHistory *history)
+{
+	consumer->policy.base_delay = outbox_retry_base_delay * INT64CONST(1000);
+	consumer->policy.max_delay = outbox_retry_max_delay * INT64CONST(1000);
+	return consumer_verdict(cause, history, &consumer->policy);
+}
+
+/* Without its delay, a failing message would lose an attempt at each restart of the worker. */
+void
+outbox_consumer_restore_failure(Consumer *consumer, QueuedMessage *queued, ConsumerAwaited awaited)
+{
+	ConsumerHistory before = history_of(queued);
+
+	Assert(awaited.attempts > 0);
+	before.attempts = awaited.attempts - 1;
+	keep_in_memory(queued, judge(consumer, CAUSE_MESSAGE, &before));
+	queued->not_before = Max(awaited.failed_at + queued->delay, 0);
+}
+
 /* Every message that has failed alone comes here. All earlier messages of its aggregate are done. */
 static void
 fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
 {
-	consumer->policy.base_delay = outbox_retry_base_delay * INT64CONST(1000);
-	consumer->policy.max_delay = outbox_retry_max_delay * INT64CONST(1000);
-	try->verdict = consumer_verdict(cause_of(error, try), &try->history, &consumer->policy);
+	try->verdict = judge(consumer, cause_of(error, try), &try->history);
 	try->code = error->sqlerrcode;
 	try->text = pstrdup(error->message == NULL ? "" : error->message);
 	if (error->detail != NULL)

@@ -217,7 +217,9 @@ load_account(Consumer *consumer)
 	Oid			type = INT4OID;
 	Datum		value = Int32GetDatum(consumer->id);
 
-	outbox_consumer_run_own(&plan, "SELECT o.sequence, least(greatest(f.attempts, 0), 2147483646) FROM outbox.subscription_position p, unnest(p.open) o(sequence)"
+	outbox_consumer_run_own(&plan, "SELECT o.sequence, least(greatest(f.attempts, 0), 2147483646),"
+								   " (extract(epoch FROM now() - least(greatest(f.failed_at, to_timestamp(0)), now())) * 1000000)::bigint"
+								   " FROM outbox.subscription_position p, unnest(p.open) o(sequence)"
 								   " LEFT JOIN outbox.subscription_failure f ON f.subscription = $1 AND f.stream_sequence = o.sequence WHERE p.subscription = $1 ORDER BY 1",
 							1, &type, &value);
 	if (account->awaited != NULL)
@@ -225,7 +227,11 @@ load_account(Consumer *consumer)
 	*account = (ConsumerAccount) {.awaited_count = (int) SPI_processed};
 	account->awaited = MemoryContextAlloc(TopMemoryContext, (account->awaited_count + 1) * sizeof(ConsumerAwaited));
 	for (int i = 0; i < account->awaited_count; i++)
-		account->awaited[i] = (ConsumerAwaited) {(uint64) DatumGetInt64(outbox_spi_value(i, 1)), DatumGetInt32(outbox_spi_value(i, 2))};
+		account->awaited[i] = (ConsumerAwaited) {
+			.sequence = (uint64) DatumGetInt64(outbox_spi_value(i, 1)),
+			.attempts = DatumGetInt32(outbox_spi_value(i, 2)),
+			.failed_at = outbox_clock_now() - DatumGetInt64(outbox_spi_value(i, 3)),
+		};
 }
 
 static void
@@ -261,7 +267,7 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block', s.rewound = 'whole'"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block', s.rewound = 'whole', s.rewound_from"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
@@ -269,6 +275,7 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	config->start_new = !outbox_spi_is_null(0, 11);
 	config->rewinds = !outbox_spi_is_null(0, 15);
 	config->expects_all = DatumGetBool(outbox_spi_value(0, 15));
+	config->rewound_from = outbox_spi_is_null(0, 16) ? UINT64_MAX : (uint64) DatumGetInt64(outbox_spi_value(0, 16));
 	if (consumer->name == NULL)
 		read_subscription(consumer);
 	outbox_consumer_run_own(&position_plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns FROM outbox.subscription_position p WHERE p.subscription = $1",

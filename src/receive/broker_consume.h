@@ -33,6 +33,7 @@ typedef enum BrokerStreamHistory
 	BROKER_HISTORY_UNKNOWN,
 	BROKER_HISTORY_WHOLE, /* it has its beginning */
 	BROKER_HISTORY_TRIMMED,
+	BROKER_HISTORY_REPLACED, /* it was lost or restored, so a repair may have changed its order */
 	BROKER_HISTORY_UNACKNOWLEDGED /* it has interest or work-queue retention */
 } BrokerStreamHistory;
 
@@ -49,6 +50,7 @@ typedef struct BrokerConsumeConfig
 	/* Without a position: */
 	bool rewinds; /* begin at the start of the stream, wherever the consumer stands */
 	bool expects_all; /* and what the stream has removed before is missed */
+	uint64_t rewound_from; /* otherwise only what it has removed after this sequence is */
 	/* Without a position, and without a consumer in the stream that has one: */
 	bool		start_new;		/* only what was stored since ... */
 	int64_t		start_age_us;	/* ... so long ago, when broker_consume_start() is called */

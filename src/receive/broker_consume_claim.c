@@ -129,7 +129,10 @@ report(BrokerConsumer *consumer, const Usage *usage, bool filter_fits)
 static int64_t
 quiet_needed_us(const Usage *usage, bool seen_in_use)
 {
-	return (seen_in_use || usage->unacknowledged > 0) && usage->ack_wait_us > QUIET_US ? usage->ack_wait_us : QUIET_US;
+	/* An idle subscription always has a request waiting, but another client may pause between its requests. */
+	bool may_poll = !usage->is_of_subscription && usage->last_active_ns > 0;
+
+	return (seen_in_use || may_poll || usage->unacknowledged > 0) && usage->ack_wait_us > QUIET_US ? usage->ack_wait_us : QUIET_US;
 }
 
 /* A consumer that disappears must stay away for as long, because its user may be creating it again. */

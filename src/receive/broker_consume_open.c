@@ -332,7 +332,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 	/* What a work queue holds outside its consumer's filter is unhandled, however far that consumer has come. */
 	bool has_other_work = consumer->stream.facts.workqueue_retention && info != NULL && (config->takes_over || !is_like_ours(consumer, info));
 
-	if (!config->has_position && (config->rewinds || has_other_work))
+	if (has_other_work || (!config->has_position && config->rewinds))
 		config->position = 0;
 	else if (!config->has_position && info != NULL && !is_probe(info))
 		config->position = position_of(info, clean);
@@ -530,6 +530,8 @@ begin_account(BrokerConsumer *consumer, char *error)
 	before = stream->extent.last_sequence - stream->facts.messages;
 	if (stream->facts.messages > 0 && stream->extent.first_sequence != before + 1)
 		before = stream->extent.last_sequence;
+	if (consumer->config.rewinds && (uint64_t) before > consumer->config.rewound_from)
+		before = (int64_t) consumer->config.rewound_from;
 	consumer->accounted = (uint64_t) before > consumer->config.position ? (uint64_t) before : consumer->config.position;
 	return true;
 }
@@ -558,12 +560,12 @@ prepare(BrokerConsumer *consumer, char *error)
 		return false;
 	if (has_waited && !look_at_stream(consumer, error))
 		return false;
-	broker_consume_note_history(consumer);
 	consumer->accounted = config->reached > config->position ? config->reached : config->position;
 	if (consumer->accounted > (uint64_t) consumer->stream.extent.last_sequence)
 		consumer->accounted = consumer->stream.extent.last_sequence;
 	if (!see_to_consumer(consumer, error))
 		return false;
+	broker_consume_note_history(consumer);
 	if (config->expects_all)
 		begin_whole_account(consumer);
 	else if ((!had_position || config->rewinds || consumer->status.stream_is_new) && !begin_account(consumer, error))

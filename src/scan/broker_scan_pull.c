@@ -243,8 +243,7 @@ send_request(BrokerScan *scan, Request *request, int64_t up_to)
 	return natsConnection_PublishRequestString(scan->side.nc, subject, broker_inbox_subject(scan->inbox), json);
 }
 
-/* Returns false if the owner has stopped reading. */
-/* Writes to the scan's owner. If that fails, the result says why. */
+/* Writes to the scan's owner. Returns false if that has stopped reading. */
 bool
 broker_scan_send(BrokerScan *scan, const void *data, size_t size)
 {

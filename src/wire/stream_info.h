@@ -11,8 +11,6 @@
 
 #include "wire/buffer.h"
 
-#include "wire/buffer.h"
-
 /* All zero means that nothing is known. A limit of 0 is no limit. */
 typedef struct OutboxStreamFacts
 {

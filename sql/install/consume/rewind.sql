@@ -23,8 +23,8 @@ BEGIN
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot rewind a subscription that shares its inbox',
             DETAIL = format('Inbox "%s" was chosen by name, so another consumer may need its entries.', guest.inbox),
-            HINT = format('Rebuild from a backfill or a replay, as in docs/read-models.md. Or first end the sharing '
-                          'with SELECT outbox.alter_subscription(%L, %L, inbox => '''');',
+            HINT = format('First end the sharing with SELECT outbox.alter_subscription(%L, %L, inbox => ''''); '
+                          'If the stream lacks earlier events, rebuild from a backfill or a replay.',
                           coalesce(guest.route, guest.stream), guest.durable);
     END IF;
 END $$;
@@ -37,6 +37,17 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lacking record;
 BEGIN
+    SELECT s.stream INTO lacking
+    FROM outbox.subscription s LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+    WHERE s.id = ANY (own) AND (s.stream_was_replaced OR p.stream_history = 'replaced'
+                                OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('stream "%s" was lost or restored', lacking.stream),
+            DETAIL = 'It lacks messages, or a repair has put old ones behind newer ones.',
+            HINT = 'Rebuild from a replay, as in docs/read-models.md. '
+                   'To handle the stream as it is, pass partial => true.';
+    END IF;
     SELECT s.stream, p.stream_history INTO lacking
     FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
     WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole'
@@ -92,6 +103,11 @@ BEGIN
     UPDATE outbox.subscription s
     SET revision = s.revision + 1, from_time = NULL, rewound = CASE WHEN partial THEN 'partial' ELSE 'whole' END
     WHERE s.id = ANY (own);
+    UPDATE outbox.subscription s
+    SET rewound_from = greatest(p.reached, p.stream_sequence),
+        stream_was_replaced = s.stream_was_replaced OR p.stream_history IS NOT DISTINCT FROM 'replaced'
+    FROM outbox.subscription_position p
+    WHERE p.subscription = s.id AND s.id = ANY (own);
     DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
     DELETE FROM outbox.subscription_failure f WHERE f.subscription = ANY (own);
     -- The copies of an entry under former names of the inbox must not pass for handled.

@@ -27,7 +27,7 @@ CREATE FUNCTION outbox.take_over_consumer(stream text, durable text) RETURNS voi
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.take_over_consumer IS
 'lets a subscription replace the NATS consumer of its name, even if that has another filter or somebody else uses it.
-The call counts once, when the subscription next connects';
+It applies only to the next connection of the subscription';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');

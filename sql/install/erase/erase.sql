@@ -191,9 +191,6 @@ DECLARE
     unproven bigint;
     is_bridged boolean;
     doubt text;
-    s record;
-    keeping_bytes text[];
-    cleaned text[];
     subscribers bigint;
 BEGIN
     PERFORM outbox.check_erase(aggregate_type, aggregate_id, dry_run);
@@ -219,25 +216,16 @@ BEGIN
     END IF;
     -- What the source still has may yet reach every other place.
     doubt := CASE WHEN step ? 'trouble' AND NOT dry_run THEN 'the source may still have events' || again END;
-    FOR s IN SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name) LOOP
-        RETURN QUERY
-            SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END,
-                   coalesce(s.detail, doubt);
-        IF s.keeps_bytes THEN
-            keeping_bytes := keeping_bytes || s.name;
-        END IF;
-        -- An earlier call, or one in the producer's database, may have deleted what a worker has received.
-        IF s.erased > 0 OR s.remaining IS NOT NULL THEN
-            cleaned := cleaned || s.name;
-        END IF;
-    END LOOP;
     RETURN QUERY
-        SELECT 'NATS files', 0::bigint, NULL::bigint,
-               'overwriting is not safe on this server, so the bytes of deleted messages may '
-               'remain in the files of these streams: ' || array_to_string(keeping_bytes, ', ')
-        WHERE keeping_bytes IS NOT NULL;
+        WITH streams AS MATERIALIZED (SELECT * FROM outbox.erase_streams(step) name, outbox.erase_stream(step, name))
+        SELECT 'stream ' || s.name, s.erased, CASE WHEN doubt IS NULL THEN s.remaining END, coalesce(s.detail, doubt)
+        FROM streams s
+        UNION ALL
+        SELECT 'NATS files', 0, NULL, 'overwriting is not safe on this server, so the bytes of deleted messages may '
+                                      'remain in the files of these streams: ' || string_agg(s.name, ', ')
+        FROM streams s WHERE s.keeps_bytes HAVING count(*) > 0;
     IF NOT dry_run THEN
-        subscribers := outbox.erase_replace_subscribers(cleaned);
+        subscribers := outbox.erase_replace_subscribers();
         -- A subscription may have parked a message before that left its stream.
         late := outbox.erase_commit(step);
     END IF;

@@ -44,7 +44,7 @@ BEGIN
         SELECT format('the relay of stream %s: %s', s.stream, s.state), s.since
         FROM outbox.stream_status s
         WHERE s.stream = coalesce(target, current_setting('outbox.stream'))
-          AND s.state NOT IN ('active', 'idle', 'paused');
+          AND s.state NOT IN ('active', 'idle', 'paused') AND NOT pg_is_in_recovery();
 END $$;
 COMMENT ON FUNCTION outbox.trace_obstacles IS 'part of outbox.trace(): what holds up an event, as monitors may see it';
 
@@ -81,7 +81,8 @@ BEGIN
             (is_monitor OR has_table_privilege(caller, 'outbox.route_partitions', 'SELECT'),
              'subject now', e.subject, NULL),
             (true, 'attempts', e.attempts::text, NULL),
-            (true, 'last error', nullif(e.last_error, ''), NULL),
+            (e.last_error NOT IN ('', 'erased'), 'last error', e.last_error, NULL),
+            (e.last_error = 'erased', 'erased', 'by outbox.erase()', NULL),
             (e.publish_state = 'processing', 'waits for', 'its acknowledgement', NULL),
             (e.is_open AND e.not_before > clock_timestamp(), 'waits for', 'its not_before', e.not_before),
             (e.is_open AND e.next_attempt_at > clock_timestamp(), 'waits for', 'its next attempt', e.next_attempt_at),

@@ -72,6 +72,20 @@ sub same_filter
 	return end_case();
 }
 
+sub polling_client
+{
+	create_stream('limits');
+	create_outside($nats, 'S', ack_wait => 3_600_000_000_000);
+	publish(('s.a') x 5);
+	fetch_outside($nats, 'S', 1, ack => 1);
+	wait_until(30, sub { consumer_state($nats, 'S')->{ack_floor}{stream_seq} == 1 }) or die 'not acknowledged';
+	subscribe();
+	ok(waits('postgres', 'in use by another client'), 'it waits for a client that is between two fetches');
+	ok(never_within(3, sub { sql('SELECT state FROM outbox.subscriptions') eq 'active' }), 'for more than a second');
+	is_deeply([ fetch_outside($nats, 'S', 100, ack => 1) ], [ 2 .. 5 ], 'that client gets all its messages');
+	return end_case();
+}
+
 sub second_database
 {
 	my ($backlog) = @_;
@@ -129,6 +143,8 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || (), $ENV{OUTBOX_TEST_MATR
 	second_database($_) foreach 0, 200;
 	taking_turns();
 }
+
+polling_client();
 
 # A critical verdict would keep a spare from becoming ready.
 begin_case('"retention": "limits"');

@@ -91,6 +91,12 @@ foreach my $subject (undef, 's.a')
 	rebuild($partial);
 	ok(handled(20), 'unless it is partial');
 	shows('missed = 0 AND doubts = 0', 'which raises no alarm');
+	pause();
+	rebuild($partial) foreach 1, 2;
+	publish(('s.a') x 15);
+	$nats->api('STREAM.PURGE.S', '{"keep": 5}');
+	sql($resume);
+	shows($alarm, 'except for messages that the subscription has never had');
 	end_case();
 
 	foreach my $retention (qw(interest workqueue))
@@ -113,6 +119,24 @@ rebuild();
 shows('position = 10 AND missed = 1', 'a message that was deleted from the middle is missed');
 $nats->api('STREAM.PURGE.S', '');
 refused($rewind, qr/^55000 .*first messages/s, 'an idle worker notices a purge');
+end_case();
+
+# A repair puts old events behind newer ones, and only the inbox hides that.
+begin_with(10, '"retention": "limits"');
+pause();
+$nats->tool('delete', 'S');
+$nats->tool('create', 'S', 's.>');
+publish(('s.a') x 3);
+sql($resume);
+shows('position = 3 AND doubts > 0', 'a subscription goes on in a stream that was created again');
+sql(q{SELECT outbox.forget_missed('S', 'd')});
+$node->restart;
+publish('s.a');
+shows('position = 4', 'and after a restart');
+refused($rewind, qr/^55000 .*lost or restored.*replay/s, 'a rewind of that stream is refused');
+rebuild($partial);
+ok(handled(4), 'unless it is partial');
+refused($rewind, qr/^55000 .*lost or restored/s, 'and the next one is refused again');
 end_case();
 
 $nats->api("STREAM.CREATE.S_$_", qq({"name": "S_$_", "subjects": ["s.$_"]})) foreach 0, 1;

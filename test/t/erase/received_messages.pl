@@ -72,5 +72,42 @@ sql_in('billing', $step // '');
 is(sql_in('billing', $parked), '0|', "after the manual's step, nothing remains");
 is(sql_in('billing', 'SELECT aggregate_id FROM outbox.parked_messages'), 43, "and another customer's message stays");
 
+# This database does not publish to the stream that it reads.
+sql(q{SELECT outbox.route('person', 'PEOPLE')});
+sql(q{SELECT outbox.enqueue('person', '1', 'moved', '{}'); SELECT outbox.flush()});
+sql_in('billing', q{SELECT outbox.unsubscribe('OUTBOX', 'billing', forget => true);
+	ALTER DATABASE billing SET outbox.retry_base_delay = '10min';
+	ALTER DATABASE billing SET outbox.retry_max_delay = '10min';
+	SELECT outbox.subscribe('PEOPLE', 'billing', 'public.fails', max_attempts => 2)});
+becomes('SELECT failures = 1 FROM outbox.subscriptions', 'billing') or die 'the handler does not fail';
+$pid = sql_in('billing', 'SELECT pid FROM outbox.subscriptions');
+sql_in('billing', q{SELECT outbox.erase('person', '2')});
+isnt(sql_in('billing', 'SELECT pid FROM outbox.subscriptions'), $pid, 'a subscription to a route restarts too');
+becomes(q{SELECT state = 'active' AND held + parked = 1 FROM outbox.subscriptions}, 'billing') or die 'not received';
+ok(never_within(1, sub { sql_in('billing', 'SELECT failures FROM outbox.subscriptions') > 1 }),
+	"another aggregate's failed message keeps its delay, and so loses no attempt");
+
+# ---------------------------------------------------------------- handlers that erase
+
+sql(<<'SQL');
+CREATE SEQUENCE runs;
+CREATE TABLE results (places text);
+CREATE FUNCTION erases(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM nextval('public.runs');
+    WHILE (SELECT last_value FROM public.runs) < 2 LOOP
+        PERFORM pg_sleep(0.05);
+    END LOOP;
+    INSERT INTO public.results
+    SELECT string_agg(place, ' ') FROM outbox.erase('invoice', pg_backend_pid()::text) WHERE remaining IS NULL;
+END $$;
+SELECT outbox.subscribe('OUTBOX', name, 'public.erases', subject => 'outbox.*.*.left')
+FROM unnest('{x, y}'::text[]) name;
+SELECT outbox.enqueue('customer', '7', 'left', '{}');
+SQL
+becomes('SELECT count(*) = 2 FROM results') or die 'the handlers do not end';
+is(sql('SELECT last_value FROM runs'), 2, 'two handlers that erase do not roll each other back');
+is(sql('SELECT DISTINCT places FROM results'), 'subscriptions', 'and they report the workers that have not ended');
+
 check_no_crash($node);
 done_testing();

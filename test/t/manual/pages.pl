@@ -194,6 +194,7 @@ foreach my $page (grep { m{^(README\.md|docs/(?!reference))} && !$elsewhere{$_} 
 	}
 	foreach my $database (sort keys %made)
 	{
+		$node->safe_psql($database, 'SELECT outbox.arm()') if $database =~ /_template$/;
 		is($node->safe_psql($database, q{SELECT outbox.flush('60 s')}), 't', "$page: what is enqueued in \"$database\" is published");
 		$node->safe_psql('postgres', "DROP DATABASE $database WITH (FORCE)");
 	}

@@ -89,6 +89,9 @@ traces('monitor', $dead, 'discarded|dead|waits', ['discarded: by postgres: too l
 traces('reader', $dead, 'discarded|state', ['state: failed'], 'a reader does not see the reason');
 traces('monitor', $id, 'state|waits', ['state: published'], 'a published event waits for nothing');
 
+sql(q{SELECT outbox.erase('big', '1')});
+traces('monitor', $id, 'erased|error', ['erased: by outbox.erase()'], 'an erased event');
+
 $nats->stop;
 waits_for(enqueue('big'), 'the relay of stream OUTBOX: not connected', 'without NATS');
 waits_for($id = enqueue('order'), 'the relay of stream ORDERS: not connected', 'a routed event');
