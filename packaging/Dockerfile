@@ -29,6 +29,8 @@ RUN echo "shared_preload_libraries = 'outbox'" >/etc/outbox-preload.conf \
         /usr/share/postgresql/$PG_MAJOR/postgresql.conf.sample
 # The wrapper adds the library for a cluster that was made elsewhere, or that has a list of its own.
 COPY packaging/postgres-wrapper /usr/local/bin/postgres
+# COPY keeps the mode that the umask of the checkout gave the file.
+RUN chmod 755 /usr/local/bin/postgres
 # In the image's volume, which is /var/lib/postgresql/data before PostgreSQL 18, and its parent from then on.
 ENV OUTBOX_DATA=/var/lib/postgresql/data/sidecar
 CMD ["postgres"]

@@ -65,5 +65,7 @@ use_postgres_with_assertions() {
 		say "$recipe" >"$ASSERT_BUILD/complete"
 	fi
 	exec {lock}<&-
+	# Later runs need this build as it is, so it is always copied.
+	unset OUTBOX_INSTALL_IN_PLACE
 	use_postgres "$ASSERT_BUILD/pg-install/bin"
 }

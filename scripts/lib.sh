@@ -22,7 +22,7 @@ declare -gA BESIDE=()
 PATH=$PATH:/usr/sbin:/sbin
 # The variables of libpq and of the sidecar would lead a client to the user's own servers.
 # shellcheck disable=SC2046
-unset $(compgen -e -X '!PG[A-Z]*') OUTBOX_{SOURCE,NATS,DATA,CONFIG,KEEP} NATS_URL LC_ALL MAKEFLAGS
+unset $(compgen -e -X '!PG[A-Z]*' | grep -vx PGCTLTIMEOUT) OUTBOX_{SOURCE,NATS,DATA,CONFIG,KEEP} NATS_URL LC_ALL MAKEFLAGS
 export LANG=C.UTF-8
 # These would send "make install" to another place than the private copy of PostgreSQL.
 unset DESTDIR LINK_PREFIX
@@ -141,6 +141,7 @@ make_work_folder() {
 	umask 022
 	WORK=$(mktemp -d "${TMPDIR:-/tmp}/outbox-$1.XXXXXX")
 	WORK=$(realpath "$WORK")
+	[[ $WORK != *[[:space:]]* ]] || die "make cannot build in \"$WORK\". Set TMPDIR to a path without spaces."
 	chmod 755 "$WORK"
 }
 
@@ -159,7 +160,7 @@ copy_checkout() {
 install_extension() {
 	use_private_postgres
 	copy_checkout
-	say "building"
+	say "building, which takes about a minute"
 	quietly make -C "$WORK/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" "$@"
 	quietly make -C "$WORK/src" PG_CONFIG="$PG_CONFIG" LINK_PREFIX= "$@" install
 }

@@ -17,13 +17,25 @@ need() {
 	MISSING+=("$package")
 }
 
+# go_on_without WHAT: the tests that need it will skip. CI sets OUTBOX_TEST_STRICT, and ends here instead.
+go_on_without() {
+	[ "${OUTBOX_TEST_STRICT:-}" != 1 ] || die "OUTBOX_TEST_STRICT is set, and this run lacks $1"
+	say "going on without $1"
+}
+
 # need_if_available PACKAGE COMMAND-OR-FILE...: the same for a package that only some releases of Debian have.
+# A run can do without it.
+OPTIONAL=()
 need_if_available() {
 	local count=${#MISSING[@]}
 	need "$@"
 	[ ${#MISSING[@]} -gt "$count" ] || return 0
-	apt_update
-	[[ $(apt-cache "${APT_LISTS[@]}" policy "$1") =~ Candidate:\ [0-9] ]] || unset 'MISSING[-1]'
+	unset 'MISSING[-1]'
+	if ! command -v apt-get >/dev/null || ! apt_update; then
+		go_on_without "$1"
+	elif [[ $(apt-cache "${APT_LISTS[@]}" policy "$1") =~ Candidate:\ [0-9] ]]; then
+		OPTIONAL+=("$1")
+	fi
 }
 
 # need_extension NAME FILE: Debian's postgresql-NN-NAME, which has that file below the server's folder.
@@ -43,30 +55,34 @@ apt_update() {
 		mkdir -p "$WORK/lists/partial"
 		APT_LISTS=(-o "Dir::State::Lists=$WORK/lists" -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=)
 	fi
-	DEBIAN_FRONTEND=noninteractive quietly apt-get -q "${APT_LISTS[@]}" update
+	DEBIAN_FRONTEND=noninteractive quietly apt-get -q "${APT_LISTS[@]}" update || return
 	APT_UPDATED=1
 }
 
-# Installs what need() found missing, as root or with sudo. Otherwise it ends the run with the command for root.
-install_missing() {
-	local command=("$ROOT/scripts/install-packages" "${MISSING[@]}") log=$WORK/packages.log
-	[ ${#MISSING[@]} -gt 0 ] || return 0
-	command -v apt-get >/dev/null || die "packages are missing, and there is no apt-get: ${MISSING[*]}"
-	if [ "$EUID" = 0 ]; then
-		say "installing: ${MISSING[*]}"
-	elif command -v sudo >/dev/null && say "installing with sudo: ${MISSING[*]}" && sudo true; then
-		command=(sudo "${command[@]}")
-	else
-		die "packages are missing. Run this as root, and then try again:
-
- $(printf ' %q' "${command[@]}")"
-	fi
-	# This stays in the terminal's session, where sudo remembers the password.
-	if ! "${command[@]}" </dev/null >"$log" 2>&1; then
+# install_as_root PACKAGE...: directly or with sudo. If that fails, it prints the command for root and returns 1.
+install_as_root() {
+	local command=("$ROOT/scripts/install-packages" "$@") log=$WORK/packages.log sudo=()
+	command -v apt-get >/dev/null || die "packages are missing, and there is no apt-get: $*"
+	[ "$EUID" = 0 ] || sudo=(sudo)
+	if [ "$EUID" = 0 ] || command -v sudo >/dev/null; then
+		say "installing${sudo:+ with sudo}: $*"
+		# This stays in the terminal's session, where sudo asks for the password.
+		! "${sudo[@]}" "${command[@]}" </dev/null >"$log" 2>&1 || return 0
 		tail -n 60 "$log" >&2
-		die 'could not install the packages'
+	fi
+	printf 'Packages are missing. Run this as root, and then try again:\n\n %s\n' "$(printf ' %q' "${command[@]}")" >&2
+	return 1
+}
+
+# Installs what was found missing. The run ends if a package that it needs stays missing.
+install_missing() {
+	if [ ${#MISSING[@]} -gt 0 ]; then
+		install_as_root "${MISSING[@]}" "${OPTIONAL[@]}" || exit 1
+	elif [ ${#OPTIONAL[@]} -gt 0 ]; then
+		install_as_root "${OPTIONAL[@]}" || go_on_without "${OPTIONAL[*]}"
 	fi
 	MISSING=()
+	OPTIONAL=()
 }
 
 # The newest of Debian's servers that is installed, with or without its headers; or nothing.
@@ -206,6 +222,6 @@ find_conda_programs() {
 	done
 	[ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null || return 0
 	quietly env HOME="$WORK/conda" micromamba create -y -r "$WORK/conda/root" -p "$WORK/conda/programs" \
-		-c conda-forge --override-channels "${missing[@]}"
+		-c conda-forge --override-channels "${missing[@]}" || go_on_without "${missing[*]}"
 	PATH=$PATH:$WORK/conda/programs/bin
 }

@@ -28,4 +28,9 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
+      # The tests get docker-compose and actionlint with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run

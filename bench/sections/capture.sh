@@ -6,7 +6,8 @@
 
 # count_instructions NAME PG_CONFIG
 count_instructions() {
-	record "$1" "$(BUILT_COPY=$WORK/src PG_CONFIG=$2 "$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
+	record "$1" "$("${AS_POSTGRES[@]}" env -C "$WORK" BUILT_COPY="$WORK/src" PG_CONFIG="$2" \
+		"$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
 }
 
 # nested release|tree|idle ROWS: the application's trigger fires before that of the capture, or before an idle one.

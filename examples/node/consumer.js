@@ -76,7 +76,7 @@ async function consumeBatch(consumer, limit, pool, state) {
 		const size = before.unacknowledged || Math.min(before.backlog, limit) || 1
 		for await (const message of await consumer.fetch({ max_messages: size, expires: 5000 })) batch.push(message)
 		if (batch.length === 0) return null
-		if (!isComplete(batch, before)) throw new Error('earlier messages may be missing')
+		if (!isComplete(batch, before)) throw new Error(`earlier messages may be missing: got ${batch.length} of ${size}`)
 
 		const last = batch[batch.length - 1].info
 		batch.sort((a, b) => a.seq - b.seq)
@@ -106,7 +106,7 @@ async function openConsumer(nats) {
 			durable_name: DURABLE,
 			filter_subject: 'outbox.order.>',
 			ack_policy: AckPolicy.Explicit,
-			max_ack_pending: 100, // This is also the size of a batch.
+			max_ack_pending: 25, // This is also the size of a batch. NATS drops a client that has 64 MB on the way.
 		})
 	})
 	if (config.ack_policy !== AckPolicy.Explicit || config.max_deliver > 0 || !(config.max_ack_pending > 0))

@@ -139,7 +139,7 @@ func fetch(consumer *nats.Subscription, before *nats.ConsumerInfo) ([]message, e
 		batch = append(batch, message{m, metadata})
 	}
 	if len(batch) > 0 && !isComplete(batch, before) {
-		return batch, errors.New("earlier messages may be missing")
+		return batch, fmt.Errorf("earlier messages may be missing: got %d of %d", len(batch), batchSize(before))
 	}
 	return batch, nil
 }
@@ -207,7 +207,7 @@ func openConsumer(connection *nats.Conn, durable string) (*nats.Subscription, er
 			Durable:       durable,
 			FilterSubject: "outbox.order.>",
 			AckPolicy:     nats.AckExplicitPolicy,
-			MaxAckPending: 100, // This is also the size of a batch.
+			MaxAckPending: 25, // This is also the size of a batch. NATS drops a client that has 64 MB on the way.
 		})
 	}
 	if err != nil {

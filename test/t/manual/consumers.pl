@@ -105,7 +105,7 @@ sub configure_durable
 	return;
 }
 
-sub set_ack_wait { return configure_durable(max_ack_pending => 100, ack_wait => $_[0] * 1_000_000_000) }
+sub set_ack_wait { return configure_durable(max_ack_pending => 25, ack_wait => $_[0] * 1_000_000_000) }
 
 sub delete_durable { return $nats->api('CONSUMER.DELETE.OUTBOX.billing', '') }
 
@@ -180,7 +180,7 @@ sub test_backlog
 	place(250);
 	my $consumer = start_consumer();
 	check_effects('from a backlog');
-	ok(says($consumer, qr/^counted 100,/m), 'it takes batches');
+	ok(says($consumer, qr/^counted 25,/m), 'it takes batches');
 	ok(end_consumer($consumer, 'TERM'), 'it ends when it is told to');
 	return;
 }

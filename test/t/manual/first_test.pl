@@ -17,8 +17,7 @@ my $application = npm_folder('examples/node');
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, create_extension => 0);
 
-local $ENV{DATABASE_URL} =
-  sprintf('postgresql://%s@%s:%d/postgres', scalar(getpwuid($<)), $node->host =~ s{/}{%2F}gr, $node->port);
+local $ENV{DATABASE_URL} = sprintf('postgresql://postgres@%s:%d/postgres', $node->host =~ s{/}{%2F}gr, $node->port);
 
 # Returns "passed", or what Node.js has printed.
 sub run_node

@@ -30,7 +30,7 @@ foreach my $subsystem (map { basename($_) } grep { -d } glob("$root/sql/install/
 }
 is_deeply([ slurp_file("$root/.ci/run") =~ m{^[^#\n]*scripts/test *(.*)$}mg ], [ '', '--rest', 'assert' ],
 	'CI runs both parts, and then the tests with assertions');
-like((run_command([ "$root/scripts/test", '--list', '--all', 'relay' ]))[1], qr/--all takes no/,
+like((run_command([ "$root/scripts/test", '--list', '--all', 'relay' ]))[1], qr/take no suite/,
 	'--all with a subsystem is refused');
 
 done_testing();
