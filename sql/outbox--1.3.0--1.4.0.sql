@@ -1562,11 +1562,10 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox
 -- ---- sql/update/1.4.0/rewind.sql
 
 -- The columns for outbox.rewind_subscription().
-ALTER TABLE outbox.subscription
+ALTER TABLE outbox.subscription_position
+    ADD COLUMN stream_history text,
     ADD COLUMN rewound text,
-    ADD COLUMN rewound_from bigint,
-    ADD COLUMN stream_was_replaced boolean NOT NULL DEFAULT false;
-ALTER TABLE outbox.subscription_position ADD COLUMN stream_history text;
+    ADD COLUMN rewound_from bigint;
 
 -- ---- sql/install/consume/tables.sql
 
@@ -1855,8 +1854,8 @@ DECLARE
 BEGIN
     SELECT s.stream INTO lacking
     FROM outbox.subscription s LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
-    WHERE s.id = ANY (own) AND (s.stream_was_replaced OR p.stream_history = 'replaced'
-                                OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
+    WHERE s.id = ANY (own)
+      AND (p.stream_history = 'replaced' OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('stream "%s" was lost or restored', lacking.stream),
@@ -1866,7 +1865,7 @@ BEGIN
     END IF;
     SELECT s.stream, p.stream_history INTO lacking
     FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
-    WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole'
+    WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole' AND p.stream_created_ns <> 0
     ORDER BY p.stream_history, s.stream;
     IF NOT FOUND THEN
         RETURN;
@@ -1901,6 +1900,18 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.check_session_to_rewind IS
 'part of outbox.rewind_subscription(): refuses a transaction in which the rewind would be incomplete';
+CREATE FUNCTION outbox.rewind_positions(own integer[], extent text) RETURNS void
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO outbox.subscription_position AS p (subscription, stream_created_ns, stream_sequence, rewound)
+    SELECT unnest($1), 0, 0, $2
+    ON CONFLICT (subscription) DO UPDATE
+    SET stream_sequence = 0, reached = 0, delivery = 0, open = '{}', rewound = $2,
+        rewound_from = CASE WHEN p.rewound IS NOT NULL THEN p.rewound_from ELSE greatest(
+            coalesce((SELECT min(o) - 1 FROM unnest(p.open) o), greatest(p.reached, p.stream_sequence)),
+            -- An unfinished rebuild has not come as far as the pass before it. A replaced stream has other sequences.
+            CASE WHEN p.stream_history <> 'replaced' THEN p.rewound_from END) END
+$$;
+COMMENT ON FUNCTION outbox.rewind_positions IS 'part of outbox.rewind_subscription(): sets the positions to the start';
 CREATE FUNCTION outbox.rewind_subscription_for(caller oid, stream text, durable text, partial boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -1914,15 +1925,8 @@ BEGIN
     own := outbox.own_subscriptions(caller, stream, durable);
     PERFORM outbox.check_inbox_to_rewind(own);
     PERFORM outbox.check_streams_to_rewind(own) WHERE partial IS NOT TRUE;
-    UPDATE outbox.subscription s
-    SET revision = s.revision + 1, from_time = NULL, rewound = CASE WHEN partial THEN 'partial' ELSE 'whole' END
-    WHERE s.id = ANY (own);
-    UPDATE outbox.subscription s
-    SET rewound_from = greatest(p.reached, p.stream_sequence),
-        stream_was_replaced = s.stream_was_replaced OR p.stream_history IS NOT DISTINCT FROM 'replaced'
-    FROM outbox.subscription_position p
-    WHERE p.subscription = s.id AND s.id = ANY (own);
-    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    UPDATE outbox.subscription s SET revision = s.revision + 1, from_time = NULL WHERE s.id = ANY (own);
+    PERFORM outbox.rewind_positions(own, CASE WHEN partial THEN 'partial' ELSE 'whole' END);
     DELETE FROM outbox.subscription_failure f WHERE f.subscription = ANY (own);
     -- The copies of an entry under former names of the inbox must not pass for handled.
     PERFORM outbox.discard_messages(own, NULL, true);
@@ -1944,7 +1948,7 @@ and parked messages. Call it before you empty the read model, in the same transa
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'rewind_subscription', NULL, '1.4.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{check_inbox_to_rewind, check_streams_to_rewind, check_session_to_rewind,
-             rewind_subscription_for}'::name[]);
+             rewind_positions, rewind_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/partitions.sql
 
@@ -1980,6 +1984,19 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message,
 
 -- ---- sql/install/consume/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.consumer_account(subscription integer, stream_created_ns bigint, stream_sequence bigint, reached bigint, delivery bigint, open bigint[],
+    mark_sequence bigint, mark_stored_ns bigint)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    INSERT INTO outbox.subscription_position VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+    ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
+        reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
+        mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns, rewound = NULL;
+    -- A message that was reached and is not open is done, set aside or gone.
+    DELETE FROM outbox.subscription_failure f
+    WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{consumer_account, consumer_missed, consumer_failure}'::name[]);
 
@@ -2015,6 +2032,9 @@ BEGIN
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
                            THEN outbox.stream_remedy(s.state, s.last_error)
+                           -- A sidecar gets the declared remedy of subscription_standby.
+                           WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                           THEN NULL
                            WHEN starts_with(s.last_error, waits)
                            THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
                                        'the consumer, run SELECT outbox.take_over_consumer(%L, %L);',
@@ -2079,7 +2099,7 @@ CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.su
     remedy => 'Subscribe under another durable name, or take the consumer over.');
 CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
-    remedy => 'Subscribe under another durable name, or take the consumer over.');
+    remedy => 'No action is needed if that is another sidecar of this source. Otherwise, use another durable name.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
     remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '
@@ -2303,20 +2323,25 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     others CONSTANT text :=
         'SELECT count(*) FROM outbox.subscription_states() w WHERE $1 @> to_jsonb(w.pid) AND w.pid <> pg_backend_pid()';
-    pids integer[] := ARRAY(SELECT w.pid FROM outbox.subscription_states() w WHERE w.pid IS NOT NULL);
+    -- An erasure deletes nothing in interest and work-queue streams.
+    pids integer[] := ARRAY(
+        SELECT w.pid
+        FROM outbox.subscription_states() w LEFT JOIN outbox.subscription_position p ON p.subscription = w.id
+        WHERE w.pid IS NOT NULL AND p.stream_history IS DISTINCT FROM 'unacknowledged');
 BEGIN
     PERFORM outbox.dismiss_subscriber(pid) FROM unnest(pids) pid;
     -- Two handlers that erase would roll each other back. A handler's own worker still has the rest of its batch.
-    IF pg_backend_pid() = ANY (pids) THEN
+    IF pg_backend_pid() IN (SELECT w.pid FROM outbox.subscription_states() w) THEN
         RETURN outbox.erase_wait(others, to_jsonb(pids), '0.5 s') + (
-            SELECT count(*) FROM outbox.subscriptions s WHERE s.pid = pg_backend_pid() AND s.batch_size > 1);
+            SELECT count(*) FROM outbox.subscriptions s
+            WHERE s.pid = pg_backend_pid() AND s.pid = ANY (pids) AND s.batch_size > 1);
     END IF;
     PERFORM outbox.erase_wait(others, to_jsonb(pids), '5 s');
     PERFORM pg_terminate_backend(w.pid) FROM outbox.subscription_states() w WHERE w.pid = ANY (pids);
     RETURN outbox.erase_wait(others, to_jsonb(pids), '5 s');
 END $$;
 COMMENT ON FUNCTION outbox.erase_replace_subscribers() IS
-'part of outbox.erase(): replaces the workers of all subscriptions, and returns how many may still have messages';
+'part of outbox.erase(): replaces the workers of subscriptions, and returns how many may still have messages';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';
 

@@ -253,11 +253,35 @@ read_subscription(Consumer *consumer)
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
 }
 
+/* Tells the client where to begin. A rewound subscription has no position, but it still has its mark of the stream. */
+static void
+load_position(const Consumer *consumer, BrokerConsumeConfig *config)
+{
+	static SPIPlanPtr plan = NULL;
+	Oid type = INT4OID;
+	Datum value = Int32GetDatum(consumer->id);
+
+	outbox_consumer_run_own(&plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns,"
+								   " p.rewound = 'whole', p.rewound_from FROM outbox.subscription_position p WHERE p.subscription = $1",
+							1, &type, &value);
+	if (SPI_processed == 0)
+		return;
+	config->stream_created_ns = DatumGetInt64(outbox_spi_value(0, 1));
+	config->position = (uint64) DatumGetInt64(outbox_spi_value(0, 2));
+	config->reached = (uint64) DatumGetInt64(outbox_spi_value(0, 3));
+	config->delivery = (uint64) DatumGetInt64(outbox_spi_value(0, 4));
+	config->mark.sequence = (uint64) DatumGetInt64(outbox_spi_value(0, 5));
+	config->mark.stored_ns = DatumGetInt64(outbox_spi_value(0, 6));
+	config->rewinds = !outbox_spi_is_null(0, 7);
+	config->has_position = !config->rewinds;
+	config->expects_all = DatumGetBool(outbox_spi_value(0, 7));
+	config->rewound_from = outbox_spi_is_null(0, 8) ? UINT64_MAX : (uint64) DatumGetInt64(outbox_spi_value(0, 8));
+}
+
 void
 outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 {
 	static SPIPlanPtr row_plan = NULL;
-	static SPIPlanPtr position_plan = NULL;
 	Oid			types[2] = {INT4OID, INT4OID};
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
 
@@ -267,31 +291,15 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, s.handler, s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block', s.rewound = 'whole', s.rewound_from"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block'"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
 	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
 	config->start_new = !outbox_spi_is_null(0, 11);
-	config->rewinds = !outbox_spi_is_null(0, 15);
-	config->expects_all = DatumGetBool(outbox_spi_value(0, 15));
-	config->rewound_from = outbox_spi_is_null(0, 16) ? UINT64_MAX : (uint64) DatumGetInt64(outbox_spi_value(0, 16));
 	if (consumer->name == NULL)
 		read_subscription(consumer);
-	outbox_consumer_run_own(&position_plan, "SELECT p.stream_created_ns, p.stream_sequence, p.reached, p.delivery, p.mark_sequence, p.mark_stored_ns FROM outbox.subscription_position p WHERE p.subscription = $1",
-							1, types, values);
-	config->has_position = SPI_processed > 0;
-	if (config->has_position)
-	{
-		/* A rewind deletes the position, so this one is from after the last rewind. */
-		config->rewinds = config->expects_all = false;
-		config->stream_created_ns = DatumGetInt64(outbox_spi_value(0, 1));
-		config->position = (uint64) DatumGetInt64(outbox_spi_value(0, 2));
-		config->reached = (uint64) DatumGetInt64(outbox_spi_value(0, 3));
-		config->delivery = (uint64) DatumGetInt64(outbox_spi_value(0, 4));
-		config->mark.sequence = (uint64) DatumGetInt64(outbox_spi_value(0, 5));
-		config->mark.stored_ns = DatumGetInt64(outbox_spi_value(0, 6));
-	}
+	load_position(consumer, config);
 	load_account(consumer);
 	consumer->account.mark = config->mark;
 	consumer->account.reached = Max(config->reached, config->position);

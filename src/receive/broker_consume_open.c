@@ -548,6 +548,15 @@ begin_whole_account(BrokerConsumer *consumer)
 		broker_consume_doubt(consumer, consumer->accounted + 1, stream->extent.last_sequence);
 }
 
+/* Whether the stream has never had the sequence of the owner's mark. Another message there shows when it is received. */
+static bool
+lacks_mark(const BrokerConsumer *consumer)
+{
+	int64_t mark = (int64_t) consumer->config.mark.sequence;
+
+	return mark > 0 && (mark < consumer->stream.extent.base_sequence || mark > consumer->stream.extent.last_sequence);
+}
+
 /* Prepares the durable consumer, and says where the owner's account of messages begins. */
 static bool
 prepare(BrokerConsumer *consumer, char *error)
@@ -571,6 +580,8 @@ prepare(BrokerConsumer *consumer, char *error)
 	else if ((!had_position || config->rewinds || consumer->status.stream_is_new) && !begin_account(consumer, error))
 		return false;
 	pthread_mutex_lock(&consumer->lock);
+	if (config->rewinds && lacks_mark(consumer))
+		consumer->status.rewritten_from = 1;
 	consumer->status.reached = consumer->accounted;
 	consumer->exhausted = true;
 	pthread_mutex_unlock(&consumer->lock);

@@ -24,6 +24,9 @@ BEGIN
                        WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
                        WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
                            THEN outbox.stream_remedy(s.state, s.last_error)
+                           -- A sidecar gets the declared remedy of subscription_standby.
+                           WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                           THEN NULL
                            WHEN starts_with(s.last_error, waits)
                            THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
                                        'the consumer, run SELECT outbox.take_over_consumer(%L, %L);',
@@ -89,7 +92,7 @@ CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.su
     remedy => 'Subscribe under another durable name, or take the consumer over.');
 CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
-    remedy => 'Subscribe under another durable name, or take the consumer over.');
+    remedy => 'No action is needed if that is another sidecar of this source. Otherwise, use another durable name.');
 CALL outbox.declare_reason('subscription_denied', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer not connected', meaning => 'NATS denies a subscription a permission',
     remedy => 'Permit the NATS user to publish to that subject. The warning ends when the next message is '

@@ -30,7 +30,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.check_inbox_to_rewind IS 'part of outbox.rewind_subscription(): refuses a shared inbox';
 
--- A transaction cannot ask NATS, so this reads what the workers have recorded. A subscription without a position
+-- A transaction cannot ask NATS, so this reads what the workers have recorded. A subscription that has never connected
 -- passes, so that migrations run in a new database. What is not known here raises the alarm for missed messages later.
 CREATE FUNCTION outbox.check_streams_to_rewind(own integer[]) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -39,8 +39,8 @@ DECLARE
 BEGIN
     SELECT s.stream INTO lacking
     FROM outbox.subscription s LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
-    WHERE s.id = ANY (own) AND (s.stream_was_replaced OR p.stream_history = 'replaced'
-                                OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
+    WHERE s.id = ANY (own)
+      AND (p.stream_history = 'replaced' OR s.stream IN (SELECT l.stream COLLATE "C" FROM outbox.stream_loss l));
     IF FOUND THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('stream "%s" was lost or restored', lacking.stream),
@@ -50,7 +50,7 @@ BEGIN
     END IF;
     SELECT s.stream, p.stream_history INTO lacking
     FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
-    WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole'
+    WHERE s.id = ANY (own) AND p.stream_history IS DISTINCT FROM 'whole' AND p.stream_created_ns <> 0
     ORDER BY p.stream_history, s.stream;
     IF NOT FOUND THEN
         RETURN;
@@ -87,6 +87,20 @@ END $$;
 COMMENT ON FUNCTION outbox.check_session_to_rewind IS
 'part of outbox.rewind_subscription(): refuses a transaction in which the rewind would be incomplete';
 
+-- The mark and the history stay, so that the next worker notices a stream that was replaced meanwhile.
+CREATE FUNCTION outbox.rewind_positions(own integer[], extent text) RETURNS void
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO outbox.subscription_position AS p (subscription, stream_created_ns, stream_sequence, rewound)
+    SELECT unnest($1), 0, 0, $2
+    ON CONFLICT (subscription) DO UPDATE
+    SET stream_sequence = 0, reached = 0, delivery = 0, open = '{}', rewound = $2,
+        rewound_from = CASE WHEN p.rewound IS NOT NULL THEN p.rewound_from ELSE greatest(
+            coalesce((SELECT min(o) - 1 FROM unnest(p.open) o), greatest(p.reached, p.stream_sequence)),
+            -- An unfinished rebuild has not come as far as the pass before it. A replaced stream has other sequences.
+            CASE WHEN p.stream_history <> 'replaced' THEN p.rewound_from END) END
+$$;
+COMMENT ON FUNCTION outbox.rewind_positions IS 'part of outbox.rewind_subscription(): sets the positions to the start';
+
 CREATE FUNCTION outbox.rewind_subscription_for(caller oid, stream text, durable text, partial boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -100,15 +114,8 @@ BEGIN
     own := outbox.own_subscriptions(caller, stream, durable);
     PERFORM outbox.check_inbox_to_rewind(own);
     PERFORM outbox.check_streams_to_rewind(own) WHERE partial IS NOT TRUE;
-    UPDATE outbox.subscription s
-    SET revision = s.revision + 1, from_time = NULL, rewound = CASE WHEN partial THEN 'partial' ELSE 'whole' END
-    WHERE s.id = ANY (own);
-    UPDATE outbox.subscription s
-    SET rewound_from = greatest(p.reached, p.stream_sequence),
-        stream_was_replaced = s.stream_was_replaced OR p.stream_history IS NOT DISTINCT FROM 'replaced'
-    FROM outbox.subscription_position p
-    WHERE p.subscription = s.id AND s.id = ANY (own);
-    DELETE FROM outbox.subscription_position p WHERE p.subscription = ANY (own);
+    UPDATE outbox.subscription s SET revision = s.revision + 1, from_time = NULL WHERE s.id = ANY (own);
+    PERFORM outbox.rewind_positions(own, CASE WHEN partial THEN 'partial' ELSE 'whole' END);
     DELETE FROM outbox.subscription_failure f WHERE f.subscription = ANY (own);
     -- The copies of an entry under former names of the inbox must not pass for handled.
     PERFORM outbox.discard_messages(own, NULL, true);
@@ -132,4 +139,4 @@ and parked messages. Call it before you empty the read model, in the same transa
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'rewind_subscription', NULL, '1.4.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{check_inbox_to_rewind, check_streams_to_rewind, check_session_to_rewind,
-             rewind_subscription_for}'::name[]);
+             rewind_positions, rewind_subscription_for}'::name[]);

@@ -54,9 +54,6 @@ CREATE TABLE outbox.subscription (
     poison_policy text NOT NULL DEFAULT 'skip' CHECK (poison_policy IN ('skip', 'park', 'block')),
     inbox        text COLLATE "C" CHECK (pg_catalog.octet_length(inbox) BETWEEN 1 AND 255),    -- null: stream/durable
     skip_markers boolean NOT NULL DEFAULT false,
-    rewound      text,                           -- whole or partial: without a position, begin at the stream's start
-    rewound_from bigint,                         -- these two keep "reached" and a stream_history of "replaced" ...
-    stream_was_replaced boolean NOT NULL DEFAULT false,    -- ... from the position that a rewind has deleted
     UNIQUE (stream, durable)
 );
 COMMENT ON TABLE outbox.subscription IS 'what outbox.subscribe() was told; read it through outbox.subscriptions';
@@ -74,7 +71,9 @@ CREATE TABLE outbox.subscription_position (
     open              bigint[] NOT NULL DEFAULT '{}',    -- received and not done
     mark_sequence     bigint NOT NULL DEFAULT 0,         -- a message of the stream ...
     mark_stored_ns    bigint NOT NULL DEFAULT 0,         -- ... and its time, which shows if the stream has gone back
-    stream_history    text                               -- whole, trimmed, replaced or unacknowledged; null: unknown
+    stream_history    text,    -- whole, trimmed, replaced or unacknowledged; null: not known yet
+    rewound           text,    -- whole or partial, until a worker has begun at the stream's start
+    rewound_from      bigint   -- all messages up to it were handled or reported as missed before a rewind
 ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 COMMENT ON TABLE outbox.subscription_position IS 'up to which message of the stream everything is done';
 

@@ -9,7 +9,7 @@ BEGIN
     INSERT INTO outbox.subscription_position VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
     ON CONFLICT (subscription) DO UPDATE SET stream_created_ns = EXCLUDED.stream_created_ns, stream_sequence = EXCLUDED.stream_sequence,
         reached = EXCLUDED.reached, delivery = EXCLUDED.delivery, open = EXCLUDED.open,
-        mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns;
+        mark_sequence = EXCLUDED.mark_sequence, mark_stored_ns = EXCLUDED.mark_stored_ns, rewound = NULL;
     -- A message that was reached and is not open is done, set aside or gone.
     DELETE FROM outbox.subscription_failure f
     WHERE f.subscription = $1 AND f.stream_sequence <= $4 AND f.stream_sequence <> ALL ($6);

@@ -12,20 +12,25 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     others CONSTANT text :=
         'SELECT count(*) FROM outbox.subscription_states() w WHERE $1 @> to_jsonb(w.pid) AND w.pid <> pg_backend_pid()';
-    pids integer[] := ARRAY(SELECT w.pid FROM outbox.subscription_states() w WHERE w.pid IS NOT NULL);
+    -- An erasure deletes nothing in interest and work-queue streams.
+    pids integer[] := ARRAY(
+        SELECT w.pid
+        FROM outbox.subscription_states() w LEFT JOIN outbox.subscription_position p ON p.subscription = w.id
+        WHERE w.pid IS NOT NULL AND p.stream_history IS DISTINCT FROM 'unacknowledged');
 BEGIN
     PERFORM outbox.dismiss_subscriber(pid) FROM unnest(pids) pid;
     -- Two handlers that erase would roll each other back. A handler's own worker still has the rest of its batch.
-    IF pg_backend_pid() = ANY (pids) THEN
+    IF pg_backend_pid() IN (SELECT w.pid FROM outbox.subscription_states() w) THEN
         RETURN outbox.erase_wait(others, to_jsonb(pids), '0.5 s') + (
-            SELECT count(*) FROM outbox.subscriptions s WHERE s.pid = pg_backend_pid() AND s.batch_size > 1);
+            SELECT count(*) FROM outbox.subscriptions s
+            WHERE s.pid = pg_backend_pid() AND s.pid = ANY (pids) AND s.batch_size > 1);
     END IF;
     PERFORM outbox.erase_wait(others, to_jsonb(pids), '5 s');
     PERFORM pg_terminate_backend(w.pid) FROM outbox.subscription_states() w WHERE w.pid = ANY (pids);
     RETURN outbox.erase_wait(others, to_jsonb(pids), '5 s');
 END $$;
 COMMENT ON FUNCTION outbox.erase_replace_subscribers() IS
-'part of outbox.erase(): replaces the workers of all subscriptions, and returns how many may still have messages';
+'part of outbox.erase(): replaces the workers of subscriptions, and returns how many may still have messages';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';

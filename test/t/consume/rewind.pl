@@ -106,7 +106,8 @@ foreach my $subject (undef, 's.a')
 		wait_until(20, sub { $nats->info('S')->{messages} == 0 }) or die 'the messages stay';
 		pause();
 		publish(('s.a') x 3);
-		rebuild("$partial; $rewind; $resume");
+		sql(q{SELECT outbox.unsubscribe('S', 'd')});
+		rebuild("SELECT outbox.subscribe('S', 'd', 'handle', subject => nullif('${\ ($subject // '')}', '')); $rewind");
 		ok(handled(3), 'a rewind that does not know the retention keeps the waiting messages');
 		shows($alarm, 'and raises the alarm');
 		end_case();
@@ -138,6 +139,34 @@ rebuild($partial);
 ok(handled(4), 'unless it is partial');
 refused($rewind, qr/^55000 .*lost or restored/s, 'and the next one is refused again');
 end_case();
+
+begin_with(5, '"retention": "limits"');
+sql('UPDATE gate SET open_up_to = 5');
+publish(('s.a') x 10);
+wait_for_query($node, 'postgres', 'SELECT reached = 15 FROM outbox.subscription_position') or die 'not received';
+pause();
+rebuild($partial);
+$nats->api('STREAM.PURGE.S', '{"keep": 2}');
+sql("UPDATE gate SET open_up_to = NULL; $resume");
+shows('missed = 8', 'a partial rewind does not forgive messages that were received and never handled');
+end_case();
+
+# The rewind comes before the subscription has seen the new stream, which is empty, longer, or begins later.
+foreach my $case ([ 0, '' ], [ 15, '' ], $ENV{NEWER_NATS_SERVER} ? [ 15, ', "first_seq": 1000' ] : ())
+{
+	my ($count, $start) = @$case;
+
+	use_server($nats = OutboxNats->start(program => $ENV{NEWER_NATS_SERVER})) if $start;
+	begin_with(10, '"retention": "limits"');
+	pause();
+	$nats->tool('delete', 'S');
+	$nats->api('STREAM.CREATE.S', qq({"name": "S", "subjects": ["s.>"]$start}));
+	publish(('s.a') x $count) if $count;
+	rebuild("$rewind; $resume");
+	shows('doubts > 0', "a loss during a pause raises the alarm: $count messages$start");
+	refused($rewind, qr/^55000 .*lost or restored/s, 'and the next rewind is refused');
+	end_case();
+}
 
 $nats->api("STREAM.CREATE.S_$_", qq({"name": "S_$_", "subjects": ["s.$_"]})) foreach 0, 1;
 publish(("s.$_") x 10) foreach 0, 1;

@@ -56,6 +56,13 @@ kill('CONT', $pid);
 is($places, 'subscriptions', 'a worker that does not end is reported');
 is(remains('a'), '', 'until it has ended');
 
+$nats->api('STREAM.CREATE.JOBS', '{"name": "JOBS", "subjects": ["jobs"], "retention": "workqueue"}');
+sql(q{SELECT outbox.subscribe('JOBS', 'jobs', 'public.handle')});
+becomes(q{SELECT position = 0 FROM outbox.subscriptions WHERE stream = 'JOBS'}) or die 'not subscribed';
+$pid = sql(q{SELECT pid FROM outbox.subscriptions WHERE stream = 'JOBS'});
+remains('b');
+is(sql(q{SELECT pid FROM outbox.subscriptions WHERE stream = 'JOBS'}), $pid, 'the worker of a work queue is left alone');
+
 # ---------------------------------------------------------------- another service's database
 
 sql('CREATE DATABASE billing');
