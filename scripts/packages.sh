@@ -70,7 +70,7 @@ install_as_root() {
 		! "${sudo[@]}" "${command[@]}" </dev/null >"$log" 2>&1 || return 0
 		tail -n 60 "$log" >&2
 	fi
-	printf 'Packages are missing. Run this as root, and then try again:\n\n %s\n' "$(printf ' %q' "${command[@]}")" >&2
+	printf 'Packages are missing. To install them, run this as root:\n\n %s\n' "$(printf ' %q' "${command[@]}")" >&2
 	return 1
 }
 

@@ -68,7 +68,8 @@ sub _without_psql
 {
 	my ($self, $db, $sql, %params) = @_;
 	my ($expanded, $user) = join("\0", @{ $params{extra_params} // [] }) =~ /\A(?:(-x)|-U\0([^\0]+))?\z/ or return;
-	my %login = (user => $user // $ENV{PGUSER} // scalar(getpwuid($>)), database => $db, application_name => $ENV{PGAPPNAME} // 'psql');
+	my %login = (user => $user // $ENV{PGUSER} // scalar(getpwuid($>)), database => $db,
+		application_name => $ENV{PGAPPNAME} // 'psql');
 
 	return if !defined $sql || !length($db) || $self->host !~ m{^/};
 	return if grep { /^PG[A-Z]/ && !/^PG(?:HOST|PORT|USER|DATABASE|APPNAME)$/ } keys %ENV;

@@ -61,7 +61,7 @@ sql(q{SELECT outbox.subscribe('JOBS', 'jobs', 'public.handle')});
 becomes(q{SELECT position = 0 FROM outbox.subscriptions WHERE stream = 'JOBS'}) or die 'not subscribed';
 $pid = sql(q{SELECT pid FROM outbox.subscriptions WHERE stream = 'JOBS'});
 remains('b');
-is(sql(q{SELECT pid FROM outbox.subscriptions WHERE stream = 'JOBS'}), $pid, 'the worker of a work queue is left alone');
+is(sql(q{SELECT pid FROM outbox.subscriptions WHERE stream = 'JOBS'}), $pid, 'a work queue is left alone');
 
 # ---------------------------------------------------------------- another service's database
 

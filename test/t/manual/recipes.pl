@@ -1,4 +1,5 @@
-# The recipes of docs/replay.md, read-models.md and ha.md, each as it stands there, and with the permissions of connecting.md.
+# The recipes of docs/replay.md, read-models.md and ha.md, each as it stands there,
+# and with the permissions of connecting.md.
 
 use strict;
 use warnings;
