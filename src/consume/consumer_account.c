@@ -144,7 +144,8 @@ outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *st
 {
 	ConsumerAccount *account = &consumer->account;
 	uint64 reached = account->reached;
-	BrokerStreamHistory history = status->stream_is_new || status->rewritten_from > 0 ? BROKER_HISTORY_REPLACED : status->history;
+	bool is_replaced = status->stream_is_new || status->rewritten_from > 0;
+	BrokerStreamHistory history = is_replaced && status->history != BROKER_HISTORY_UNACKNOWLEDGED ? BROKER_HISTORY_REPLACED : status->history;
 	MemoryContext context = CurrentMemoryContext;
 
 	pass(account, status, status->drained_up_to);

@@ -103,9 +103,10 @@ look_at_stream(BrokerConsumer *consumer, char *error)
 	BrokerConsumeStatus *known = &consumer->status;
 	const OutboxStreamExtent *extent = &consumer->stream.extent;
 	BrokerSight sight = broker_consume_ask_stream(consumer, "", error);
+	uint64_t expected = config->rewinds ? config->mark.sequence : config->position;
 	bool		is_new = false;
 
-	if (sight == BROKER_SIGHT_SEEN && consumer->stream.facts.replicas > 1 && config->position > (uint64_t) extent->last_sequence)
+	if (sight == BROKER_SIGHT_SEEN && consumer->stream.facts.replicas > 1 && expected > (uint64_t) extent->last_sequence)
 	{
 		broker_consume_pause(consumer, BROKER_NEW_LEADER_US);
 		sight = broker_consume_ask_stream(consumer, "", error);
@@ -548,13 +549,17 @@ begin_whole_account(BrokerConsumer *consumer)
 		broker_consume_doubt(consumer, consumer->accounted + 1, stream->extent.last_sequence);
 }
 
-/* Whether the stream has never had the sequence of the owner's mark. Another message there shows when it is received. */
+/* Whether the stream's ends show that it is not the one in which the owner has set its mark. */
 static bool
 lacks_mark(const BrokerConsumer *consumer)
 {
+	const OutboxStreamExtent *extent = &consumer->stream.extent;
 	int64_t mark = (int64_t) consumer->config.mark.sequence;
 
-	return mark > 0 && (mark < consumer->stream.extent.base_sequence || mark > consumer->stream.extent.last_sequence);
+	if (consumer->stream.facts.messages > 0 && extent->first_sequence <= mark &&
+		outbox_stream_time_ns(extent->first_time) > consumer->config.mark.stored_ns)
+		return true;
+	return mark > 0 && (mark <= extent->base_sequence || mark > extent->last_sequence);
 }
 
 /* Prepares the durable consumer, and says where the owner's account of messages begins. */

@@ -152,16 +152,16 @@ shows('missed = 8', 'a partial rewind does not forgive messages that were receiv
 end_case();
 
 # The rewind comes before the subscription has seen the new stream, which is empty, longer, or begins later.
-foreach my $case ([ 0, '' ], [ 15, '' ], $ENV{NEWER_NATS_SERVER} ? [ 15, ', "first_seq": 1000' ] : ())
+foreach my $case ([ 0, '' ], [ 15, '' ], $ENV{NEWER_NATS_SERVER} ? [ 15, ', "first_seq": 11' ] : ())
 {
 	my ($count, $start) = @$case;
 
 	use_server($nats = OutboxNats->start(program => $ENV{NEWER_NATS_SERVER})) if $start;
-	begin_with(10, '"retention": "limits"');
+	begin_with(10, '"retention": "limits"', 's.a');
 	pause();
 	$nats->tool('delete', 'S');
 	$nats->api('STREAM.CREATE.S', qq({"name": "S", "subjects": ["s.>"]$start}));
-	publish(('s.a') x $count) if $count;
+	publish(('s.b') x $count) if $count;
 	rebuild("$rewind; $resume");
 	shows('doubts > 0', "a loss during a pause raises the alarm: $count messages$start");
 	refused($rewind, qr/^55000 .*lost or restored/s, 'and the next rewind is refused');
