@@ -346,6 +346,9 @@ sub strike
 	$nats->api('STREAM.' . uc($fault) . ".$case->{stream}", '');
 	$case->{removed} = 1;
 	push @{ $case->{causes} }, 'no longer has', 'no stream', 'does not exist';
+
+	# A deletion removes the stream's files last, also those of a stream that the replay has just created again.
+	push @{ $case->{causes} }, 'error opening msg block file' if $fault eq 'delete';
 	return;
 }
 

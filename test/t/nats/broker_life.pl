@@ -188,7 +188,11 @@ is_deeply([ check_order($nats, 'OUTBOX') ], [], 'emptied: in order');
 # while the relay is connected
 burst($node, $db, 'before', 50);
 recovers($node, 'deleted, before');
+# nats-server 2.9 frees a stream's name before it removes the directory, so the relay must not create it in between.
+my $held_relay = own_status($node, $db)->{pid} or die 'no relay runs';
+kill('STOP', $held_relay);
 $nats->tool('delete', 'OUTBOX');
+kill('CONT', $held_relay);
 burst($node, $db, 'deleted', 100);
 recovers($node, 'deleted');
 is($nats->info('OUTBOX')->{messages}, 100, 'deleted: the stream is made again');
