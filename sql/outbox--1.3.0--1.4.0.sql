@@ -732,9 +732,103 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
+-- ---- sql/install/retention/stream_checks.sql
+
+CREATE FUNCTION outbox.stream_is_unchecked(stream text) RETURNS boolean
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_stream_is_unchecked'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'stream_is_unchecked' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.stream_is_unchecked(text) IS
+'whether a relay tries in vain to check a stream for a loss; null if no relay has reported lately';
+CREATE FUNCTION outbox.unchecked_streams(OUT stream text, OUT is_tried boolean)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT m.stream, u.unchecked IS TRUE
+            FROM outbox.stream_mark m, outbox.stream_is_unchecked(m.stream) u (unchecked)
+            WHERE u.unchecked IS NOT FALSE;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.unchecked_streams() IS
+'the streams that may have lost events unnoticed, and whether a relay is trying to check them';
+CREATE FUNCTION outbox.check_trouble(child integer) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    unchecked record;
+    has_events boolean;
+BEGIN
+    FOR unchecked IN SELECT * FROM outbox.unchecked_streams() u ORDER BY u.stream LOOP
+        -- The events of a former stream may have lived on in any other one. Those of outside relays name no stream.
+        EXECUTE format('SELECT EXISTS (SELECT FROM outbox.ledger_%s g WHERE g.stream = ANY ($1))', child)
+        INTO has_events USING unchecked.stream || ARRAY(SELECT f.stream FROM outbox.former_marks f);
+        IF has_events THEN
+            RETURN format(CASE WHEN unchecked.is_tried THEN 'the relay cannot check stream %s for lost events'
+                               ELSE 'a relay has yet to check stream %s for lost events' END, unchecked.stream);
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.check_trouble(integer) IS
+'which unchecked stream keeps retention from removing a range; null: none';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_is_unchecked, unchecked_streams, check_trouble}'::name[]), '1.4.0';
+
 -- ---- sql/install/retention/ranges.sql
 
+CREATE OR REPLACE FUNCTION outbox.ranges(
+    OUT child integer, OUT generation bigint, OUT opened_at timestamptz, OUT closed_at timestamptz, OUT oldest timestamptz,
+    OUT newest timestamptz, OUT bytes bigint, OUT kept_because text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    r record;
+BEGIN
+    FOR r IN SELECT g.*, c.before, least(c.dead_before, c.before) AS dead_before
+             FROM (SELECT t.child, t.generation, t.opened_at, t.closed_at FROM outbox.ring t
+                   UNION ALL SELECT 0, 1, NULL, NULL WHERE NOT EXISTS (SELECT FROM outbox.ring)) g, outbox.retention_cutoffs() c
+             ORDER BY g.generation LOOP
+        child := r.child; generation := r.generation; opened_at := r.opened_at; closed_at := r.closed_at;
+        EXECUTE format('SELECT (SELECT created_at FROM outbox.log_%1$s ORDER BY position LIMIT 1),
+            pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
+        SELECT s.newest,
+               coalesce(s.reason, outbox.range_trouble(child), outbox.check_trouble(child), 'it is due for removal')
+        INTO newest, kept_because
+        FROM outbox.range_survey(child, r.before, r.dead_before, 10000) s;
+        PERFORM outbox.require_complete(child);
+        RETURN NEXT;
+    END LOOP;
+END $$;
 CALL outbox.fix_settings('outbox.ranges');
+CREATE OR REPLACE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    IF EXISTS (SELECT FROM outbox.unchecked_streams() u WHERE u.is_tried) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up',
+                   format('the range that was closed at %s has not been removed: %s', r.closed_at, t.trouble),
+                   'Let the relay reach the stream, and watch the free disk space until then.'
+            FROM outbox.ring r, outbox.retention_cutoffs() c, outbox.check_trouble(r.child) t (trouble)
+            WHERE t.trouble IS NOT NULL AND c.before IS NOT NULL AND NOT r.closed_at <@ outbox.stamps_since(c.before)
+            ORDER BY r.generation LIMIT 1;
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 coalesce(outbox.range_trouble(r.child), outbox.check_trouble(r.child)) t(trouble)
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+END $$;
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
@@ -763,11 +857,88 @@ COMMENT ON COLUMN outbox.purges.carried_over IS
 'the number of events that had to be kept, and moved to the current range';
 COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
 COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
+CREATE OR REPLACE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    unchecked text;
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so outbox.purge() needs a time',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    SELECT string_agg(u.stream, ', ' ORDER BY u.stream) INTO unchecked
+    FROM outbox.unchecked_streams() u
+    WHERE u.is_tried AND EXISTS (SELECT FROM outbox.purges p WHERE p.run = marked);
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = format('events were removed while the relay cannot check stream %s', unchecked),
+            DETAIL = 'If a stream has lost them, outbox.verify() cannot repair them any more.',
+            HINT = 'See docs/retention.md, "While NATS is down".';
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 10000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
+END $$;
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
+
+-- ---- sql/update/1.4.0/archive_lookups.sql
+
+-- Whether ClickHouse has refused to look up the rows of a range.
+ALTER TABLE outbox.archives ADD COLUMN lookup_denied boolean NOT NULL DEFAULT false;
 
 -- ---- sql/install/retention/archive.sql
 
@@ -789,12 +960,23 @@ CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.arc
     section => 'Range not archived', meaning => 'old events cannot be archived',
     remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
               'by itself. To try now, run SELECT * FROM outbox.purge();');
+CREATE FUNCTION outbox.lint_archive(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'setting outbox.archive_url', 'has a user who was not allowed to look up the last archived range',
+           'Retention removes events without checking that ClickHouse has stored them.',
+           'In ClickHouse, grant that user SELECT on the table.', 'warning'
+    WHERE current_setting('outbox.archive_url', true) <> ''
+      AND (SELECT a.lookup_denied FROM outbox.archives a WHERE a.kind = 'u' AND a.events > 0 ORDER BY a.id DESC LIMIT 1)
+$$;
+COMMENT ON FUNCTION outbox.lint_archive() IS 'part of outbox.lint(): an archive whose rows cannot be looked up';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4.0');
 
 -- ---- sql/install/replay/jobs.sql
 
@@ -2667,7 +2849,7 @@ BEGIN
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
                    UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
                    UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
-                   UNION ALL SELECT * FROM outbox.lint_projections()) f
+                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()) f
     -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
     WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
        OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')

@@ -123,6 +123,7 @@ typedef struct BrokerStream
 	bool		elsewhere;		/* it has answered although the API here said that it doesn't exist */
 	bool		leaderless;		/* the last answer was not the leader's, and was dropped */
 	bool		acks_unseen;	/* it has acknowledged a message while it was not seen */
+	bool		info_denied;
 	bool		account_denied;
 	bool		message_denied;
 	bool		takes_schedules;

@@ -58,6 +58,7 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	const char *reason = broker_side_read_refusal(side, answer, &refusal) ? refusal.description : read_answer(config, answer, stream);
 
 	natsMsg_Destroy(answer);
+	stream->info_denied = side->denied;
 	if (reason == NULL)
 		return BROKER_SIGHT_SEEN;
 	if (refusal.error_code == JSStreamNotFoundErr)

@@ -76,10 +76,25 @@ transfer(OutboxClickhouse *server)
 	return code == CURLM_OK ? CURLE_ABORTED_BY_CALLBACK : CURLE_FAILED_INIT;
 }
 
+/* Returns the error that follows the rows of an answer, or NULL. No row of ours begins as an error does. */
+static const char *
+find_exception(const char *answer)
+{
+	for (const char *line = answer; line != NULL; line = strchr(line, '\n'))
+	{
+		line += strspn(line, "\n");
+		if (strncmp(line, "Code: ", strlen("Code: ")) == 0 || strncmp(line, "{\"exception\"", strlen("{\"exception\"")) == 0)
+			return line;
+	}
+	return NULL;
+}
+
 bool
 outbox_clickhouse_post(OutboxClickhouse *server, const char *body, size_t length)
 {
 	long status = 0;
+	struct curl_header *header;
+	const char *exception;
 	CURLcode code;
 
 	server->answer.length = 0;
@@ -95,6 +110,11 @@ outbox_clickhouse_post(OutboxClickhouse *server, const char *body, size_t length
 	server->answer.length--;
 	if (status != 0 && status != 200)
 		return outbox_clickhouse_fail(server, "the server answers with status %ld: %s", status, server->answer.data);
+	if ((exception = find_exception(server->answer.data)) != NULL)
+		return outbox_clickhouse_fail(server, "the server ends its answer with: %s", exception);
+	/* If the server could not receive all of an INSERT, this header may be the only sign. */
+	if (status != 0 && curl_easy_header(server->curl, "X-ClickHouse-Exception-Code", 0, CURLH_HEADER, -1, &header) == CURLHE_OK)
+		return outbox_clickhouse_fail(server, "the server answers with error %s", header->value);
 	return code == CURLE_OK || server->is_cut ||
 		outbox_clickhouse_fail(server, "%s", server->curl_error[0] != '\0' ? server->curl_error : curl_easy_strerror(code));
 }
@@ -140,6 +160,22 @@ outbox_clickhouse_set(OutboxClickhouse *server, const char *condition, const cha
 		return outbox_clickhouse_fail(server, "the user's limits cut results short; set its overflow modes to \"throw\"");
 	return row[2] == '\0' || curl_url_set(server->url, CURLUPART_QUERY, row + 2, CURLU_APPENDQUERY) == CURLUE_OK ||
 		outbox_clickhouse_fail(server, "could not set %s", row + 2);
+}
+
+bool
+outbox_clickhouse_prefer(OutboxClickhouse *server, const char *condition, const char *value)
+{
+	char *earlier = NULL;
+	CURLUcode code = curl_url_get(server->url, CURLUPART_QUERY, &earlier, 0);
+	bool good;
+
+	if (code != CURLUE_OK && code != CURLUE_NO_QUERY)
+		return outbox_clickhouse_fail(server, "out of memory");
+	good = outbox_clickhouse_set(server, condition, value);
+	if (good && outbox_clickhouse_select(server, "count() FROM system.settings") == NULL)
+		good = curl_url_set(server->url, CURLUPART_QUERY, earlier, 0) == CURLUE_OK;
+	curl_free(earlier);
+	return good;
 }
 
 /* User and password move from the URL into a header, so that no log has them. */

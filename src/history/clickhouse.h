@@ -44,6 +44,9 @@ extern const char *outbox_clickhouse_select(OutboxClickhouse *server, const char
 /* Gives this value, in all later requests, to the rows of system.settings that meet a condition. */
 extern bool outbox_clickhouse_set(OutboxClickhouse *server, const char *condition, const char *value);
 
+/* Does the same, but leaves the settings as they are if the user may not change them. */
+extern bool outbox_clickhouse_prefer(OutboxClickhouse *server, const char *condition, const char *value);
+
 /* Finds out whether the table has the column "stream" as documented. */
 extern bool outbox_clickhouse_has_streams(OutboxClickhouse *server, bool *has_streams);
 

@@ -15,6 +15,7 @@
 
 #include "history/clickhouse.h"
 #include "history/replay_line.h"
+#include "history/replay_tally.h"
 #include "wire/encode.h"
 
 #define PAGE "5000"
@@ -36,6 +37,7 @@ typedef struct ClickhouseSource
 	OutboxHanded handed;
 	size_t		at;				/* in the page */
 	OutboxLine	line;
+	OutboxTally tally;
 } ClickhouseSource;
 
 static bool
@@ -178,6 +180,22 @@ put_filter(OutboxBuffer *query, const OutboxReplayFilter *filter)
 	outbox_clickhouse_put_value(query, " AND aggregate_id = ", filter->aggregate_id);
 }
 
+/* Counts what the pages must bring. The conditions must not change after this. */
+static bool
+begin_tally(ClickhouseSource *source, int64_t behind)
+{
+	source->tally = (OutboxTally) {
+		.server = &source->server,
+		.wish = &source->wish,
+		.whose = source->whose.data,
+		.wanted = source->wanted.data,
+		.behind = behind,
+		.newest = source->base.last_position,
+	};
+	return fetch_number(source, "min(position)", 0, INT64_MAX, &source->tally.oldest) &&
+		(outbox_tally_count(&source->tally) || complain(source));
+}
+
 static bool
 fetch_page(ClickhouseSource *source)
 {
@@ -196,10 +214,10 @@ fetch_page(ClickhouseSource *source)
 	source->at = 0;
 	good = outbox_clickhouse_post(&source->server, query, strlen(query));
 	free(query);
-	return good || complain(source);
+	return (good && outbox_tally_page(&source->tally)) || complain(source);
 }
 
-/* Takes the next line of the page apart. A query that fails in its middle ends with a message, in JSON on newer servers. */
+/* Takes the next line of the page apart. */
 static bool
 read_line(ClickhouseSource *source, OutboxRow *row)
 {
@@ -249,6 +267,7 @@ close_source(OutboxReplaySource *base)
 	free(source->later.data);
 	free(source->wanted.data);
 	free(source->line.headers.data);
+	free(source->tally.blocks.data);
 	free(source);
 }
 
@@ -267,7 +286,7 @@ outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, cha
 	source->last = behind > wish->filter->from_position - 1 ? behind : wish->filter->from_position - 1;
 	outbox_clickhouse_put_value(&source->whose, "database = ", wish->database);
 	put_filter(&source->wanted, wish->filter);
-	if (outbox_clickhouse_open(&source->server, wish->place, wish->go_on) ? check_known_ranges(source, behind) : complain(source))
+	if (outbox_clickhouse_open(&source->server, wish->place, wish->go_on) ? check_known_ranges(source, behind) && begin_tally(source, behind) : complain(source))
 		return &source->base;
 	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
 	close_source(&source->base);

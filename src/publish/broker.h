@@ -141,6 +141,9 @@ extern bool broker_is_unwanted(const Broker *broker, const char *subject);
 /* When the stream that was last seen was created; 0: unknown. */
 extern int64_t broker_stream_created_ns(const Broker *broker);
 
+/* Whether a loss could go unnoticed for now, because the stream is out of reach or not yet judged. It needs a mark. */
+extern bool broker_awaits_check(const Broker *broker);
+
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 
 /*

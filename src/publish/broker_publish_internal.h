@@ -246,6 +246,7 @@ struct Broker
 	char		stream_text[BROKER_TEXT_SIZE];
 	BrokerStream stream;		/* outlasts a connection, in case JetStream doesn't answer on the next one */
 	BrokerSight sight;
+	bool		is_in_sight;	/* the last look or glance that reached a server saw the stream */
 	bool		is_put_off;		/* a pause kept the last look from creating the stream */
 	uint64_t	looks;
 	int64_t		looked_us;		/* when the last look ended */

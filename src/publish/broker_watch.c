@@ -85,10 +85,31 @@ broker_watch_note(Broker *broker, const BrokerAttempt *attempt)
 		broker->looks++;
 	}
 	if (answered)
+	{
 		broker->stream.too_long_line = attempt->stream.too_long_line;
+		broker->stream.info_denied = attempt->stream.info_denied;
+		broker->is_in_sight = attempt->sight == BROKER_SIGHT_SEEN;
+	}
 	broker->link->stream = broker->stream;
 	plan_glance(broker);
 	return answered && attempt->errand.glance && was_seen && (attempt->sight == BROKER_SIGHT_ABSENT || attempt->sight == BROKER_SIGHT_NO_API);
+}
+
+bool
+broker_awaits_check(const Broker *broker)
+{
+	const BrokerMark *mark = broker->mark;
+	const BrokerStream *stream = &broker->stream;
+	bool was_ever_seen = mark->witness.sequence != 0 || mark->witness.created_ns != 0;
+
+	if (mark->sequence == 0 && !mark->refilled)
+		return false;
+	if (broker->state != BROKER_ONLINE)
+		return true;
+	if (broker->is_in_sight)
+		return broker->claim.is_open;
+	/* No check will come for a stream that the API does not show to this user. */
+	return was_ever_seen && !stream->info_denied && !stream->hidden && !stream->acks_unseen;
 }
 
 /* An acknowledgement proves that a stream which the API doesn't show is there after all. */

@@ -14,6 +14,7 @@
 #include "runtime/meter.h"
 #include "runtime/relays.h"
 #include "runtime/settings.h"
+#include "runtime/stream_checks.h"
 
 static OutboxRelayState
 relay_state(const OutboxRelay *relay, const OutboxDestination *destination, const BrokerStatus *broker)
@@ -268,6 +269,23 @@ outbox_report_start(OutboxRelay *relay)
 				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/routes.md.")));
 }
 
+/* Tells retention which streams it must wait for. A loss holds it up by itself only once it is recorded. */
+static void
+show_unchecked(OutboxRelay *relay)
+{
+	const char *unchecked[lengthof(relay->destinations)] = {0};
+	int count = 0;
+
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
+	{
+		const OutboxDestination *destination = &relay->destinations[i];
+
+		if (destination->mark.loss[0] != '\0' || destination->mark.absent || broker_awaits_check(destination->broker))
+			unchecked[count++] = destination->stream;
+	}
+	outbox_stream_checks_report(relay->database, unchecked, count);
+}
+
 void
 outbox_report(OutboxRelay *relay)
 {
@@ -291,6 +309,7 @@ outbox_report(OutboxRelay *relay)
 			shown = destination;
 	}
 	pg_atomic_write_u64(&relay->self->in_flight, in_flight);
+	show_unchecked(relay);
 	if (!news)
 		return;
 	broker_get_status(shown->broker, &broker);

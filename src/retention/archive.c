@@ -343,6 +343,8 @@ run_job(Job *job)
 	{
 		outbox_retire_must_begin(job->retention);
 		note(job, 'd');
+		if (job->rows.lookup_denied)
+			outbox_spi_run(psprintf("UPDATE outbox.archives SET lookup_denied = true WHERE id = %lld", (long long) job->id), 0, NULL, NULL);
 		outbox_retire_commit();
 	}
 	if (done)

@@ -44,6 +44,7 @@ typedef struct OutboxArchiveRows
 	int64		position;		/* looked at up to here */
 	bool		at_end;
 	bool		changed;		/* one of them isn't terminal any more */
+	bool		lookup_denied;	/* ClickHouse has confirmed them, but the user may not look them up */
 	OutboxBuffer buffer;		/* the batch; the caller frees its data */
 
 	int64		events;			/* these of all batches so far */

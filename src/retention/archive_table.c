@@ -36,6 +36,14 @@
 /* These engines have written their rows to disk when they confirm an INSERT. */
 #define DURABLE "match(engine, '(MergeTree|^(Tiny|Stripe)?Log|^Distributed)$')"
 
+/* These tables merge rows that have the same sorting key, and the key does not tell events apart. */
+#define MERGES_EVENTS                                                                \
+	"match(engine, 'MergeTree$') AND NOT match(engine, '^(Replicated|Shared)?MergeTree$')" \
+	" AND NOT match(sorting_key, '(^|, )`?(event_id|position)`?( DESC)?(,|$)')"
+
+/* The client gives up after 120 seconds of silence. The server must do so earlier, to say what it was waiting for. */
+#define QUORUM_TIMEOUT_MS "90000"
+
 typedef struct Table
 {
 	OutboxClickhouse server;
@@ -56,21 +64,39 @@ go_on(void *arg)
 	return true;
 }
 
-/* The table behind a Distributed one can be judged only if this server has it too. */
+/*
+ * Returns the engine of this table, or of the one behind a Distributed table, that meets a condition.
+ * The latter can be judged only if this server has it too. The result is "" if there is none, and NULL after an error.
+ */
+static const char *
+find_engine(OutboxClickhouse *server, const char *this, const char *condition)
+{
+	return outbox_clickhouse_select(server,
+									"any(engine) FROM system.tables WHERE %s AND (%s OR concat(database, ', ', name) IN (SELECT"
+									" extract(replaceAll(engine_full, '\\'', ''), '^Distributed[^,]*, ([^,]*, [^,)]*)') FROM system.tables WHERE %s))",
+									condition, this, this);
+}
+
+/* Fails if the table would not keep each event, and sets may_replace. */
 static bool
 check_engine(Table *table)
 {
 	OutboxClickhouse *server = &table->server;
 	const char *this = psprintf("database = %s AND name = '%s'", server->database, server->name);
-	const char *row = outbox_clickhouse_select(server,
-											   "any(engine) FROM system.tables WHERE NOT " DURABLE " AND (%s OR concat(database, ', ', name) IN (SELECT"
-											   " extract(replaceAll(engine_full, '\\'', ''), '^Distributed[^,]*, ([^,]*, [^,)]*)') FROM system.tables WHERE %s))",
-											   this, this);
+	const char *row = find_engine(server, this, "NOT " DURABLE);
 
 	if (row == NULL)
 		return false;
 	if (row[0] != '\0')
 		return outbox_clickhouse_fail(server, "the engine %s does not store rows durably. Use a table as defined in docs/archive.md", row);
+	row = find_engine(server, this, MERGES_EVENTS);
+	if (row == NULL)
+		return false;
+	if (row[0] != '\0')
+		return outbox_clickhouse_fail(server,
+									  "the engine %s would merge different events, because the sorting key has neither event_id nor position. "
+									  "Use a table as defined in docs/archive.md",
+									  row);
 	row = outbox_clickhouse_select(server,
 								   "countIf(match(engine, '^((Replicated|Shared)?MergeTree|(Tiny|Stripe)?Log)$')"
 								   " OR engine LIKE '%%ReplacingMergeTree' AND match(sorting_key, '(^|, )event_id(,|$)')),"
@@ -84,10 +110,18 @@ check_engine(Table *table)
 		ereport(WARNING,
 				(errmsg("ClickHouse table \"%s\" can lose its newest rows in a power failure", server->table),
 				 errhint("Run in ClickHouse: ALTER TABLE %s MODIFY SETTING fsync_after_insert = 1, fsync_part_directory = 1", server->table)));
+	return true;
+}
+
+/* Makes the answer to an INSERT mean that all of its rows are stored. */
+static bool
+set_up_inserts(OutboxClickhouse *server)
+{
 	/* The quorum "auto" is a majority of the replicas, and came with version 22.9. A table's own async_insert overrides ours. */
-	return outbox_clickhouse_set(server, "name = 'async_insert'", "0") &&
+	return outbox_clickhouse_set(server, "name IN ('async_insert', 'input_format_allow_errors_num', 'input_format_allow_errors_ratio')", "0") &&
 		outbox_clickhouse_set(server, "name IN ('insert_distributed_sync', 'distributed_foreground_insert', 'wait_for_async_insert')", "1") &&
-		outbox_clickhouse_set(server, "name = 'insert_quorum' AND value = '0' AND version() > '23'", "auto");
+		outbox_clickhouse_set(server, "name = 'insert_quorum' AND value = '0' AND version() > '23'", "auto") &&
+		outbox_clickhouse_prefer(server, "name = 'insert_quorum_timeout' AND toUInt64OrZero(value) > " QUORUM_TIMEOUT_MS, QUORUM_TIMEOUT_MS);
 }
 
 /* A table of version 1.0.0 keeps working, but cannot record the streams. */
@@ -168,7 +202,10 @@ static bool
 is_stored(Table *table)
 {
 	if (!compare(table, 0, PG_INT64_MAX))
-		return strstr(table->server.error, DENIED) != NULL;
+	{
+		table->rows->lookup_denied = strstr(table->server.error, DENIED) != NULL;
+		return table->rows->lookup_denied;
+	}
 	return table->stored == table->events ||
 		outbox_clickhouse_fail(&table->server, "the server has confirmed the rows, but has only %lld of the %lld events",
 							   (long long) table->stored, (long long) table->events);
@@ -233,7 +270,7 @@ outbox_archive_to_table(OutboxArchiveRows *rows, const OutboxArchived *archived,
 	outbox_clickhouse_put_value(&table->whose, "database = ", rows->database);
 	PG_TRY();
 	{
-		bool		good = outbox_clickhouse_open(&table->server, outbox_archive_url, go_on) && check_engine(table);
+		bool		good = outbox_clickhouse_open(&table->server, outbox_archive_url, go_on) && check_engine(table) && set_up_inserts(&table->server);
 
 		if (table->whose.no_memory)
 			outbox_out_of_memory();

@@ -77,7 +77,7 @@ seal(const OutboxRetention *retention, int child)
 {
 	for (int i = 1; !outbox_retire_seal(retention, child); i++)
 	{
-		if (!retention->patient || i == SEAL_TRIES)
+		if (!retention->on_demand || i == SEAL_TRIES)
 			return false;
 		outbox_worker_pause(SEAL_PAUSE_MS, OUTBOX_WAIT_EVENT("OutboxCleanerSeal"));
 	}
@@ -187,7 +187,7 @@ record_clock(OutboxRetention *retention)
 static void
 run(const OutboxCleanerOrder *order, Oid sequence)
 {
-	OutboxRetention retention = {.database = my_database, .sequence = sequence, .patient = order->on_demand, .dead_before = DT_NOBEGIN};
+	OutboxRetention retention = {.database = my_database, .sequence = sequence, .on_demand = order->on_demand, .dead_before = DT_NOBEGIN};
 	uint64		clean_at = pg_atomic_read_u64(&my_database->cleaning->clean_at);
 	uint64		inbox_clean_at = pg_atomic_read_u64(&my_database->cleaning->inbox_clean_at);
 

@@ -26,6 +26,7 @@
 #include "runtime/children.h"
 #include "runtime/clock.h"
 #include "runtime/extension.h"
+#include "runtime/relays.h"
 #include "runtime/test_points.h"
 #include "runtime/wishes.h"
 #include "runtime/worker.h"
@@ -316,6 +317,20 @@ count_settled(Datum kept)
 }
 
 /*
+ * Whether the range must stay until a relay has checked its streams. A call of outbox.purge() overrides that.
+ * Ask for losses after this, because a relay records a loss before it reports the stream as checked.
+ */
+static bool
+awaits_check(const OutboxRetention *retention, int child)
+{
+	if (retention->on_demand || is_true(psprintf("SELECT outbox.check_trouble(%d) IS NULL", child), 0, NULL, NULL))
+		return false;
+	/* The last relay may have given its worker back. */
+	outbox_shmem_wake_relays(retention->database);
+	return true;
+}
+
+/*
  * Whether it is still right to keep just these: nothing that was to go was
  * redriven, nothing that stays was published, and nothing at all was published
  * or erased since the range was archived. No stream has been found to have lost its events, and no replay wants them.
@@ -328,7 +343,7 @@ is_still_right(const OutboxRetention *retention, int child, const OutboxArchived
 					  TimestampTzGetDatum(retention->dead_before), BoolGetDatum(archived->wanted),
 					  Int64GetDatum(archived->ledger_rows)};
 
-	if (count_settled(kept) != settled)
+	if (count_settled(kept) != settled || awaits_check(retention, child))
 		return false;
 	return is_true("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
 				   " AND outbox.loss_trouble($2) IS NULL AND outbox.replay_trouble($2, $3) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
@@ -393,7 +408,7 @@ try_to_lock(const OutboxRetention *retention, int child)
 	{
 		if (lock_child(retention, outbox_database_catalog(false), child))
 			return true;
-		if (!retention->patient || i == LOCK_TRIES)
+		if (!retention->on_demand || i == LOCK_TRIES)
 			return false;
 		pg_atomic_write_u32(&retention->database->children->retiring, 0);
 		OUTBOX_TEST_POINT("retire-refused");
@@ -462,7 +477,7 @@ outbox_retire(const OutboxRetention *retention, int child, int64 *wait_us)
 				   lengthof(types), types, values);
 	can_go = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
 	young_us = DatumGetInt64(outbox_spi_result(2, Int64GetDatum(0)));
-	can_go = can_go && !is_true("SELECT outbox.await_dumps()", 0, NULL, NULL);
+	can_go = can_go && !awaits_check(retention, child) && !is_true("SELECT outbox.await_dumps()", 0, NULL, NULL);
 	outbox_retire_commit();
 	*wait_us = can_go ? 0 : young_us;
 	if (!can_go)

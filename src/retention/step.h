@@ -18,7 +18,7 @@ typedef struct OutboxRetention
 	OutboxDatabase *database;
 	Oid			sequence;		/* tells the extension's lives in this database apart */
 	int64		run;
-	bool		patient;		/* outbox.purge() waits a moment for a range that is in use */
+	bool		on_demand;		/* outbox.purge() waits a moment for a range that is in use, and not for NATS */
 	TimestampTz now;			/* these three are steady times, see sql/install/retention/clock.sql */
 	TimestampTz before;			/* what was published up to then may go */
 	TimestampTz dead_before;	/* what failed up to then; DT_NOBEGIN: nothing of it */

@@ -16,6 +16,7 @@
 #include "runtime/meter.h"
 #include "runtime/shmem.h"
 #include "schedule/slots.h"
+#include "wire/route.h"
 
 /*
  * Events that may be handed to the broker and not yet settled: by all relays
@@ -79,6 +80,14 @@ typedef struct OutboxPlace
 	pg_atomic_uint64 flush_seen; /* it has read everything committed before this call of flush() */
 } OutboxPlace;
 
+/* The latest report of a relay on the streams that it cannot check: see stream_checks.c. */
+typedef struct OutboxStreamChecks
+{
+	int64 valid_until; /* by outbox_clock_now() */
+	int count;
+	uint32 unchecked[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* the hashes of their names */
+} OutboxStreamChecks;
+
 typedef struct OutboxRelays
 {
 	LWLock		slots_lock;
@@ -98,6 +107,8 @@ typedef struct OutboxRelays
 	pg_atomic_uint64 barred;	/* 1 + OutboxDatabase.leave_calls when a relay found that it may not publish; 0: none did */
 	pg_atomic_uint64 reread_up_to; /* a relay reads the log again up to this position, */
 	pg_atomic_uint64 reread_done;	/* though this many positions are known not to be pending */
+	OutboxStreamChecks checks; /* guarded by status_lock */
+	char exit_error[OUTBOX_TEXT_SIZE]; /* what ended the last relay that has exited, or ""; guarded by status_lock */
 	OutboxPlace	places[OUTBOX_MAX_RELAYS];
 	pg_atomic_uint64 claimed[OUTBOX_CLAIMS]; /* handed to the broker and not settled: outbox_claim_entry(), 0: free */
 } OutboxRelays;

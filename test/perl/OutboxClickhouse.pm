@@ -80,12 +80,17 @@ XML
     <default><max_memory_usage>500000000</max_memory_usage></default>
     <limited>$limits</limited>
     <readonly>$limits<readonly>1</readonly></readonly>
+    <skipping>
+      <input_format_allow_errors_num>100</input_format_allow_errors_num>
+      <input_format_allow_errors_ratio>0.9</input_format_allow_errors_ratio>
+    </skipping>
   </profiles>
   <users>
     <default><password>test</password><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota></default>
     <archive><password>$self->{password}</password><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota></archive>
     <limited>$login<profile>limited</profile></limited>
     <readonly>$login<profile>readonly</profile></readonly>
+    <skipping>$login<profile>skipping</profile></skipping>
   </users>
   <quotas><default></default></quotas>
 </yandex>
@@ -104,6 +109,7 @@ sub definition
 }
 
 # For outbox.archive_url; password and table may be others. The users "limited" and "readonly" get partial results.
+# The INSERT of user "skipping" leaves bad rows out.
 sub url
 {
 	my ($self, %opt) = @_;

@@ -152,7 +152,7 @@ BEGIN
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
                    UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
                    UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
-                   UNION ALL SELECT * FROM outbox.lint_projections()) f
+                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()) f
     -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
     WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
        OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')

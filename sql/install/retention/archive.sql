@@ -21,7 +21,8 @@ CREATE TABLE outbox.archives (
     removed_at     timestamptz,                   -- since then the events aren't in the log any more
     -- While the range is in the log: what isn't in the archive, and outbox.range_changes(), by which changes are noticed.
     kept           bigint[],
-    ledger_rows    bigint      NOT NULL
+    ledger_rows    bigint      NOT NULL,
+    lookup_denied  boolean     NOT NULL DEFAULT false  -- the ClickHouse user had no SELECT
 );
 CREATE INDEX archives_range ON outbox.archives (range);
 COMMENT ON TABLE outbox.archives IS 'what outbox.archive_directory and outbox.archive_url have got, one row for each range and place; see outbox.archive_files';
@@ -123,6 +124,17 @@ CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.arc
     remedy => 'Repair the archive that outbox.archive_directory or outbox.archive_url names. The cleaner tries again '
               'by itself. To try now, run SELECT * FROM outbox.purge();');
 
+CREATE FUNCTION outbox.lint_archive(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'setting outbox.archive_url', 'has a user who was not allowed to look up the last archived range',
+           'Retention removes events without checking that ClickHouse has stored them.',
+           'In ClickHouse, grant that user SELECT on the table.', 'warning'
+    WHERE current_setting('outbox.archive_url', true) <> ''
+      AND (SELECT a.lookup_denied FROM outbox.archives a WHERE a.kind = 'u' AND a.events > 0 ORDER BY a.id DESC LIMIT 1)
+$$;
+COMMENT ON FUNCTION outbox.lint_archive() IS 'part of outbox.lint(): an archive whose rows cannot be looked up';
+
 -- Where the files are is as hidden as the setting that says so.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
@@ -130,3 +142,4 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4.0');

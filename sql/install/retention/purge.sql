@@ -44,6 +44,7 @@ DECLARE
     cutoffs record;
     marked bigint;
     held oid[];
+    unchecked text;
     r record;
 BEGIN
     cutoffs := outbox.retention_cutoffs();
@@ -71,6 +72,14 @@ BEGIN
         END IF;
         held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
         marked := outbox.run_cleaner(before);
+    END IF;
+    SELECT string_agg(u.stream, ', ' ORDER BY u.stream) INTO unchecked
+    FROM outbox.unchecked_streams() u
+    WHERE u.is_tried AND EXISTS (SELECT FROM outbox.purges p WHERE p.run = marked);
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = format('events were removed while the relay cannot check stream %s', unchecked),
+            DETAIL = 'If a stream has lost them, outbox.verify() cannot repair them any more.',
+            HINT = 'See docs/retention.md, "While NATS is down".';
     END IF;
     FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
         action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;

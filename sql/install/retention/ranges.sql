@@ -157,7 +157,9 @@ BEGIN
         child := r.child; generation := r.generation; opened_at := r.opened_at; closed_at := r.closed_at;
         EXECUTE format('SELECT (SELECT created_at FROM outbox.log_%1$s ORDER BY position LIMIT 1),
             pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
-        SELECT s.newest, coalesce(s.reason, outbox.range_trouble(child), 'it is due for removal') INTO newest, kept_because
+        SELECT s.newest,
+               coalesce(s.reason, outbox.range_trouble(child), outbox.check_trouble(child), 'it is due for removal')
+        INTO newest, kept_because
         FROM outbox.range_survey(child, r.before, r.dead_before, 10000) s;
         PERFORM outbox.require_complete(child);
         RETURN NEXT;
@@ -173,6 +175,18 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
 BEGIN
+    IF EXISTS (SELECT FROM outbox.unchecked_streams() u WHERE u.is_tried) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up',
+                   format('the range that was closed at %s has not been removed: %s', r.closed_at, t.trouble),
+                   'Let the relay reach the stream, and watch the free disk space until then.'
+            FROM outbox.ring r, outbox.retention_cutoffs() c, outbox.check_trouble(r.child) t (trouble)
+            WHERE t.trouble IS NOT NULL AND c.before IS NOT NULL AND NOT r.closed_at <@ outbox.stamps_since(c.before)
+            ORDER BY r.generation LIMIT 1;
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
     IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
@@ -180,7 +194,7 @@ BEGIN
                    CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
-                 outbox.range_trouble(r.child) t(trouble)
+                 coalesce(outbox.range_trouble(r.child), outbox.check_trouble(r.child)) t(trouble)
             WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
     END IF;
 END $$;

@@ -117,7 +117,7 @@ sub answer_insert_only
 	($status, $body) = (200, '') if $request =~ /^INSERT/;
 	($status, $body) = (200, "answer\t1\t\n") if $request =~ /system\.settings/;
 	($status, $body) = (200, "answer\t\n") if $request =~ /any\(engine\)/;
-	($status, $body) = (200, "answer\t" . ($request =~ /name = 'old'/ ? 0 : 1) . "\t0\n") if $request =~ /sorting_key/;
+	($status, $body) = (200, "answer\t" . ($request =~ /name = 'old'/ ? 0 : 1) . "\t0\n") if $request =~ /fsync_after/;
 	print {$client} "HTTP/1.1 $status Status\r\nConnection: close\r\nContent-Length: " . length($body) . "\r\n\r\n$body";
 	return close($client);
 }
