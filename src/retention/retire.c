@@ -18,6 +18,7 @@
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
+#include "miscadmin.h"
 #include "storage/lmgr.h"
 
 #include "log/ring.h"
@@ -416,6 +417,33 @@ try_to_lock(const OutboxRetention *retention, int child)
 	}
 }
 
+/* Whether another transaction has a lock on a table. To take the lock for a test would cancel queries on standbys. */
+static bool
+is_in_use(Oid relation)
+{
+	LOCKTAG		tag;
+	int			holders;
+
+	SET_LOCKTAG_RELATION(tag, MyDatabaseId, relation);
+	pfree(GetLockConflicts(&tag, AccessExclusiveLock, &holders));
+	return holders > 0;
+}
+
+/* Returns false if the child stays in use for longer than a relay or a short query needs it. */
+static bool
+wait_until_unused(int child)
+{
+	for (int i = 0; i < LOCK_TRIES; i++)
+	{
+		const OutboxCatalog *catalog = outbox_database_catalog(false);
+
+		if (!is_in_use(catalog->log[child]) && !is_in_use(catalog->ledger[child]))
+			return true;
+		outbox_worker_pause(LOCK_PAUSE_MS, OUTBOX_WAIT_EVENT("OutboxCleanerSeal"));
+	}
+	return false;
+}
+
 /* Copies, locks, looks again, empties. In a transaction of its own. */
 static bool
 retire_now(const OutboxRetention *retention, int child, int64 events, const OutboxArchived *archived)
@@ -433,6 +461,12 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 		settled = count_settled(kept);
 	else
 		kept = read_kept(retention, child, &count, &settled);
+	/* Copies that are rolled back would take space in the current child until that is removed. */
+	if (count >= MAX_CARRIED || (count > 0 && !wait_until_unused(child)))
+	{
+		AbortCurrentTransaction();
+		return false;
+	}
 	/* Without the row locks, the copies would keep what outbox.erase() removes meanwhile. */
 	if (count > 0)
 		outbox_spi_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1) FOR SHARE",
@@ -441,7 +475,7 @@ retire_now(const OutboxRetention *retention, int child, int64 events, const Outb
 	note_purge(retention, child, events, count);
 	OUTBOX_TEST_POINT("retire-copied");
 	/* A dump may have begun at any time up to here, so it is looked for last. */
-	if (count < MAX_CARRIED && try_to_lock(retention, child))
+	if (try_to_lock(retention, child))
 		done = is_still_right(retention, child, archived, kept, settled) && is_true("SELECT outbox.dump_trouble() IS NULL", 0, NULL, NULL);
 	if (done)
 	{
