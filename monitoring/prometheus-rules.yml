@@ -80,11 +80,18 @@ groups:
           summary: "events of database {{ $labels.datname }} for stream {{ $labels.stream }} became dead letters"
           description: "SELECT * FROM outbox.dead_letters there lists them, and SELECT outbox.redrive() sends them again."
       - alert: OutboxNoMetrics
-        expr: absent(outbox_health_status)
+        # Either nothing reports, or no primary does for a database that had one within the last day.
+        expr: >-
+          absent(outbox_health_status)
+          or on () (
+            count by (datname) (count_over_time(
+              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"})[1d:1m]))
+            unless on (datname)
+              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"}))
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "no metrics of outbox: the exporter or the server is down, or the extension is gone"
+          summary: "no metrics of outbox{{ with $labels.datname }} from the primary of database {{ . }}{{ end }}: the exporter or the server is down, or the extension is gone"
       # These two need the queries of postgres-exporter-consumers.yml.
       - alert: OutboxConsumerStalled
         expr: outbox_consumer_waiting_messages > 0 and changes(outbox_consumer_ack_floor[2m]) == 0
