@@ -29,6 +29,7 @@
 #include "relay/audit.h"
 #include "relay/backlog.h"
 #include "relay/destination.h"
+#include "relay/exit_error.h"
 #include "relay/loss.h"
 #include "relay/membership.h"
 #include "relay/outcome.h"
@@ -43,6 +44,7 @@
 #include "runtime/invalid_settings.h"
 #include "runtime/extension.h"
 #include "runtime/feed.h"
+#include "runtime/lock_waits.h"
 #include "runtime/relays.h"
 #include "runtime/replayers.h"
 #include "runtime/settings.h"
@@ -140,6 +142,7 @@ join(OutboxDatabase *database, int place)
 	outbox_shmem_wake_launcher(); /* it may wait for that to start more */
 	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
 	/* What kept the last relay from publishing may be over. */
+	database->relays->exit_error[0] = '\0';
 	if (relay.self->status.state == OUTBOX_RELAY_NOT_ARMED || relay.self->status.state == OUTBOX_RELAY_OTHER_VERSION ||
 		relay.self->status.state == OUTBOX_RELAY_INVALID_SETTING)
 		relay.self->status.last_error[0] = '\0';
@@ -607,8 +610,9 @@ finish_sending(void)
 	proc_exit(0);
 }
 
-void
-OutboxRelayMain(Datum main_arg)
+/* Does all of the work, and does not return. */
+static void
+run(Datum main_arg)
 {
 	WaitEventSet *events;
 	bool		woken = true;
@@ -657,4 +661,27 @@ OutboxRelayMain(Datum main_arg)
 		MemoryContextReset(relay.loop_context);
 		woken = sleep_until_something(events);
 	}
+}
+
+/* This is a before_shmem_exit callback. A lock timeout has its own reason in outbox.health(). */
+static void
+report_exit(int code, Datum main_arg)
+{
+	outbox_exit_error_report(OUTBOX_RELAY_ARG_DBOID(main_arg), code != 0 && !terminated && !outbox_lock_waits_timed_out());
+}
+
+void
+OutboxRelayMain(Datum main_arg)
+{
+	before_shmem_exit(report_exit, main_arg);
+	PG_TRY();
+	{
+		run(main_arg);
+	}
+	PG_CATCH();
+	{
+		outbox_exit_error_keep();
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
 }

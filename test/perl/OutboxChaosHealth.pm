@@ -25,7 +25,8 @@ my $LONGEST_GAP = 5;
 my $NEVER = 9**9**9;
 
 my @broker = qw(not_connected stream_trouble circuit_open);
-my @relay = (@broker, qw(backlog_late not_armed paused events_retried relay_missing relays_off relay_starting relay_frozen relay_waits_for_lock tables_locked));
+my @relay = (@broker, qw(backlog_late not_armed paused events_retried relay_missing relay_failed relays_off
+  relay_starting relay_frozen relay_waits_for_lock tables_locked));
 my @poison = qw(dead_letters aggregates_blocked);
 my @subscription = (@broker, qw(not_armed subscription_stopped subscription_paused subscription_failing),
 	qw(messages_parked consumer_in_use subscription_blocked));

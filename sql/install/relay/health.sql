@@ -1,5 +1,10 @@
 -- --------------------------------------------------- the health of relays
 
+CREATE FUNCTION outbox.relay_exit_error() RETURNS text
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_relay_exit_error';
+COMMENT ON FUNCTION outbox.relay_exit_error() IS
+'the error that has ended a relay of this database; null if none has, or another relay has started since';
+
 -- It must read no table, because outbox.health() also calls it while tables are locked.
 CREATE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -9,7 +14,13 @@ DECLARE
     troubled text;
     named text[] := '{}';
     locked_out boolean := EXISTS (SELECT FROM outbox.lock_findings() f WHERE f.reason = 'relay_waits_for_lock');
+    exit_error text;
 BEGIN
+    IF outbox.library_fits() THEN
+        SELECT outbox.relay_exit_error() INTO exit_error
+        FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) < workers;
+        RETURN QUERY SELECT 'relay_failed', 'a relay was ended by: ' || exit_error, NULL WHERE exit_error IS NOT NULL;
+    END IF;
     FOR troubled, reason, detail, remedy IN SELECT * FROM outbox.stream_findings() LOOP
         named := named || troubled;
         RETURN NEXT;
@@ -24,7 +35,7 @@ BEGIN
                outbox.stream_remedy(s.state, s.last_error)
         FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
             AND s.state <> 'invalid setting' -- outbox.setting_findings() reports that.
-            AND NOT (s.state = 'not running' AND locked_out)
+            AND NOT (s.state = 'not running' AND (locked_out OR exit_error IS NOT NULL))
             AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
         UNION ALL
         SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
@@ -33,6 +44,7 @@ BEGIN
         UNION ALL
         SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
         FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) BETWEEN 1 AND workers - 1
+            AND exit_error IS NULL
         UNION ALL
         SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
         FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
@@ -45,6 +57,9 @@ CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.rela
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
               'free.');
+CALL outbox.declare_reason('relay_failed', 'critical', found_by => 'outbox.relay_findings',
+    section => 'Relay fails', meaning => 'an error has ended a relay, and the next one has not started yet',
+    remedy => 'Correct what the error names; the server log has its details. The relay starts again by itself.');
 CALL outbox.declare_reason('relays_off', 'warning', found_by => 'outbox.relay_findings',
     section => 'Relays off', meaning => 'outbox.workers is 0, and no outside relay claims events',
     remedy => 'Start the outside relay, or set outbox.workers to 1 and reload.');
@@ -73,3 +88,4 @@ CALL outbox.declare_reason('backlog_late', 'warning', found_by => 'outbox.relay_
               'docs/performance.md.');
 
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_findings');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_exit_error', NULL, '1.4.0');
