@@ -442,11 +442,14 @@ void
 outbox_store_advance_watermark(OutboxRelay *relay)
 {
 	int64		own = outbox_store_own_watermark(relay);
+	int64 unread = outbox_destinations_unread_from(relay);
+	int64 seen = Min(relay->met_up_to, unread - 1);
 	int64		common;
 
 	outbox_loss_record(relay, true);
 	common = outbox_membership_watermark(relay, own);
 	outbox_tracker_trim(relay->tracker, own);
+	outbox_tracker_close(relay->tracker, seen);
 	if (common > (int64) pg_atomic_read_u64(&relay->database->relays->watermark))
 		write_watermark(relay, common);
 }

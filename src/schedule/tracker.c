@@ -6,6 +6,11 @@
  * nearly always lies at its distance from the first one, new buckets come at
  * the end, and old ones leave at the front; yet a sequence that jumps by a
  * billion costs one entry. A bucket settled as a whole keeps its entry only.
+ *
+ * A waiting event holds the watermark for any length of time. So there is a second
+ * limit, up to which the caller has seen every position that has an event. Below it,
+ * only buckets with an unsettled position have an entry.
+ *
  * Knows nothing of events or tables; one thread, no locks.
  */
 #include "schedule/tracker.h"
@@ -33,6 +38,7 @@ typedef struct Bucket
 struct Tracker
 {
 	int64_t		watermark;
+	int64_t closed_up_to; /* the watermark, or the end of a later bucket; all positions up to it count as seen */
 	int64_t		unsettled_from;	/* no position below is seen and not settled */
 	Bucket	   *buckets;		/* the allocated array */
 	size_t		capacity;
@@ -68,6 +74,12 @@ static inline bool
 all_seen(const Bucket *bucket)
 {
 	return bucket->bits == NULL || bucket->bits->n_seen == OUTBOX_BUCKET_SIZE;
+}
+
+static inline bool
+has_unsettled(const Bucket *bucket)
+{
+	return bucket->bits != NULL && bucket->bits->n_seen != bucket->bits->n_settled;
 }
 
 static inline bool
@@ -159,6 +171,13 @@ resize(Tracker *tracker, size_t capacity)
 	return true;
 }
 
+static void
+shrink(Tracker *tracker)
+{
+	if (tracker->count < tracker->capacity / 8 && tracker->capacity > MIN_CAPACITY)
+		(void) resize(tracker, tracker->capacity / 2);	/* keeping the larger one does no harm */
+}
+
 /* Makes room for one more bucket behind the last. */
 static bool
 reserve(Tracker *tracker)
@@ -232,10 +251,11 @@ static bool
 settle_bits(Tracker *tracker, int64_t number, int first, int last)
 {
 	bool		whole = first == 0 && last == OUTBOX_BUCKET_SIZE - 1;
-	Bucket	   *bucket = find_or_add_bucket(tracker, number, whole);
+	bool is_closed = bucket_start(number) + last <= tracker->closed_up_to;
+	Bucket *bucket = is_closed ? find_bucket(tracker, number) : find_or_add_bucket(tracker, number, whole);
 
 	if (bucket == NULL)
-		return false;
+		return is_closed;
 	if (bucket->bits == NULL)
 		return true;
 	bucket->bits->n_seen += set_bits(bucket->bits->seen, first, last);
@@ -255,6 +275,7 @@ outbox_tracker_create(int64_t watermark)
 	if (tracker == NULL)
 		return NULL;
 	tracker->watermark = watermark;
+	tracker->closed_up_to = watermark;
 	tracker->unsettled_from = INT64_MAX;
 	return tracker;
 }
@@ -276,7 +297,7 @@ outbox_tracker_see(Tracker *tracker, int64_t position)
 	int			bit = bit_index(position);
 	Bucket	   *bucket;
 
-	if (position <= tracker->watermark)
+	if (position <= tracker->closed_up_to)
 		return TRACKER_KNOWN;
 	bucket = find_or_add_bucket(tracker, bucket_number(position), false);
 	if (bucket == NULL)
@@ -296,7 +317,7 @@ outbox_tracker_is_seen(const Tracker *tracker, int64_t position)
 {
 	const Bucket *bucket;
 
-	if (position <= tracker->watermark)
+	if (position <= tracker->closed_up_to)
 		return true;
 	bucket = find_bucket(tracker, bucket_number(position));
 	return bucket != NULL &&
@@ -306,9 +327,12 @@ outbox_tracker_is_seen(const Tracker *tracker, int64_t position)
 int64_t
 outbox_tracker_seen_up_to(const Tracker *tracker)
 {
+	int64_t end;
+
 	if (tracker->count == 0)
-		return tracker->watermark;
-	return bucket_start(bucket_at(tracker, tracker->count - 1)->number) + (OUTBOX_BUCKET_SIZE - 1);
+		return tracker->closed_up_to;
+	end = bucket_start(bucket_at(tracker, tracker->count - 1)->number) + (OUTBOX_BUCKET_SIZE - 1);
+	return end > tracker->closed_up_to ? end : tracker->closed_up_to;
 }
 
 bool
@@ -319,8 +343,9 @@ outbox_tracker_is_settled(const Tracker *tracker, int64_t position)
 	if (position <= tracker->watermark)
 		return true;
 	bucket = find_bucket(tracker, bucket_number(position));
-	return bucket != NULL &&
-		(bucket->bits == NULL || test_bit(bucket->bits->settled, bit_index(position)));
+	if (bucket != NULL && (bucket->bits == NULL || test_bit(bucket->bits->settled, bit_index(position))))
+		return true;
+	return position <= tracker->closed_up_to && (bucket == NULL || !test_bit(bucket->bits->seen, bit_index(position)));
 }
 
 bool
@@ -384,8 +409,8 @@ first_unseen(const Tracker *tracker, int64_t from)
 bool
 outbox_tracker_unseen(const Tracker *tracker, int64_t from, int64_t to, int64_t *first, int64_t *last)
 {
-	if (from <= tracker->watermark)
-		from = tracker->watermark + 1;
+	if (from <= tracker->closed_up_to)
+		from = tracker->closed_up_to + 1;
 	if (from > to)
 		return false;
 	*first = first_unseen(tracker, from);
@@ -423,7 +448,7 @@ outbox_tracker_first_unsettled(Tracker *tracker)
 	{
 		const Bucket *bucket = bucket_at(tracker, i);
 
-		if (bucket->bits == NULL || bucket->bits->n_seen == bucket->bits->n_settled)
+		if (!has_unsettled(bucket))
 			continue;
 		for (int word = 0; word < BUCKET_WORDS; word++)
 		{
@@ -447,6 +472,8 @@ outbox_tracker_trim(Tracker *tracker, int64_t watermark)
 	if (watermark <= tracker->watermark)
 		return;
 	tracker->watermark = watermark;
+	if (tracker->closed_up_to < watermark)
+		tracker->closed_up_to = watermark;
 
 	while (tracker->count > 0 && bucket_at(tracker, 0)->number < bucket_number(watermark))
 	{
@@ -463,8 +490,29 @@ outbox_tracker_trim(Tracker *tracker, int64_t watermark)
 		if (bucket->bits != NULL && bucket->bits->n_settled == OUTBOX_BUCKET_SIZE)
 			free_bits(bucket);
 	}
-	if (tracker->count < tracker->capacity / 8 && tracker->capacity > MIN_CAPACITY)
-		(void) resize(tracker, tracker->capacity / 2);	/* keeping the larger one does no harm */
+	shrink(tracker);
+}
+
+void
+outbox_tracker_close(Tracker *tracker, int64_t up_to)
+{
+	int64_t open_number = bucket_number(up_to);
+	size_t kept = 0;
+
+	if (bucket_start(open_number) - 1 <= tracker->closed_up_to)
+		return;
+	tracker->closed_up_to = bucket_start(open_number) - 1;
+	for (size_t i = 0; i < tracker->count; i++)
+	{
+		Bucket *bucket = bucket_at(tracker, i);
+
+		if (bucket->number >= open_number || has_unsettled(bucket))
+			*bucket_at(tracker, kept++) = *bucket;
+		else
+			free_bits(bucket);
+	}
+	tracker->count = kept;
+	shrink(tracker);
 }
 
 int64_t

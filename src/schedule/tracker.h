@@ -3,9 +3,8 @@
  *	  Which positions above the watermark were seen, and which are settled.
  *
  * Pure logic like schedule.h. Two bits per position in buckets of 1,024
- * positions (the ledger's buckets), so its size depends on the distance from
- * watermark to newest position only; a bucket with all its positions settled
- * keeps no bitmaps.
+ * positions (the ledger's buckets). A bucket with all its positions settled keeps
+ * no bitmaps, and outbox_tracker_close() removes those in which nothing is pending.
  */
 #ifndef OUTBOX_TRACKER_H
 #define OUTBOX_TRACKER_H
@@ -59,6 +58,12 @@ extern int64_t outbox_tracker_first_unsettled(Tracker *tracker);
 
 /* Raises the watermark: forgets all at or below it. Lower than before: no effect. */
 extern void outbox_tracker_trim(Tracker *tracker, int64_t watermark);
+
+/*
+ * Forgets the buckets before the one of up_to that have no unsettled position. The caller must have seen every position
+ * up to there that has an event or may still get one, because the others then count as settled.
+ */
+extern void outbox_tracker_close(Tracker *tracker, int64_t up_to);
 
 extern int64_t outbox_tracker_watermark(const Tracker *tracker);
 

@@ -136,6 +136,22 @@ test_memory(void)
 }
 
 static void
+test_memory_behind_a_waiting_position(void)
+{
+	Tracker *tracker = outbox_tracker_create(0);
+
+	outbox_tracker_see(tracker, 1);
+	for (int64_t position = 1000; position <= 80000000; position += 1000)
+	{
+		outbox_tracker_settle(tracker, position);
+		outbox_tracker_close(tracker, position);
+	}
+	ok(allocated < 3000, "closed buckets with gaps take no memory (%zu bytes)", allocated);
+	ok(outbox_tracker_first_unsettled(tracker) == 1 && !outbox_tracker_is_settled(tracker, 1), "the waiting position stays");
+	outbox_tracker_destroy(tracker);
+}
+
+static void
 test_settle_range(void)
 {
 	Tracker    *tracker = outbox_tracker_create(10);
@@ -260,6 +276,17 @@ settle_both(Tracker *tracker, Model *model, int first, int last)
 	return true;
 }
 
+static void
+close_both(Tracker *tracker, Model *model, int up_to)
+{
+	outbox_tracker_close(tracker, up_to);
+	for (int i = 0; i < up_to / OUTBOX_BUCKET_SIZE * OUTBOX_BUCKET_SIZE; i++)
+	{
+		if (!model->seen[i])
+			model->seen[i] = model->settled[i] = true;
+	}
+}
+
 static bool
 random_step(Tracker *tracker, Model *model)
 {
@@ -269,7 +296,7 @@ random_step(Tracker *tracker, Model *model)
 	bool		known = model_seen(model, position);
 	TrackerSee	see;
 
-	switch (below(13))
+	switch (below(14))
 	{
 		case 0:
 		case 1:
@@ -317,6 +344,10 @@ random_step(Tracker *tracker, Model *model)
 			return same_unseen(tracker, model, below(SPAN), other);
 		case 11:
 			return !known || position <= outbox_tracker_seen_up_to(tracker);
+		case 12:
+			if (below(10) == 0)
+				close_both(tracker, model, position);
+			return outbox_tracker_is_settled(tracker, other) == (other <= model->watermark || model->settled[other]);
 		default:
 			return outbox_tracker_is_seen(tracker, position) == known;
 	}
@@ -402,6 +433,7 @@ main(void)
 	test_see_and_settle();
 	test_first_unsettled_goes_down();
 	test_memory();
+	test_memory_behind_a_waiting_position();
 	test_settle_range();
 	test_unseen();
 	test_random(false);
