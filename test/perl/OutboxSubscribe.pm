@@ -89,7 +89,12 @@ sub begin_case
 
 sub end_case
 {
+	my $pid = sql(q{SELECT coalesce(max(pid), 0) FROM outbox.subscriptions WHERE stream = 'S' AND durable = 'd'});
+
 	sql(q{SELECT outbox.unsubscribe('S', 'd', forget => true); TRUNCATE effects; UPDATE gate SET open_up_to = NULL, refused = NULL});
+	# A worker that is slow to leave could take the consumer of the next case.
+	wait_until(30, sub { sql("SELECT count(*) FROM pg_stat_activity WHERE pid = $pid") == 0 })
+	  or croak 'the worker stays';
 	$nats->tool('delete', 'S');
 	return;
 }

@@ -130,7 +130,8 @@ sub end_outside
 	ok(waits_for_consumer($node, 'postgres', $stream, 'another client'), "$stream waits for the outside client");
 	is_deeply(consumer_state($nats, $stream)->{$_}, $case->{consumer}{$_}, "$stream: '$_' of its consumer stays")
 	  foreach qw(created config);
-	is_deeply([ @{ $case->{fetched} }, fetch_outside($nats, $stream, 1000) ], [ map { $_->{sequence} } @wanted ],
+	wait_until(30, sub { push(@{ $case->{fetched} }, fetch_outside($nats, $stream, 1000)) >= @wanted });
+	is_deeply($case->{fetched}, [ map { $_->{sequence} } @wanted ],
 		"$stream: and which gets exactly its messages");
 	is(shown($case, 'applied + failures'), 0, "$stream: the handler has got none");
 	remember($take_over, $case);

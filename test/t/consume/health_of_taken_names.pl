@@ -8,6 +8,7 @@ use OutboxHealth;
 use OutboxRivals;
 use OutboxSource;
 use OutboxSql;
+use OutboxStreams qw(ask);
 use OutboxSubscribe;
 use OutboxTest;
 use Test::More;
@@ -31,8 +32,8 @@ sub create_stream
 sub other_filter
 {
 	create_stream('workqueue');
-	create_outside($nats, 'S', filter_subject => 's.order');
 	publish(('s.customer') x 20, ('s.order') x 11);
+	create_outside($nats, 'S', filter_subject => 's.order');
 	my $before = consumer_state($nats, 'S');
 
 	subscribe('s.customer');
@@ -58,11 +59,16 @@ sub several_filters
 sub same_filter
 {
 	create_stream('limits');
-	create_outside($nats, 'S', ack_wait => 2_000_000_000);
 	publish(('s.a') x 5);
-	fetch_outside($nats, 'S', 5, ack => 1);
+	create_outside($nats, 'S', ack_wait => 2_000_000_000);
+	# A message that is left over would end the idle client's request.
+	wait_until(30, sub {
+		fetch_outside($nats, 'S', 5, ack => 1);
+		return consumer_state($nats, 'S')->{ack_floor}{stream_seq} == 5;
+	}) or die 'not acknowledged';
 	my $client = request_outside($nats, 'S', '{"batch": 1}');
 
+	wait_until(30, sub { ask($nats, 'CONSUMER.INFO.S.d')->{num_waiting} == 1 }) or die 'no request waits';
 	sql(q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '2 s')});
 	ok(waits('postgres', 'is in use by another client'), 'it waits for an idle client with the same filter');
 	close($client);
@@ -75,8 +81,8 @@ sub same_filter
 sub polling_client
 {
 	create_stream('limits');
-	create_outside($nats, 'S', ack_wait => 3_600_000_000_000);
 	publish(('s.a') x 5);
+	create_outside($nats, 'S', ack_wait => 3_600_000_000_000);
 	fetch_outside($nats, 'S', 1, ack => 1);
 	wait_until(30, sub { consumer_state($nats, 'S')->{ack_floor}{stream_seq} == 1 }) or die 'not acknowledged';
 	subscribe();
