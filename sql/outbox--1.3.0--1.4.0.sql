@@ -588,6 +588,13 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 
 -- ---- sql/install/relay/streams.sql
 
+CREATE FUNCTION outbox.stream_servers(OUT stream text, OUT minor_version integer)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_stream_servers'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'stream_servers' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.stream_servers() IS
+'part of outbox.lint(): which nats-server answered for each stream: 9 for 2.9, 10 for 2.10, and 11 for all later ones';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_servers', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
 CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
@@ -608,6 +615,8 @@ BEGIN
     CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
                                count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
                         FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (SELECT min(d.minor_version) AS minor
+                        FROM outbox.stream_servers() d WHERE d.stream = s.stream) server
     CROSS JOIN LATERAL (VALUES
         (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
          'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
@@ -622,6 +631,13 @@ BEGIN
          'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
          format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
                 outbox.shell_word(s.stream)), 'warning'),
+        -- A server of 2.10 does not say which patch release it is.
+        (s.discards_new AND s.max_bytes > 0 AND server.minor <= 10,
+         'can lose events at max_bytes on nats-server before 2.10.5',
+         format('Those versions can remove old messages in spite of "discard": "new". Its server has version 2.%s.',
+                server.minor),
+         'Use nats-server 2.10.5 or later, or limit the stream with max_msgs instead.',
+         CASE server.minor WHEN 9 THEN 'warning' ELSE 'info' END),
         (s.clustered AND s.replicas = 1,
          'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
          format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
@@ -857,6 +873,11 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0'), ('owner', 'ALL', 'report_unarchived', '1.3.0');
+
+-- ---- sql/update/1.4.0/stream_mark.sql
+
+-- The relay's next look at each stream fills this column.
+ALTER TABLE outbox.stream_mark ADD COLUMN had_consumers boolean;
 
 -- ---- sql/install/verify/stream_losses.sql
 

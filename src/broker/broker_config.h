@@ -31,6 +31,7 @@ typedef struct BrokerWitness
 	uint64_t sequence;
 	int64_t stored_ns;
 	int64_t created_ns;
+	bool had_consumers; /* recorded only for a stream with interest retention */
 } BrokerWitness;
 
 /* What a stream is known to have had: see broker_mark.c. The owner keeps it across processes, and broker_poll() moves it. */

@@ -13,6 +13,7 @@
 
 PG_FUNCTION_INFO_V1(outbox_stream_facts);
 PG_FUNCTION_INFO_V1(outbox_stream_details);
+PG_FUNCTION_INFO_V1(outbox_stream_servers);
 
 #define FIRST_NUMBER 8
 #define NUMBERS 9
@@ -58,6 +59,15 @@ put_details(ReturnSetInfo *result, const OutboxStreamStatus *status)
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
+static void
+put_server(ReturnSetInfo *result, const OutboxStreamStatus *status)
+{
+	Datum values[] = {CStringGetTextDatum(status->stream), Int32GetDatum(status->facts.minor_version)};
+	bool nulls[] = {false, !status->facts.seen};
+
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+}
+
 static bool
 is_connected(OutboxRelayState state)
 {
@@ -95,4 +105,10 @@ Datum
 outbox_stream_details(PG_FUNCTION_ARGS)
 {
 	return list_streams(fcinfo, put_details);
+}
+
+Datum
+outbox_stream_servers(PG_FUNCTION_ARGS)
+{
+	return list_streams(fcinfo, put_server);
 }

@@ -7,8 +7,8 @@
  * mark from before the look began. The claim of a new connection stays until it is
  * decided, because that connection's acknowledgements would cover the traces.
  *
- * A new time of creation proves nothing by itself: nats-server 2.9 reports the time
- * of its previous start for a stream that was updated since then.
+ * A new time of creation proves nothing by itself: nats-server 2.9 and 2.10 report the
+ * time of their previous start for a stream that was updated since then.
  *
  * Nor does "stream not found": a member of a cluster says so until it has applied its
  * log or recovered the stream, however long that takes. So an absence is noted, and
@@ -92,7 +92,8 @@ broker_mark_claim(Broker *broker, bool connect)
 
 /*
  * A stream of that name has had the witness's sequence, but this one has stored it, or an earlier one, only later.
- * An interest stream without consumers keeps no message that could tell, so its time of creation has to do.
+ * An interest stream without consumers keeps no message that could tell. There, the evidence is that its recorded
+ * consumers are gone. A stream that only other streams read has never shown any.
  */
 static bool
 is_another_stream(const BrokerWitness *witness, const BrokerStream *stream)
@@ -101,7 +102,7 @@ is_another_stream(const BrokerWitness *witness, const BrokerStream *stream)
 
 	if (witness->created_ns == 0 || outbox_stream_time_ns(extent->created) == witness->created_ns)
 		return false;
-	return (stream->facts.interest_retention && extent->consumers == 0) ||
+	return (stream->facts.interest_retention && witness->had_consumers && extent->consumers == 0) ||
 		(stream->facts.messages > 0 && (uint64_t) extent->first_sequence <= witness->sequence && outbox_stream_time_ns(extent->first_time) > witness->stored_ns);
 }
 
@@ -149,9 +150,10 @@ take_witness(BrokerMark *mark, const BrokerStream *stream)
 	int64_t last_ns = outbox_stream_time_ns(stream->extent.last_time);
 
 	if (mark->sequence > 0 && stream->extent.last_sequence > stream->extent.base_sequence && last_ns > 0)
-		mark->witness = (BrokerWitness) {(uint64_t) stream->extent.last_sequence, first_ns > last_ns ? first_ns : last_ns, outbox_stream_time_ns(stream->extent.created)};
+		mark->witness = (BrokerWitness) {(uint64_t) stream->extent.last_sequence, first_ns > last_ns ? first_ns : last_ns, outbox_stream_time_ns(stream->extent.created), false};
 	else if (stream->facts.interest_retention && mark->witness.sequence == 0)
 		mark->witness.created_ns = outbox_stream_time_ns(stream->extent.created);
+	mark->witness.had_consumers = stream->facts.interest_retention && stream->extent.consumers > 0;
 }
 
 /* Takes an answer of the stream's leader. */

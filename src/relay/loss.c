@@ -39,10 +39,11 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	BrokerMark *mark = &destination->mark;
 	BrokerMark stored;
 
-	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint, EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = $1)::integer::bigint"
+	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint, EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = $1)::integer::bigint,"
+				   " EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = $1 AND m.had_consumers)::integer::bigint"
 				   " FROM outbox.load_mark($1, $2)",
 				   lengthof(types), types, values);
-	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7)}, .refilled = column(8) != 0, .absent = column(10) != 0};
+	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7), column(13) != 0}, .refilled = column(8) != 0, .absent = column(10) != 0};
 	strlcpy(stored.named.id, outbox_spi_text(0, 4), sizeof(stored.named.id));
 	destination->paused = column(11) != 0;
 	if (!destination->saved.loaded || destination->saved.life != column(1))
@@ -114,6 +115,16 @@ write_mark(const OutboxDestination *destination)
 	return DatumGetBool(outbox_spi_value(0, 1));
 }
 
+/* Inside SPI, after write_mark(). A relay writes this only when it has seen a change, because another one may have looked later. */
+static void
+write_consumers(const OutboxDestination *destination)
+{
+	Oid types[] = {TEXTOID, BOOLOID};
+	Datum values[] = {CStringGetTextDatum(destination->stream), BoolGetDatum(destination->mark.witness.had_consumers)};
+
+	outbox_spi_run("UPDATE outbox.stream_mark SET had_consumers = $2 WHERE stream = $1", lengthof(types), types, values);
+}
+
 static void
 save_mark(OutboxRelay *relay, OutboxDestination *destination)
 {
@@ -124,6 +135,8 @@ save_mark(OutboxRelay *relay, OutboxDestination *destination)
 	outbox_store_begin(relay);
 	outbox_spi_connect();
 	written = write_mark(destination);
+	if (written && mark->witness.had_consumers != destination->saved.mark.witness.had_consumers)
+		write_consumers(destination);
 	if (written)
 		destination->saved = (OutboxSavedMark) {true, destination->saved.life + has_lost, *mark};
 	else
@@ -156,6 +169,7 @@ outbox_loss_record(OutboxRelay *relay, bool with_sequences)
 		const BrokerMark *saved = &destination->saved.mark;
 
 		if (mark->loss[0] != '\0' || (mark->witness.sequence != 0) != (saved->witness.sequence != 0) || mark->witness.created_ns != saved->witness.created_ns ||
+			mark->witness.had_consumers != saved->witness.had_consumers ||
 			mark->refilled != saved->refilled || mark->absent != saved->absent || (with_sequences && mark->sequence != saved->sequence))
 			save_mark(relay, destination);
 	}

@@ -169,6 +169,15 @@ begin(OutboxJson *answer, const char *text, size_t len)
 	return outbox_json_skip(&whole, MAX_DEPTH, true) && outbox_json_ended(&whole);
 }
 
+/* Every answer has "ts" from nats-server 2.10 on, and "allow_msg_ttl" from 2.11 on. */
+static int
+read_minor_version(OutboxJson answer, OutboxJson config)
+{
+	if (!member(config, "allow_msg_ttl").failed)
+		return 11;
+	return member(answer, "ts").failed ? 9 : 10;
+}
+
 bool
 outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, OutboxSubjectList *subjects)
 {
@@ -194,6 +203,7 @@ outbox_stream_info_read(const char *text, size_t len, OutboxStreamFacts *facts, 
 	facts->allows_atomic = is_true(config, "allow_atomic");
 	facts->allows_ttl = is_true(config, "allow_msg_ttl");
 	facts->allows_schedules = is_true(config, "allow_msg_schedules");
+	facts->minor_version = read_minor_version(answer, config);
 	facts->replicas = count_replicas(answer);
 	facts->duplicate_window_ns = number(config, "duplicate_window");
 	facts->max_age_ns = number(config, "max_age");

@@ -27,6 +27,7 @@ typedef struct OutboxStreamFacts
 	bool allows_atomic;
 	bool allows_ttl;
 	bool allows_schedules;
+	int minor_version; /* of the nats-server that has answered: 9, 10, or 11 for all later ones too */
 	int64_t replicas;
 	int64_t duplicate_window_ns;
 	int64_t max_age_ns;

@@ -13,6 +13,12 @@ RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'ou
 COMMENT ON FUNCTION outbox.stream_details() IS
 'the configured fields that each stream lacked at each relay''s last look, and whether it limits its count or bytes';
 
+CREATE FUNCTION outbox.stream_servers(OUT stream text, OUT minor_version integer)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_stream_servers';
+COMMENT ON FUNCTION outbox.stream_servers() IS
+'part of outbox.lint(): which nats-server answered for each stream: 9 for 2.9, 10 for 2.10, and 11 for all later ones';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_servers', '1.4.0');
+
 CREATE FUNCTION outbox.require_unlimited_streams() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -70,6 +76,8 @@ BEGIN
     CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
                                count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
                         FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (SELECT min(d.minor_version) AS minor
+                        FROM outbox.stream_servers() d WHERE d.stream = s.stream) server
     CROSS JOIN LATERAL (VALUES
         (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
          'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
@@ -84,6 +92,13 @@ BEGIN
          'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
          format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
                 outbox.shell_word(s.stream)), 'warning'),
+        -- A server of 2.10 does not say which patch release it is.
+        (s.discards_new AND s.max_bytes > 0 AND server.minor <= 10,
+         'can lose events at max_bytes on nats-server before 2.10.5',
+         format('Those versions can remove old messages in spite of "discard": "new". Its server has version 2.%s.',
+                server.minor),
+         'Use nats-server 2.10.5 or later, or limit the stream with max_msgs instead.',
+         CASE server.minor WHEN 9 THEN 'warning' ELSE 'info' END),
         (s.clustered AND s.replicas = 1,
          'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
          format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',

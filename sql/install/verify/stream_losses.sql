@@ -13,7 +13,8 @@ CREATE TABLE outbox.stream_mark (
     refilled         boolean NOT NULL DEFAULT false, -- it has events from a repair, so a relay is to move the mark to its end
     absent           boolean NOT NULL DEFAULT false, -- the server says that it does not exist, which may pass
     absent_since     timestamptz,
-    to_position      bigint                        -- it has acknowledged no event above this position; NULL: unknown
+    to_position      bigint,                       -- it has acknowledged no event above this position; NULL: unknown
+    had_consumers    boolean                       -- an interest stream had some at the last look
 ) WITH (fillfactor = 20, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200, autovacuum_vacuum_cost_delay = 0, vacuum_truncate = off);
 COMMENT ON TABLE outbox.stream_mark IS 'how far each stream has acknowledged events; relays notice by it that a stream has lost some';
 SELECT pg_catalog.pg_extension_config_dump('outbox.stream_mark', '');

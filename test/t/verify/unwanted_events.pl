@@ -33,7 +33,13 @@ $node->stop;
 $nats->tool('delete', 'OUTBOX');
 make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], retention => 'interest');
 $node->start;
-alarmed('OUTBOX', 'created again', 'a stream that is created again raises it');
+alarmed('OUTBOX', 'ended at sequence 0', 'a stream that is created again raises it');
+
+sub add_consumer
+{
+	return $nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.c',
+		'{"stream_name": "OUTBOX", "config": {"durable_name": "c", "ack_policy": "explicit"}}');
+}
 
 sub add_database
 {
@@ -45,6 +51,7 @@ sub add_database
 }
 
 # A second database has published nothing yet, and its relay does not run at the time of the loss.
+add_consumer();
 add_database('idle');
 $node->stop;
 $nats->tool('delete', 'OUTBOX');
@@ -57,8 +64,7 @@ foreach my $db (qw(postgres idle))
 }
 sql(q{SELECT outbox.forget_loss('OUTBOX')});
 ok(wait_published($node, 'postgres'), 'an operator can do without one');
-$nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.c',
-	'{"stream_name": "OUTBOX", "config": {"durable_name": "c", "ack_policy": "explicit"}}');
+add_consumer();
 ok(wait_published($node, 'idle'), 'a consumer ends the wait');
 is(stored($nats, 'OUTBOX'), 1, 'and has the event that waited');
 
