@@ -14,7 +14,8 @@ use OutboxTest;
 use Test::More;
 
 my $db = 'postgres';
-my @servers = OutboxNats->start_cluster(3);
+# Before nats-server 2.9.21, a replica can skip an acknowledged message after duplicates and a change of the leader.
+my @servers = OutboxNats->start_cluster(3, program => $ENV{NEWER_NATS_SERVER});
 my %subjects = (OUTBOX => 'outbox.>', BILLING => 'billing.>', map { ("ORDERS_$_" => "orders.$_.>") } 0 .. 2);
 my @streams = sort keys %subjects;
 

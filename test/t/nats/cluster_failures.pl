@@ -15,7 +15,9 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(time);
 
-my @servers = OutboxNats->start_cluster(3, config => "lame_duck_grace_period: 500ms\nlame_duck_duration: 30s");
+# Before nats-server 2.9.21, a replica can skip an acknowledged message after duplicates and a change of the leader.
+my @servers = OutboxNats->start_cluster(3, program => $ENV{NEWER_NATS_SERVER}, monitor => 1,
+	config => "lame_duck_grace_period: 500ms\nlame_duck_duration: 30s");
 my $db = 'postgres';
 
 # A server that runs.
@@ -118,7 +120,7 @@ untouched_attempts($node, $db, 'in the end');
 my $events = $node->safe_psql($db, 'SELECT count(*) FROM outbox.events');
 my @messages;
 ok(wait_until(30, sub { my $leader = leader(); @messages = eval { $leader->dump('OUTBOX') }; return @messages >= $events }), 'the cluster has come to rest')
-  or diag($@);
+  or diag("$@\n$events events; the replicas have " . join(', ', map { $_->monitor('jsz')->{messages} } @servers));
 check_stream(any(), $node, $db, 'in the end', messages => \@messages);
 cmp_ok($node->safe_psql($db, 'SELECT count(DISTINCT aggregate_id) FROM outbox.events'), '==', 100, 'a hundred aggregates');
 check_no_crash($node);
