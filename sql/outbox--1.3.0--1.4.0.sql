@@ -816,7 +816,7 @@ BEGIN
         RETURN QUERY
             SELECT m.stream, u.unchecked IS TRUE
             FROM outbox.stream_mark m, outbox.stream_is_unchecked(m.stream) u (unchecked)
-            WHERE u.unchecked IS NOT FALSE;
+            WHERE u.unchecked IS NOT FALSE AND NOT m.absent;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.unchecked_streams() IS

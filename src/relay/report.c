@@ -294,6 +294,7 @@ outbox_report(OutboxRelay *relay)
 	bool		news = false;
 	int			in_flight = 0;
 
+	show_unchecked(relay);
 	for (int i = 0; i < relay->destination_count; i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
@@ -309,7 +310,6 @@ outbox_report(OutboxRelay *relay)
 			shown = destination;
 	}
 	pg_atomic_write_u64(&relay->self->in_flight, in_flight);
-	show_unchecked(relay);
 	if (!news)
 		return;
 	broker_get_status(shown->broker, &broker);

@@ -6,6 +6,7 @@ LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_stream_
 COMMENT ON FUNCTION outbox.stream_is_unchecked(text) IS
 'whether a relay tries in vain to check a stream for a loss; null if no relay has reported lately';
 
+-- outbox.loss_trouble() keeps the events of an absent stream.
 CREATE FUNCTION outbox.unchecked_streams(OUT stream text, OUT is_tried boolean)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -13,7 +14,7 @@ BEGIN
         RETURN QUERY
             SELECT m.stream, u.unchecked IS TRUE
             FROM outbox.stream_mark m, outbox.stream_is_unchecked(m.stream) u (unchecked)
-            WHERE u.unchecked IS NOT FALSE;
+            WHERE u.unchecked IS NOT FALSE AND NOT m.absent;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.unchecked_streams() IS

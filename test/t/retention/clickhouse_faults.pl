@@ -18,7 +18,8 @@ plan skip_all => 'no clickhouse-server' unless defined OutboxClickhouse::find();
 
 my $db = 'postgres';
 my $clickhouse = OutboxClickhouse->start;
-my $node = new_cluster('main', nats => OutboxNats->start, extra => "outbox.retention = -1\nautovacuum = off");
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "outbox.retention = -1\nautovacuum = off");
 my $notes = PostgreSQL::Test::Utils::tempdir();
 my $filter = q{aggregate_type => 'order', aggregate_id => '2'};
 use_node($node, $db);
@@ -33,7 +34,7 @@ sub answer
 	read($client, my $query, ($head =~ /^Content-Length: (\d+)/m)[0]);
 
 	append_to_file("$notes/inserts", "$path\n") if $query =~ /^INSERT/;
-	$query =~ s/WHERE/WHERE NOT (position BETWEEN 1500 AND 1549) AND/ if -e "$notes/lag" && $query =~ /JSONEachRow/;
+	$query =~ s/WHERE/WHERE NOT (position BETWEEN 5010 AND 5059) AND/ if -e "$notes/lag" && $query =~ /JSONEachRow/;
 	my $response = HTTP::Tiny->new->post("http://127.0.0.1:$clickhouse->{port}$path",
 		{ content => $query, headers => { Authorization => $login } });
 	my ($status, $body) = ($response->{status}, $response->{content} // '');
@@ -43,7 +44,8 @@ sub answer
 	($body, $unsent) = ("$body\r\n__exception__\r\ntag\r\nCode: 241. Memory limit exceeded\n", 1)
 	  if -e "$notes/break" && $query =~ /JSONEachRow/;
 	$header = "X-ClickHouse-Exception-Code: 209\r\n" if -e "$notes/header" && $query =~ /^INSERT/;
-	print {$client} "HTTP/1.1 $status Status\r\n${header}Content-Length: " . (length($body) + $unsent) . "\r\n\r\n$body";
+	$header .= 'Content-Length: ' . (length($body) + $unsent);
+	print {$client} "HTTP/1.1 $status Status\r\n$header\r\n\r\n$body";
 	return close($client);
 }
 
@@ -103,7 +105,13 @@ like(replayed(), qr/ERROR: .*Code: 241. Memory limit exceeded/, "a broken answer
 faults('lag');
 like(replayed(), qr/ERROR: .*has sent only/, 'pages from a replica that lags stop a replay');
 like(replayed($filter), qr/ERROR: .*has sent only/, 'also one with a filter');
+my $job = sql("SELECT batch_id FROM outbox.replay(clickhouse => '@{[ url() ]}', target_prefix => 'again',
+	target_stream => 'AGAIN')");
+ok(wait_until(60, sub { replay_field($node, $db, $job, 'state') eq 'stopped' }), 'a job stops');
 faults();
+sql("SELECT outbox.replay_resume('$job')");
+ok(wait_until(60, sub { replay_field($node, $db, $job, 'state') eq 'done' }), 'it can be resumed');
+is($nats->info('AGAIN')->{messages}, 6160, 'and leaves no gap');
 
 keep_only('NOT (position BETWEEN 131 AND 140)');
 like(replayed(), qr/ERROR: .*only 6150 of the 6160 events/, 'the rows of an earlier range do not hide a loss');

@@ -41,7 +41,12 @@ sub is_empty_after_reload
 	return $is_empty;
 }
 
-sub await_outage { return wait_state($node, $db, 'not connected', timeout => 60) || die 'the relay is connected' }
+sub await_outage
+{
+	wait_for_query($node, $db, q{SELECT bool_and(state = 'not connected') FROM outbox.stream_status})
+	  or die 'the relay is connected';
+	return;
+}
 
 # --- NATS is down, and returns without its store.
 sql(q{SELECT outbox.route('invoice', 'BILLING')});
@@ -52,7 +57,7 @@ await_outage();
 never_within(2, \&is_empty_after_reload);
 is(logged(), 20, 'due events stay while NATS is down') or die 'there is nothing left to test';
 reason('warning', 'retention_held_up', 'cannot check stream OUTBOX');
-like(sql('SELECT kept_because FROM outbox.ranges()'), qr/stream OUTBOX.*\n.*stream BILLING/,
+ok(wait_until(60, sub { sql('SELECT kept_because FROM outbox.ranges()') =~ /stream OUTBOX.*\n.*stream BILLING/ }),
 	'each range names its stream');
 
 $node->restart;
@@ -79,7 +84,6 @@ closed_range('order');
 marked($nats, 'OUTBOX');
 $nats->stop;
 await_outage();
-wait_for_query($node, $db, q{SELECT bool_and(state = 'not connected') FROM outbox.stream_status}) or die 'no outage';
 my (undef, $out, $err) = $node->psql($db, q{SET ROLE ops; SELECT action, events FROM outbox.purge('0')});
 is($out, 'removed|10', 'purge() does not wait for NATS');
 like($err, qr/WARNING: .*cannot check/, 'but warns');
