@@ -46,6 +46,7 @@ use IO::Socket::INET;
 use IPC::Run;
 use JSON::PP;
 use MIME::Base64 qw(decode_base64);
+use Module::Load ();
 use POSIX qw(WNOHANG);
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -59,6 +60,18 @@ my @servers;
 foreach my $signal (qw(INT TERM))
 {
 	$SIG{$signal} //= sub { die "interrupted by SIG$signal" };
+}
+
+# With OUTBOX_TEST_LEAF, a single server without a deployment of its own gets a leaf node in front of it.
+sub _class_for
+{
+	my ($class, %opt) = @_;
+
+	return $class if !$ENV{OUTBOX_TEST_LEAF} || $class ne __PACKAGE__;
+	return $class if grep { defined } @opt{qw(config jetstream host port)};
+	# For a "require", scripts/test would fetch the newest server in every run.
+	Module::Load::load('OutboxLeaf');
+	return 'OutboxLeaf';
 }
 
 # Starts a nats-server on a port of its own and waits until it accepts clients.
@@ -79,7 +92,7 @@ sub start
 		host => '127.0.0.1',
 		name => 'nats' . (1 + @servers),
 		%opt
-	}, $class;
+	}, _class_for($class, %opt);
 
 	$self->{port} //= PostgreSQL::Test::Cluster::get_free_port();
 	$self->{dir} = PostgreSQL::Test::Utils::tempdir($self->{name});
