@@ -119,6 +119,7 @@ typedef struct BrokerStream
 	int64_t		few_peers_since_us; /* since when the cluster has too few servers to create it; 0: not so */
 	uint64_t	reached;		/* the highest sequence that a stream of this name is known to have had */
 	int			too_long_line;	/* the server closes the connection at a protocol line so long; 0: none is known */
+	bool		holes_fit;		/* the list of its holes would stay below max_payload */
 	bool		hidden;
 	bool		elsewhere;		/* it has answered although the API here said that it doesn't exist */
 	bool		leaderless;		/* the last answer was not the leader's, and was dropped */
@@ -127,9 +128,7 @@ typedef struct BrokerStream
 	bool		message_denied;
 	bool		takes_schedules;
 	OutboxSubjectList subjects; /* that no other stream takes */
-	const OutboxSequences *own; /* of broker_look(); NULL before that */
 	const char *wider;			/* of broker_widen(), until it was tried */
-	OutboxSubjectList wanted;	/* the filters of a replay's target with interest retention; empty if they are unknown */
 } BrokerStream;
 
 /* What the API has said of a stream. */

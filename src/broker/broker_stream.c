@@ -24,9 +24,6 @@
 /* A cluster without a leader doesn't answer for the account, and publishing must not wait long for that. */
 #define ACCOUNT_TIMEOUT_MS 500
 
-/* The list of so many deleted sequences has about 10 MB. */
-#define MAX_LISTED_HOLES 1000000
-
 /* Returns why the answer can't be used, or NULL after reading it into the stream. */
 static const char *
 read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *stream)
@@ -41,10 +38,19 @@ read_answer(const BrokerConfig *config, const natsMsg *answer, BrokerStream *str
 		return "its leader does not answer";
 	if (!is_info || !outbox_stream_info_read(json, len, &stream->facts, &stream->subjects))
 		return "the answer is not from JetStream";
-	extent.lacks_own = stream->own != NULL && outbox_stream_has_deleted(json, len, stream->own);
 	stream->extent = extent;
 	outbox_stream_config_find_lacking(config->stream_config, json, len, stream->facts.lacking, sizeof(stream->facts.lacking));
 	return NULL;
+}
+
+/* Whether the list of the stream's holes would fit into so many bytes, even if their number doubles until it is asked for. */
+static bool
+holes_fit(const BrokerStream *stream, int64_t room)
+{
+	const OutboxStreamExtent *extent = &stream->extent;
+	int entry_size = snprintf(NULL, 0, "%lld,", (long long) extent->last_sequence);
+
+	return extent->last_sequence - extent->first_sequence - room / entry_size / 2 < stream->facts.messages;
 }
 
 /* The request is JSON, or "". If the stream isn't seen, text says why, and its facts, extent and subjects are as they were. */
@@ -57,6 +63,8 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	AckReply refusal;
 	const char *reason = broker_side_read_refusal(side, answer, &refusal) ? refusal.description : read_answer(config, answer, stream);
 
+	if (reason == NULL)
+		stream->holes_fit = holes_fit(stream, natsConnection_GetMaxPayload(side->nc) - natsMsg_GetDataLength(answer));
 	natsMsg_Destroy(answer);
 	if (reason == NULL)
 		return BROKER_SIGHT_SEEN;
@@ -93,18 +101,6 @@ widen(BrokerSide *side, const char *subjects)
 	free(request.data);
 }
 
-static void
-look_at_consumers(BrokerSide *side, BrokerStream *stream)
-{
-	natsMsg	   *answer;
-
-	stream->wanted.length = 0;
-	(void) broker_side_ask(side, "CONSUMER.LIST.", side->settings->config.stream, "", side->settings->config.connect_timeout_ms, &answer);
-	if (answer != NULL)
-		stream->extent.delivered = outbox_consumer_list_read(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer), &stream->wanted);
-	natsMsg_Destroy(answer);
-}
-
 /* Asks the stream, and concludes from the answer what may be published to it. */
 static BrokerSight
 look_up(BrokerSide *side, BrokerStream *stream, char *text)
@@ -113,9 +109,6 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 	const OutboxStreamFacts *facts = &stream->facts;
 	BrokerSight sight = broker_stream_ask(side, "", stream, text);
 
-	if (sight == BROKER_SIGHT_SEEN && stream->own != NULL &&
-		stream->extent.last_sequence - stream->extent.first_sequence < facts->messages + MAX_LISTED_HOLES)
-		sight = broker_stream_ask(side, "{\"deleted_details\":true}", stream, text);
 	if (sight != BROKER_SIGHT_SEEN)
 		return sight;
 	if (stream->wider != NULL && !outbox_subject_list_covers(&stream->subjects, stream->wider))
@@ -124,8 +117,6 @@ look_up(BrokerSide *side, BrokerStream *stream, char *text)
 		(void) broker_stream_ask(side, "", stream, text);
 	}
 	stream->wider = NULL;
-	if (config->for_replay && (facts->interest_retention || facts->workqueue_retention))
-		look_at_consumers(side, stream);
 	stream->hidden = stream->elsewhere = stream->acks_unseen = false;
 	stream->few_peers_since_us = 0;
 	stream->single_interest_us = facts->interest_retention && facts->replicas <= 1 ? broker_now_us() : 0;

@@ -187,7 +187,7 @@ fetch_page(ClickhouseSource *source)
 	if (asprintf(&query,
 				 "SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, payload_kind,"
 				 " if(payload_kind = 'x', '', payload) AS payload_plain, if(payload_kind = 'x', hex(payload), '') AS payload_hex,"
-				 " headers, occurred_at, created_at, content_type, dataschema, aggregate_version, state%s"
+				 " headers, occurred_at, created_at, not_before, content_type, dataschema, aggregate_version, state%s"
 				 " FROM %s WHERE (%s) AND state = 'published' AND position >= %lld AND (position > %lld OR toString(event_id) > '%s')"
 				 " AND position <= %lld AND %s ORDER BY position, toString(event_id) LIMIT " PAGE " FORMAT JSONEachRow",
 				 source->wish.with_streams ? ", stream" : "", source->server.table, source->whose.data, (long long) source->last,

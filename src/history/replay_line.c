@@ -75,6 +75,17 @@ read_text(OutboxJson *json, const char **text)
 		*text = value;
 }
 
+/* A text that is no time, such as "infinity", was never a schedule in NATS. */
+static void
+read_not_before(OutboxJson *json, OutboxRow *row)
+{
+	const char *text = NULL;
+
+	read_text(json, &text);
+	if (text == NULL || !outbox_read_time(text, &row->not_before, NULL))
+		row->not_before = 0;
+}
+
 /* An object, or a string that contains one. It is copied, since whoever reads it spoils it. */
 static void
 read_headers(Parts *parts, OutboxJson *json)
@@ -155,6 +166,8 @@ read_member(Parts *parts, OutboxJson *json, const char *key)
 		read_time(json, &row->occurred_at, &parts->has_occurred);
 	else if (strcmp(key, "created_at") == 0)
 		read_time(json, &row->created_at, &parts->has_created);
+	else if (strcmp(key, "not_before") == 0)
+		read_not_before(json, row);
 	else if (strcmp(key, "aggregate_version") == 0)
 		read_version(json, row);
 	else if (strcmp(key, "state") == 0 && outbox_json_string(json, &value, NULL))

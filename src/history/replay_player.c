@@ -208,6 +208,35 @@ outbox_player_send_to(OutboxPlayer *player, Broker *broker, const BrokerMessage 
 	return true;
 }
 
+/* Moves the position that is reached over all events that need no further answer. */
+static void
+advance(OutboxPlayer *player)
+{
+	for (; player->head < player->tail; player->head++)
+	{
+		const OutboxPlayed *played = &player->flight[player->head % OUTBOX_PLAYER_WINDOW];
+
+		if (!played->acked && !played->not_due)
+			break;
+		player->reached = played->position;
+		player->reached_time = played->created_at;
+		player->done += played->stored != NULL;
+		player->not_due += played->not_due;
+		if (played->stored != NULL && (played->stored->events++ == 0 || played->sequence < played->stored->first_sequence))
+			played->stored->first_sequence = played->sequence;
+	}
+}
+
+bool
+outbox_player_leave_out(OutboxPlayer *player, int64_t position, int64_t created_at)
+{
+	if (player->trouble != OUTBOX_PLAYER_FINE || player->tail - player->head >= OUTBOX_PLAYER_WINDOW)
+		return false;
+	player->flight[player->tail++ % OUTBOX_PLAYER_WINDOW] = (OutboxPlayed) {.position = position, .created_at = created_at, .not_due = true};
+	advance(player);
+	return true;
+}
+
 /* ---------------------------------------------------------------- answers */
 
 /* A larger window while no queue builds up, half of it when one does; not twice for the same queue. */
@@ -267,8 +296,6 @@ take(OutboxPlayer *player, OutboxStored *stored, const BrokerOutcome *outcome, i
 		played->acked = true;
 		played->stored = stored;
 		played->sequence = (int64_t) outcome->sequence;
-		if (stored->sequences != NULL)
-			outbox_sequences_add(stored->sequences, played->sequence);
 		player->duplicates += outcome->duplicate;
 		adjust_window(player, outcome->round_trip_us, now_us, live);
 	}
@@ -277,15 +304,7 @@ take(OutboxPlayer *player, OutboxStored *stored, const BrokerOutcome *outcome, i
 	else
 		note_trouble(player, is_refusal(outcome) ? OUTBOX_PLAYER_REFUSED : OUTBOX_PLAYER_UNKNOWN, played->position,
 					 outcome->code, outcome->text);
-	while (player->head < player->tail && player->flight[player->head % OUTBOX_PLAYER_WINDOW].acked)
-	{
-		played = &player->flight[player->head++ % OUTBOX_PLAYER_WINDOW];
-		player->reached = played->position;
-		player->reached_time = played->created_at;
-		player->done += played->stored != NULL;
-		if (played->stored != NULL && (played->stored->events++ == 0 || played->sequence < played->stored->first_sequence))
-			played->stored->first_sequence = played->sequence;
-	}
+	advance(player);
 }
 
 int

@@ -31,9 +31,11 @@ typedef struct OutboxStored
 {
 	int64_t		events;
 	int64_t		first_sequence;
-	int64_t		created_ns;		/* of the stream; 0: unknown, -1: it is known to have deleted one of them */
-	OutboxSequences *sequences; /* of this run; may be NULL */
+	int64_t		first_by_ns;	/* it had stored that one by then, by its own clock; 0: unknown */
 } OutboxStored;
+
+/* In place of that time: an audit has found that the stream has removed events, which no later run can undo. */
+#define OUTBOX_STORED_REMOVED (-1)
 
 /* One message in flight. */
 typedef struct OutboxPlayed
@@ -44,6 +46,7 @@ typedef struct OutboxPlayed
 	OutboxStored *stored;		/* of its stream; NULL until it is acknowledged */
 	int64_t		sequence;
 	bool		acked;			/* or refused and passed over */
+	bool		not_due;		/* it was not sent, and only holds its place in the order */
 	int			next;			/* in flight with the same bucket, as an index + 1; 0: the last one */
 } OutboxPlayed;
 
@@ -85,6 +88,7 @@ typedef struct OutboxPlayer
 	int64_t		reached;		/* position up to which all is stored, 0: nothing yet */
 	int64_t		reached_time;	/* created_at of the event there */
 	int64_t		done;			/* messages up to there */
+	int64_t		not_due;		/* events up to there that were left out */
 	int64_t		duplicates;		/* messages that the stream had already */
 	OutboxPlayerTrouble trouble;
 	int64_t		trouble_position;
@@ -107,6 +111,9 @@ extern bool outbox_player_may_send(OutboxPlayer *player, uint64_t aggregate, int
 /* Hands a message over after that. False: not now (offline, buffer full), or there is trouble. */
 extern bool outbox_player_send_to(OutboxPlayer *player, Broker *broker, const BrokerMessage *message, int64_t position,
 								  int64_t created_at, uint64_t aggregate);
+
+/* Counts an event that is not due, once all before it are stored. Returns false if an answer must come first. */
+extern bool outbox_player_leave_out(OutboxPlayer *player, int64_t position, int64_t created_at);
 
 /* Moves bytes and takes answers. */
 extern void outbox_player_poll(OutboxPlayer *player, int64_t now_us, OutboxLiveTraffic live);

@@ -11,17 +11,16 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/time.h>
 
 #include "broker/signals.h"
+#include "history/replay_audit.h"
 
 #define BATCH_BYTES (1024 * 1024)
 
 /* When it isn't known whether a message is stored: pauses between tries, doubled, and how many in a row. */
 #define RETRY_BASE_US INT64_C(200000)
 #define MAX_TRIES 10
-
-/* The replicas of a stream may differ a little about when it was created. */
-#define SAME_STREAM_NS 100000000
 
 void
 outbox_run_end(OutboxRun *run, OutboxRunState state, const char *format, ...)
@@ -88,7 +87,6 @@ target_of(OutboxRun *run, const char *stream)
 	else
 	{
 		snprintf(run->streams[at], sizeof(run->streams[at]), "%s", stream);
-		player->stored[at].sequences = &run->sequences[at];
 		run->owner->connect(run, &target, &player->brokers[at]);
 		player->broker_count += player->brokers[at] != NULL;
 	}
@@ -151,6 +149,18 @@ open_source(OutboxRun *run)
 	run->player.lenient = run->source != NULL && run->source->refused != NULL ? run->source : NULL;
 }
 
+/* Whether the event still waits in NATS for its time. A replayed copy has no schedule, and would be handled at once. */
+static bool
+is_not_due(const OutboxRow *row)
+{
+	struct timeval now;
+
+	if (row->not_before == 0 || row->headers == NULL || strstr(row->headers, "\"" OUTBOX_SCHEDULE_HEADER "\"") == NULL)
+		return false;
+	gettimeofday(&now, NULL);
+	return row->not_before > now.tv_sec * INT64_C(1000000) + now.tv_usec;
+}
+
 /* Adds an event's message to the batch, and returns its size. */
 static size_t
 add_message(OutboxRun *run, OutboxRow *row)
@@ -168,6 +178,7 @@ add_message(OutboxRun *run, OutboxRow *row)
 	next->position = row->position;
 	next->created_at = row->created_at;
 	next->aggregate = outbox_source_aggregate(row);
+	next->not_due = run->player.lenient == NULL && is_not_due(row);
 	next->block = outbox_envelope_make(&envelope, row, 0, &next->message, &size, &error);
 	if (next->block != NULL)
 	{
@@ -211,20 +222,38 @@ all_is_sent(const OutboxRun *run)
 	return run->source_ended && run->batch_at == run->batch_count;
 }
 
+/* Returns false while the room is measured, and ends the run if there is none. A repair restores live events, so it may use all. */
+static bool
+has_room(OutboxRun *run, int at, int64_t needed)
+{
+	OutboxRoom *room = &run->checks[at].room;
+	OutboxRoomAnswer answer;
+	char text[BROKER_TEXT_SIZE];
+
+	if (needed <= room->allowance || run->player.lenient != NULL)
+		return true;
+	answer = outbox_room_renew(room, run->player.brokers[at], needed, text);
+	if (answer == OUTBOX_ROOM_NONE && outbox_player_in_flight(&run->player) == 0)
+		outbox_run_end(run, OUTBOX_RUN_REFUSED, "stream \"%s\" has no more room: %s; raise the account's limit, or remove messages", run->streams[at], text);
+	return answer == OUTBOX_ROOM_GRANTED;
+}
+
 /* Returns false if the message must wait. */
 static bool
 send_message(OutboxRun *run, const OutboxRunMessage *next, int64_t *wait_us)
 {
 	OutboxPlayer *player = &run->player;
 	Broker	   *broker = player->brokers[next->target];
+	int64_t		needed = outbox_room_needed(&next->message);
 
+	if (next->not_due)
+		return outbox_player_leave_out(player, next->position, next->created_at);
 	if (run->wider[0] != '\0' && broker_is_stray(broker, next->message.subject) && !broker_widen(broker, run->wider, &run->widening))
 		return false;
-	if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), wait_us) ||
+	if (!outbox_player_may_send(player, next->aggregate, run->owner->now(), wait_us) || !has_room(run, next->target, needed) ||
 		!outbox_player_send_to(player, broker, &next->message, next->position, next->created_at, next->aggregate))
 		return false;
-	if (broker_is_unwanted(broker, next->message.subject))
-		player->stored[next->target].created_ns = -1;
+	run->checks[next->target].room.allowance -= needed;
 	return true;
 }
 
@@ -286,69 +315,102 @@ retry(OutboxRun *run, int64_t now_us)
 	open_source(run);
 }
 
-/* Whether a stream has removed messages that it had acknowledged, other than for its consumers or for an erasure. */
-static bool
-has_removed(const OutboxRun *run, OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
-{
-	bool		is_consumed = (facts->interest_retention || facts->workqueue_retention) && extent->consumers > 0 &&
-		(run->has_erased || extent->delivered >= stored->events - facts->messages);
-	bool is_erased = run->has_erased && !facts->interest_retention && facts->max_per_subject == 0;
-	bool is_full = (facts->max_messages > 0 && facts->messages >= facts->max_messages) ||
-		(facts->max_bytes > 0 && facts->messages > 0 && facts->max_bytes - facts->bytes < facts->bytes / facts->messages * 2);
-	int64_t created_ns = outbox_stream_time_ns(extent->created);
+/* ------------------------------------------------------------------ judging */
 
-	/* A restart can change the time of creation too, but the stream's first message is then older. */
-	if (stored->created_ns > 0 && created_ns - stored->created_ns > SAME_STREAM_NS && outbox_stream_time_ns(extent->first_time) > created_ns)
-		return true;
-	if (stored->created_ns < 0 || extent->last_sequence - stored->first_sequence < stored->events - 1)
-		return true;
-	if ((is_consumed || is_erased) && (!is_full || facts->discards_new))
-		return false;
-	if (extent->lacks_own)
-		stored->created_ns = -1;
-	/* The sequences of earlier runs are unknown, so a hole that a limit has left may be one of theirs. */
-	return extent->lacks_own || facts->messages < stored->events || extent->first_sequence > stored->first_sequence ||
-		(stored->first_sequence != stored->sequences->first && facts->max_per_subject > 0 && extent->last_hole >= stored->first_sequence);
+/*
+ * Records by when each stream had stored its first event, which tells it from a later stream of its name.
+ * Returns false while an answer is outstanding. Signals must be blocked.
+ */
+static bool
+record_first_times(OutboxRun *run)
+{
+	bool is_complete = true;
+
+	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
+	{
+		OutboxStored *stored = &run->player.stored[i];
+		OutboxRunChecks *checks = &run->checks[i];
+		OutboxStreamExtent extent;
+		BrokerLook look;
+
+		if (stored->events == 0 || stored->first_by_ns != 0 || checks->has_first_look)
+			continue;
+		look = broker_look(run->player.brokers[i], &checks->first_look, &extent);
+		if (look == BROKER_LOOK_DONE && extent.last_sequence >= stored->first_sequence)
+			stored->first_by_ns = outbox_target_stored_by(&extent);
+		checks->has_first_look = look != BROKER_LOOK_PENDING;
+		is_complete &= checks->has_first_look;
+	}
+	return is_complete;
 }
 
-/* Returns true when a new look has shown that a stream still has its events, or that only its acknowledgements can be had. */
+static void
+add_note(OutboxRun *run, int at, const char *text)
+{
+	char note[2 * BROKER_TEXT_SIZE];
+	size_t length = strlen(run->note);
+
+	snprintf(note, sizeof(note), "%sstream \"%s\" %s", length > 0 ? "; " : "", run->streams[at], text);
+	if (length + strlen(note) < sizeof(run->note))
+		memcpy(run->note + length, note, strlen(note) + 1);
+}
+
+/* Ends the run if a stream lacks events, and notes what its counters leave open. */
+static void
+audit_target(OutboxRun *run, int at, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
+{
+	OutboxStored *stored = &run->player.stored[at];
+	OutboxTargetAudit audit = outbox_target_audit(stored, facts, extent, run->has_erased);
+
+	if (audit == OUTBOX_TARGET_REMOVED)
+		stored->first_by_ns = OUTBOX_STORED_REMOVED;
+	if (audit == OUTBOX_TARGET_TRIMMED)
+		add_note(run, at, "has removed replayed events by its limits or its retention policy, so check that its consumers got them");
+	else if (audit == OUTBOX_TARGET_HOLES)
+		add_note(run, at, "has removed messages by its limits or its retention policy, and replayed events may be among them");
+	else if (audit != OUTBOX_TARGET_KEPT)
+		outbox_run_end(run, OUTBOX_RUN_REFUSED,
+					   "stream \"%s\" no longer has all of the %lld events that it took, and holds %lld messages: its limits, its retention policy "
+					   "or a deletion removed some; " OUTBOX_START_ANEW " into a stream that keeps them",
+					   run->streams[at], (long long) stored->events, (long long) facts->messages);
+}
+
+/* Returns true once a stream is audited, or has shown that only its acknowledgements can be had. */
 static bool
 confirm_target(OutboxRun *run, int at, int64_t now_us)
 {
-	OutboxStored *stored = &run->player.stored[at];
+	OutboxRunChecks *checks = &run->checks[at];
 	OutboxStreamExtent extent;
 	BrokerStatus status;
 	BrokerLook look;
 	sigset_t saved;
 
 	outbox_signals_block(&saved);
-	look = broker_look(run->player.brokers[at], stored->sequences, &run->looks[at], &extent);
+	look = broker_look(run->player.brokers[at], &checks->last_look, &extent);
 	broker_get_status(run->player.brokers[at], &status);
 	outbox_signals_restore(&saved);
 	if (look == BROKER_LOOK_FAILED && ++run->tries > MAX_TRIES)
 		outbox_run_end(run, OUTBOX_RUN_UNREACHABLE, "all events were sent, but stream \"%s\" does not say whether it has them. %s", run->streams[at], status.text);
 	else if (look == BROKER_LOOK_FAILED)
 		run->retry_at = now_us + (RETRY_BASE_US << (run->tries - 1));
-	else if (look == BROKER_LOOK_DONE && has_removed(run, stored, &status.facts, &extent))
-		outbox_run_end(run, OUTBOX_RUN_REFUSED,
-					   "stream \"%s\" no longer has all of the %lld events that it took, and holds %lld messages: its limits, its retention policy "
-					   "or a deletion removed some; " OUTBOX_START_ANEW " into a stream that keeps them",
-					   run->streams[at], (long long) stored->events, (long long) status.facts.messages);
-	return look == BROKER_LOOK_DONE || look == BROKER_LOOK_HIDDEN;
+	else if (look == BROKER_LOOK_DONE)
+		audit_target(run, at, &status.facts, &extent);
+	checks->is_confirmed = look == BROKER_LOOK_DONE || look == BROKER_LOOK_HIDDEN;
+	return checks->is_confirmed;
 }
 
 /* The only place that calls a run done, once its source has ended and each message is answered. A repair's verify judges its streams. */
 static void
 conclude(OutboxRun *run, int64_t now_us)
 {
-	int64_t done = run->done_before + run->player.done;
+	int64_t done = run->done_before + run->player.done + run->player.not_due;
 
 	if (done < run->expected && run->player.lenient == NULL)
 		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "the source has changed: it has yielded only %lld of the %lld events that it had at first",
 					   (long long) done, (long long) run->expected);
 	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
 	{
-		if (run->player.stored[i].events > 0 && !confirm_target(run, i, now_us))
+		if (run->player.stored[i].events > 0 && !run->checks[i].is_confirmed && !confirm_target(run, i, now_us))
 			return;
 	}
 	outbox_run_end(run, OUTBOX_RUN_DONE, "done");
@@ -379,25 +441,29 @@ outbox_run_stored(const OutboxRun *run)
 	int			length = 0;
 
 	for (int i = 0; i < run->player.broker_count; i++)
-		length += sprintf(text + length, "%lld,%lld,%lld,%.255s/", (long long) run->player.stored[i].events,
-						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].created_ns, run->streams[i]);
+		length += sprintf(text + length, "%lld,%lld:%lld,%.255s/", (long long) run->player.stored[i].events,
+						  (long long) run->player.stored[i].first_sequence, (long long) run->player.stored[i].first_by_ns, run->streams[i]);
 	return text;
 }
 
 bool
 outbox_run_recall(OutboxRun *run, const char *text)
 {
-	long long events, first, created;
+	long long events, first, time_ns;
+	char		separator[2];
 	char		stream[256];
 	int			length;
 
-	while (sscanf(text, "%18lld,%18lld,%19lld,%255[^/]%n", &events, &first, &created, stream, &length) == 4 && text[length] == '/')
+	while (sscanf(text, "%18lld,%18lld%1[,:]%19lld,%255[^/]%n", &events, &first, separator, &time_ns, stream, &length) == 5 && text[length] == '/')
 	{
 		bool		is_target = run != NULL && events > 0 && first > 0 && (run->target_stream == NULL || strcmp(stream, run->target_stream) == 0);
 		int			at = is_target ? target_of(run, stream) : -1;
 
+		/* After a comma, an earlier release wrote the stream's time of creation. */
+		if (separator[0] == ',' && time_ns > 0)
+			time_ns = 0;
 		if (at >= 0)
-			run->player.stored[at] = (OutboxStored) {events, first, created, &run->sequences[at]};
+			run->player.stored[at] = (OutboxStored) {events, first, time_ns};
 		text += length + 1;
 	}
 	return text[0] == '\0';
@@ -420,19 +486,16 @@ outbox_run_step(OutboxRun *run, OutboxLiveTraffic live)
 {
 	int64_t now_us = run->owner->now();
 	int64_t wait_us = -1;
+	bool is_recorded;
 	sigset_t saved;
 
 	outbox_signals_block(&saved);
 	outbox_player_poll(&run->player, now_us, live);
-	for (int i = 0; i < run->player.broker_count; i++)
-	{
-		if (run->player.stored[i].events > 0 && run->player.stored[i].created_ns == 0)
-			run->player.stored[i].created_ns = broker_stream_created_ns(run->player.brokers[i]);
-	}
+	is_recorded = record_first_times(run);
 	outbox_signals_restore(&saved);
 	if (now_us >= run->retry_at)
 		wait_us = send_batch(run);
-	if (run->state == OUTBOX_RUN_RUNNING && outbox_player_in_flight(&run->player) == 0)
+	if (run->state == OUTBOX_RUN_RUNNING && outbox_player_in_flight(&run->player) == 0 && (is_recorded || run->cancelled))
 		judge(run, now_us);
 	return now_us < run->retry_at ? run->retry_at - now_us : wait_us;
 }

@@ -10,6 +10,7 @@
 #define OUTBOX_REPLAY_RUN_H
 
 #include "history/replay_player.h"
+#include "history/replay_room.h"
 #include "history/replay_source.h"
 #include "wire/encode.h"
 
@@ -45,7 +46,18 @@ typedef struct OutboxRunMessage
 	int64_t position;
 	int64_t created_at;
 	uint64_t aggregate;
+	bool not_due;
 } OutboxRunMessage;
+
+/* What a run asks one of its streams. The looks are tickets of broker_look(). */
+typedef struct OutboxRunChecks
+{
+	OutboxRoom room;
+	uint64_t first_look; /* after the first acknowledgement */
+	bool has_first_look;
+	uint64_t last_look;
+	bool is_confirmed;
+} OutboxRunChecks;
 
 typedef struct OutboxRun OutboxRun;
 
@@ -66,7 +78,7 @@ struct OutboxRun
 	const OutboxEnvelope *envelope;
 	const char *target_stream; /* NULL: each event goes where its route leads */
 	bool (*leaves_out)(const OutboxRunMessage *message); /* optional; it is called with signals blocked, and must not fail */
-	int64_t done_before; /* events that earlier runs have sent */
+	int64_t done_before; /* events that earlier runs have sent, or have found not due */
 	int64_t ahead; /* stored messages that are sent again, also those of earlier runs */
 
 	/* The owner may change these between two steps. */
@@ -77,12 +89,12 @@ struct OutboxRun
 
 	OutboxRunState state;
 	char text[OUTBOX_SOURCE_TEXT_SIZE]; /* why it has ended */
+	char note[OUTBOX_SOURCE_TEXT_SIZE]; /* what a run that is done could not confirm, or "" */
 	OutboxPlayer player;
 	char		streams[1 + OUTBOX_MAX_ROUTED_STREAMS][BROKER_TEXT_SIZE]; /* of the player's brokers */
 
 	/* The rest is private. */
-	uint64_t looks[1 + OUTBOX_MAX_ROUTED_STREAMS]; /* their tickets of broker_look() */
-	OutboxSequences sequences[1 + OUTBOX_MAX_ROUTED_STREAMS];
+	OutboxRunChecks checks[1 + OUTBOX_MAX_ROUTED_STREAMS];
 	char		wider[OUTBOX_RUN_SUBJECTS_SIZE]; /* "PREFIX.>", if the target may get that for an event that needs it */
 	uint64_t	widening;		/* the ticket of broker_widen() */
 	OutboxReplaySource *source;
@@ -109,7 +121,7 @@ outbox_run_routed_stream(const OutboxEnvelope *envelope, const OutboxRow *row)
 
 extern void outbox_run_begin(OutboxRun *run, int64_t rate, int64_t after);
 
-/* Says what the streams have acknowledged: "EVENTS,FIRST_SEQUENCE,CREATION,NAME/" for each. The text lives until the next call. */
+/* Says what the streams have acknowledged: "EVENTS,FIRST_SEQUENCE:TIME,NAME/" for each. The text lives until the next call. */
 extern const char *outbox_run_stored(const OutboxRun *run);
 
 /* Gives that text to a later run that has begun; without a run, it is only checked. Returns whether it is valid. */

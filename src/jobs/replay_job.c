@@ -212,6 +212,7 @@ outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job)
 	spi = MemoryContextSwitchTo(TopMemoryContext);
 	read_tuple(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, job);
 	job->stored = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "stored");
+	job->not_due = int64_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "not_due", 0);
 	job->query = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "query");
 	MemoryContextSwitchTo(spi);
 	return true;
@@ -241,12 +242,13 @@ outbox_replay_claim(OutboxReplayJob *job, bool *more)
 static void
 write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, const char *state, bool wait)
 {
-	Oid			types[] = {UUIDOID, INT8OID, INT8OID, INT8OID, INT8OID, INT8OID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID};
+	Oid			types[] = {UUIDOID, INT8OID, INT8OID, INT8OID, INT8OID, INT8OID, TIMESTAMPTZOID, TEXTOID, TEXTOID, TEXTOID, INT8OID, TEXTOID};
 	Datum		values[] = {UUIDPGetDatum(&job->batch_id), Int64GetDatum(figures->total), Int64GetDatum(figures->done),
 					  Int64GetDatum(figures->repeated), Int64GetDatum(figures->ahead), Int64GetDatum(figures->reached),
 					  TimestampTzGetDatum(figures->time_reached), (Datum) 0, CStringGetTextDatum(state),
-					  CStringGetTextDatum(figures->stored != NULL ? figures->stored : "")};
-	char		nulls[] = "          ";
+					  CStringGetTextDatum(figures->stored != NULL ? figures->stored : ""), Int64GetDatum(figures->not_due),
+					  outbox_text_datum(figures->note != NULL ? figures->note : "")};
+	char		nulls[] = "            ";
 	char		query[1024];
 
 	if (figures->total < 0)
@@ -261,6 +263,7 @@ write_figures(const OutboxReplayJob *job, const OutboxReplayFigures *figures, co
 	snprintf(query, sizeof(query),
 			 "UPDATE outbox.replay_job SET total = $2, done = $3, repeated = $4, ahead = $5, position_reached = $6,"
 			 " time_reached = $7, last_error = $8, stored = coalesce(nullif($10, ''), stored), updated_at = pg_catalog.clock_timestamp(),"
+			 " not_due = $11, note = nullif($12, ''),"
 			 " finished_at = CASE WHEN state <> 'running' THEN finished_at WHEN $9 <> 'running' THEN pg_catalog.clock_timestamp() END,"
 			 " state = CASE WHEN state = 'running' THEN $9 ELSE state END"
 			 " WHERE batch_id = (SELECT j.batch_id FROM outbox.replay_job j WHERE j.batch_id = $1 FOR UPDATE%s)",

@@ -37,6 +37,7 @@ typedef struct OutboxReplayJob
 	int64		rate;			/* 0: no limit */
 	int64		total;			/* -1: not counted yet */
 	int64		done;
+	int64		not_due;
 	int64		repeated;
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
@@ -48,11 +49,13 @@ typedef struct OutboxReplayFigures
 {
 	int64		total;			/* -1: not counted yet */
 	int64		done;
+	int64		not_due;
 	int64		repeated;
 	int64		ahead;
 	int64		reached;
 	TimestampTz	time_reached;	/* 0: none */
 	const char *error;			/* NULL: none */
+	const char *note;			/* NULL or "": none */
 	const char *stored;			/* NULL: unchanged */
 } OutboxReplayFigures;
 

@@ -258,6 +258,7 @@ broker_publish_batch(Broker *broker, const BrokerMessage *const *messages, int c
 	result = broker_message_publish_batch(broker->link, &broker->trash, messages, count, (uint32_t) slot,
 										  broker->flight.slots[slot].generation, error_text);
 	broker->flight.slots[slot].size = broker->link->last_size;
+	broker->flight.slots[slot].wire_size = broker->link->last_wire_size;
 	if (result == BROKER_PUBLISH_OK)
 		broker_flight_begin(&broker->flight, slot, count, cookie, now_us, broker_message_subject(broker->link, messages[count - 1]));
 	else

@@ -126,20 +126,11 @@ typedef enum BrokerLook
 	BROKER_LOOK_DONE			/* the facts of the status are new. They and the extent are zeros if there is no such stream */
 } BrokerLook;
 
-/*
- * Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending.
- * A thread reads the sequences, so they must stay as they are until the process ends.
- */
-extern BrokerLook broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent);
+/* Looks at the stream as it is after the first call, for which *ticket is 0. Call it again after broker_poll() while it is pending. */
+extern BrokerLook broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent);
 
 /* Tries to give these subjects to a stream that a replay has created. Call it as broker_look(), until it returns true. */
 extern bool broker_widen(Broker *broker, const char *subjects, uint64_t *ticket);
-
-/* Whether a replay's target is known to drop a message of this subject, because no consumer has an interest in it. */
-extern bool broker_is_unwanted(const Broker *broker, const char *subject);
-
-/* When the stream that was last seen was created; 0: unknown. */
-extern int64_t broker_stream_created_ns(const Broker *broker);
 
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 

@@ -117,14 +117,8 @@ broker_life_start(Broker *broker, bool connect)
 		set_state(broker, BROKER_CONNECTING);
 }
 
-int64_t
-broker_stream_created_ns(const Broker *broker)
-{
-	return outbox_stream_time_ns(broker->stream.extent.created);
-}
-
 BrokerLook
-broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, OutboxStreamExtent *extent)
+broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExtent *extent)
 {
 	if (broker->stream.hidden)
 		return BROKER_LOOK_HIDDEN;
@@ -132,7 +126,6 @@ broker_look(Broker *broker, const OutboxSequences *own, uint64_t *ticket, Outbox
 		return BROKER_LOOK_PENDING;
 	if (*ticket == 0)
 	{
-		broker->stream.own = own;
 		*ticket = broker->looks + 1;
 		broker->recheck.next_at_us = 0;
 		broker_life_start(broker, false);
@@ -153,15 +146,7 @@ broker_widen(Broker *broker, const char *subjects, uint64_t *ticket)
 	OutboxStreamExtent extent;
 
 	broker->stream.wider = *ticket == 0 ? subjects : NULL;
-	return broker_look(broker, NULL, ticket, &extent) != BROKER_LOOK_PENDING;
-}
-
-bool
-broker_is_unwanted(const Broker *broker, const char *subject)
-{
-	const BrokerStream *stream = &broker->stream;
-
-	return stream->facts.interest_retention && !stream->extent.takes_any_subject && stream->wanted.length > 0 && !outbox_subject_list_covers(&stream->wanted, subject);
+	return broker_look(broker, ticket, &extent) != BROKER_LOOK_PENDING;
 }
 
 /* Forgets the attempt under way and the connection that was to follow. */

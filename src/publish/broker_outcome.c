@@ -49,6 +49,18 @@ take_denial(Broker *broker, const char *text)
 	strncpy(broker->denial, text, sizeof(broker->denial) - 1);
 }
 
+/*
+ * Returns an upper bound for the answer to STREAM.MSG.GET. It has headers and payload in base64, and JSON can take six
+ * bytes for each byte of the subject.
+ */
+static int64_t
+read_back_size(int64_t stored_size, int64_t wire_size)
+{
+	const int other_fields = 256;
+
+	return wire_size * 4 / 3 + (stored_size - wire_size) * 6 + other_fields;
+}
+
 /* Stores the outcome of a message's own reply; false when it came too late for it. */
 static bool
 report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
@@ -67,6 +79,7 @@ report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 	if (outcome->kind == BROKER_ACKED)
 	{
 		outcome->round_trip_us = (int) (reply->at_us - sent_us);
+		outcome->is_large = read_back_size(size, broker->flight.slots[slot].wire_size) > atomic_load(&broker->link->max_payload);
 		broker->reconnect.pause_us = 0;
 		broker->recheck.pause_us = 0;
 		broker_watch_acked(broker, size * outcome->count);

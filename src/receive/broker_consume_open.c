@@ -145,7 +145,8 @@ check_filter(BrokerConsumer *consumer, char *error)
 
 	if (filter[0] == '\0' || stream->extent.takes_any_subject || outbox_subject_list_may_overlap(&stream->subjects, filter))
 		return true;
-	snprintf(request, sizeof(request), "{\"subjects_filter\":\"%s\"}", filter);
+	/* A page after the last one has only the number of the subjects. Their list could exceed max_payload. */
+	snprintf(request, sizeof(request), "{\"subjects_filter\":\"%s\",\"offset\":1000000000}", filter);
 	if (broker_consume_ask_stream(consumer, request, error) != BROKER_SIGHT_SEEN)
 		return false;
 	if (!stream->extent.has_matches)

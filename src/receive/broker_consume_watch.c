@@ -105,7 +105,7 @@ look_for_holes(BrokerConsumer *consumer)
 	char error[BROKER_TEXT_SIZE];
 
 	if (facts->interest_retention || facts->workqueue_retention || extent->is_mirror || holes == 0 || holes > MAX_HOLES ||
-		(uint64_t) extent->last_sequence <= consumer->accounted || removed == consumer->removed_at_holes)
+		!consumer->stream.holes_fit || (uint64_t) extent->last_sequence <= consumer->accounted || removed == consumer->removed_at_holes)
 		return;
 	/* The next request would pass over the holes, so the connection ends if they are not known. */
 	if (broker_consume_ask_stream(consumer, "{\"deleted_details\":true}", error) != BROKER_SIGHT_SEEN)

@@ -100,14 +100,17 @@ acked(OutboxRelay *relay, OutboxEvent *event, int64 now)
 
 /* The stream has just stored the event. A later connection looks whether it is still in that place. */
 static void
-name_in_mark(OutboxDestination *destination, const OutboxEvent *event, uint64 sequence)
+name_in_mark(OutboxDestination *destination, const OutboxEvent *event, const BrokerOutcome *outcome)
 {
 	BrokerNamed *named = &destination->mark.named;
 
 	/* This is an answer from before a loss. */
-	if (sequence > destination->mark.sequence)
+	if (outcome->sequence > destination->mark.sequence)
 		return;
-	named->sequence = sequence;
+	/* To ask for this message would close the link of a leaf node, so the mark keeps an earlier one. */
+	if (outcome->is_large)
+		return;
+	named->sequence = outcome->sequence;
 	memcpy(named->id, event->event_id, sizeof(named->id) - 1);
 }
 
@@ -237,7 +240,7 @@ doubt_all(OutboxRelay *relay, const OutboxEvent *event)
 
 /* All of a batch is stored. */
 static void
-run_acked(OutboxRelay *relay, OutboxEvent *first, uint64 sequence, int64 now)
+run_acked(OutboxRelay *relay, OutboxEvent *first, const BrokerOutcome *outcome, int64 now)
 {
 	OutboxDestination *destination = outbox_destination_of(relay, first);
 	OutboxBackoff delays = backoff();
@@ -253,7 +256,7 @@ run_acked(OutboxRelay *relay, OutboxEvent *first, uint64 sequence, int64 now)
 		destination->in_flight_bytes -= event->schedule.bytes;
 		(void) outbox_flow_outcome(&destination->flow, OUTBOX_ERROR_NONE, now, &delays);
 		if (i == count - 1)
-			name_in_mark(destination, event, sequence);
+			name_in_mark(destination, event, outcome);
 		acked(relay, event, now);
 		event = behind;
 	}
@@ -314,7 +317,7 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 		doubt_all(relay, event);
 	if (event->run > 0 && class == OUTBOX_ERROR_NONE)
 	{
-		run_acked(relay, event, outcome->sequence, now);
+		run_acked(relay, event, outcome, now);
 		return;
 	}
 	if (event->run > 0 && run_failed(relay, event, outcome, now))
@@ -323,7 +326,7 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	if (class == OUTBOX_ERROR_NONE)
 	{
 		if (!outcome->duplicate)
-			name_in_mark(destination, event, outcome->sequence);
+			name_in_mark(destination, event, outcome);
 		else if (!outbox_doubt_exists(relay, event->schedule.position))
 			report_duplicate(relay, event, outcome->sequence, now);
 		(void) outbox_flow_outcome(&destination->flow, class, now, &delays);

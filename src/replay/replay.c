@@ -62,6 +62,13 @@ static Replay replay;
 
 /* ----------------------------------------------------------------- progress */
 
+/* Returns the events that all runs have sent, or have found not due. */
+static int64
+events_passed(void)
+{
+	return replay.job->done + replay.job->not_due + replay.run.player.done + replay.run.player.not_due;
+}
+
 /* The text lives until the next call. */
 static void
 get_figures(OutboxReplayFigures *figures)
@@ -77,14 +84,16 @@ get_figures(OutboxReplayFigures *figures)
 	else if (outbox_run_find_trouble(&replay.run, BROKER_OFFLINE, &status))
 		snprintf(text, sizeof(text), "not connected: %s", status.text);
 	*figures = (OutboxReplayFigures) {
-		.total = replay.total < 0 || replay.left_out == 0 ? replay.total : Max(replay.total - replay.left_out, job->done + player->done),
+		.total = replay.total < 0 || replay.left_out == 0 ? replay.total : Max(replay.total - replay.left_out, events_passed()),
 		.done = job->done + player->done,
+		.not_due = job->not_due + player->not_due,
 		.ahead = outbox_player_ahead(player),
 		.repeated = job->repeated + outbox_player_repeated(player, replay.run.ahead),
 		.reached = player->reached,
 		.time_reached = player->reached_time == 0 ? 0 : player->reached_time - outbox_unix_us(0),
 		.stored = player->done > 0 ? outbox_run_stored(&replay.run) : NULL,
 		.error = text[0] == '\0' ? NULL : text,
+		.note = replay.run.state == OUTBOX_RUN_DONE ? replay.run.note : NULL,
 	};
 }
 
@@ -163,7 +172,7 @@ open_source(OutboxRun *run, int64_t after)
 		return outbox_replay_log_open(replay.job, replay.worker->database, &replay.envelope, after);
 	source = outbox_replay_sql_open(replay.job, after, &count);
 	if (replay.total < 0)
-		run->expected = replay.total = replay.job->done + run->player.done + count;
+		run->expected = replay.total = events_passed() + count;
 	return source;
 }
 
@@ -314,7 +323,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->envelope = &replay.envelope;
 	run->target_stream = job->target_stream;
 	run->leaves_out = leaves_out;
-	run->done_before = job->done;
+	run->done_before = job->done + job->not_due;
 	/* The log itself raises an error for events that retention removes meanwhile. */
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;
 	/* A pause must be known before the first connection, which may create the stream. */
@@ -335,7 +344,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	if (run->state != OUTBOX_RUN_DONE)
 		return run->state == OUTBOX_RUN_CANCELLED ? "cancelled" : "stopped";
 	if (replay.total < 0)
-		replay.total = job->done + run->player.done;
+		replay.total = events_passed();
 	return "done";
 }
 

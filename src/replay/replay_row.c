@@ -87,6 +87,20 @@ time_of(HeapTuple tuple, TupleDesc desc, const char *name, int64 *unix_us)
 	return !isnull;
 }
 
+/* Returns 0 unless the row has a finite not_before. The column is optional, so one of another type is no error. */
+static int64
+not_before_of(HeapTuple tuple, TupleDesc desc)
+{
+	int			number = SPI_fnumber(desc, "not_before");
+	bool		isnull;
+	TimestampTz time;
+
+	if (number <= 0 || SPI_gettypeid(desc, number) != TIMESTAMPTZOID)
+		return 0;
+	time = DatumGetTimestampTz(SPI_getbinval(tuple, desc, number, &isnull));
+	return isnull || time < 0 || time > PG_INT64_MAX - outbox_unix_us(0) ? 0 : outbox_unix_us(time);
+}
+
 static void
 set_payload(OutboxRow *row, char kind, const void *data, int len)
 {
@@ -170,6 +184,7 @@ outbox_row_read(HeapTuple tuple, TupleDesc desc, OutboxRow *row)
 		(void) required_text(tuple, desc, outbox_row_check(desc));
 	if (!time_of(tuple, desc, "occurred_at", &row->occurred_at))
 		row->occurred_at = row->created_at;
+	row->not_before = not_before_of(tuple, desc);
 	row->has_version = version != NULL;
 	row->aggregate_version = version == NULL ? 0 : pg_strtoint64(version);
 	has_payload = read_payload(tuple, desc, row);

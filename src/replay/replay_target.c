@@ -67,6 +67,7 @@ outbox_replay_connect(const OutboxReplayJob *job, const OutboxRunTarget *target,
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
 	config.for_replay = job->target_prefix != NULL;
+	config.stream_watch = !outbox_replay_is_verify(job);
 	config.paused = paused;
 	config.max_in_flight = OUTBOX_PLAYER_WINDOW;
 	if (job->target_url != NULL)

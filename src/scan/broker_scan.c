@@ -95,6 +95,7 @@ look(BrokerScan *scan)
 	{
 		result->facts = stream.facts;
 		result->extent = stream.extent;
+		scan->holes_fit = stream.holes_fit;
 		atomic_store(&scan->total, result->facts.messages);
 		return true;
 	}
@@ -127,26 +128,26 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 
 /*
  * A lagging replica still has what earlier erasures have deleted, and that can make up for the newest messages in the
- * count. So an erasure asks the leader for the next message. A user who may not ask has only the count.
+ * count. So an erasure asks the leader for its holes. The next message would say as much, but its size is unknown, and
+ * its answer could exceed max_payload. The caller has just looked at the stream.
  */
 static bool
 leader_has_no_more(BrokerScan *scan, int64_t up_to)
 {
-	const BrokerConfig *config = &scan->settings->config;
-	natsMsg *answer = NULL;
-	natsStatus status;
-	AckReply refusal;
-	char json[64];
+	const char *name = scan->settings->config.stream;
+	BrokerStream stream = {0};
 
-	if (scan->erasure == NULL || scan->result.facts.replicas <= 1 || scan->sequence >= up_to)
+	if (scan->erasure == NULL || scan->result.facts.replicas <= 1 || scan->sequence >= up_to || scan->result.facts.messages == 0)
 		return true;
-	snprintf(json, sizeof(json), "{\"seq\":%lld,\"next_by_subj\":\">\"}", (long long) scan->sequence + 1);
-	status = broker_side_ask(&scan->side, "STREAM.MSG.GET.", config->stream, json, config->connect_timeout_ms, &answer);
-	if (!broker_side_read_refusal(&scan->side, answer, &refusal))
-		refusal = (AckReply) {.description = "a replica lacks the newest messages"};
-	natsMsg_Destroy(answer);
-	broker_side_describe(&scan->side, scan->result.text, "read to the end of", &refusal, "");
-	return status == NATS_NOT_PERMITTED || refusal.error_code == JSNoMessageFoundErr;
+	if (!scan->holes_fit)
+	{
+		broker_text(scan->result.text, "could not confirm the end of stream \"%s\": it has too many gaps to list; publish an event, and try again", name);
+		return false;
+	}
+	if (broker_stream_ask(&scan->side, "{\"deleted_details\":true}", &stream, scan->result.text) != BROKER_SIGHT_SEEN)
+		return false;
+	broker_text(scan->result.text, "could not read to the end of stream \"%s\": a replica lacks the newest messages", name);
+	return stream.extent.last_kept <= scan->sequence;
 }
 
 /* Reads as far as the last look has shown the stream to reach, and looks again. */

@@ -11,6 +11,10 @@
 
 #include "scan/broker_scan_internal.h"
 
+/* The server's limits: the names in one answer, and one name with its quotes and comma. A request cannot ask for fewer. */
+#define PAGE_NAMES 1024
+#define NAME_BYTES 258
+
 /* Records why the scan ends, and returns false. */
 static bool
 fail(BrokerScan *scan, const char *reason)
@@ -18,6 +22,20 @@ fail(BrokerScan *scan, const char *reason)
 	broker_text(scan->result.text, "%s", reason);
 	scan->result.end = scan->side.denied ? BROKER_SCAN_DENIED : BROKER_SCAN_FAILED;
 	return false;
+}
+
+/* Whether a page of names stays below max_payload. The rest of the answer takes less than one name. */
+static bool
+check_page_size(BrokerScan *scan)
+{
+	int64_t consumers = scan->result.extent.consumers;
+	int64_t needed = ((consumers < PAGE_NAMES ? consumers : PAGE_NAMES) + 1) * NAME_BYTES;
+	char reason[BROKER_TEXT_SIZE];
+
+	if (needed <= natsConnection_GetMaxPayload(scan->side.nc))
+		return true;
+	broker_text(reason, "the names of %lld consumers need a max_payload of %lld bytes in NATS", (long long) consumers, (long long) needed);
+	return fail(scan, reason);
 }
 
 /* Appends the names of all consumers, each with its NUL. */
@@ -121,7 +139,7 @@ void
 broker_scan_list_consumers(BrokerScan *scan)
 {
 	OutboxBuffer names = {0};
-	bool is_whole = ask_for_names(scan, &names);
+	bool is_whole = check_page_size(scan) && ask_for_names(scan, &names);
 
 	for (size_t at = 0; is_whole && at < names.length; at += strlen(names.data + at) + 1)
 		is_whole = !atomic_load(&scan->stop) && ask_for_consumer(scan, names.data + at);

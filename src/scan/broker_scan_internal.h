@@ -32,6 +32,7 @@ struct BrokerScan
 	char consumer[BROKER_TEXT_SIZE + 96]; /* with its stream, as the API's subjects have it */
 	int consumers; /* that were created so far */
 	int max_batch;
+	bool holes_fit; /* as the last look has found */
 	bool next_is_large;
 	bool reads_bodies; /* an erasure has met a structured message */
 	bool caught_up; /* the current consumer has said that no message is pending */

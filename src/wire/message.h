@@ -64,6 +64,7 @@ typedef struct BrokerOutcome
 	void	   *cookie;			/* as given to broker_publish() */
 	BrokerOutcomeKind kind;
 	bool		duplicate;		/* ACKED: the stream had this message id already */
+	bool		is_large;		/* ACKED: to read it back would take an answer over max_payload */
 	bool		may_pass;		/* NO_RESPONDERS, REFUSED: an election or a restart can be the cause */
 	uint64_t	sequence;		/* ACKED: the stream's sequence; of a batch, the last one's */
 	int			count;			/* how many messages it is about: more than 1 for a batch */

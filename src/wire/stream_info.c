@@ -258,6 +258,24 @@ highest(OutboxJson array)
 	return result;
 }
 
+/* Returns the sequence before the holes with which the stream ends, or its last one. The server sorts the list. */
+static int64_t
+before_last_holes(OutboxJson holes, int64_t last_sequence)
+{
+	int64_t before = 0;
+	int64_t previous = 0;
+	int64_t hole;
+
+	(void) outbox_json_enter_array(&holes);
+	while (outbox_json_element(&holes) && outbox_json_signed(&holes, &hole) && hole > 0)
+	{
+		if (hole - 1 > previous)
+			before = hole - 1;
+		previous = hole;
+	}
+	return previous == last_sequence ? before : last_sequence;
+}
+
 /*
  * From 2.10.0 to 2.11.6, nats-server overwrites a deleted message at its uncompressed offset, which corrupts a compressed
  * block. Blocks stay compressed after the option was turned off, so the configuration proves nothing. Servers from 2.11
@@ -294,53 +312,19 @@ outbox_stream_extent_read(const char *text, size_t len, OutboxStreamExtent *exte
 	extent->base_sequence = origin > 0 && origin <= extent->first_sequence ? origin - 1 : 0;
 	extent->last_sequence = number(state, "last_seq");
 	extent->last_hole = highest(member(state, "deleted"));
+	extent->last_kept = before_last_holes(member(state, "deleted"), extent->last_sequence);
 	extent->consumers = number(state, "consumer_count");
-	extent->delivered = INT64_MAX;
 	copy_time(answer, "created", extent->created, sizeof(extent->created));
 	copy_time(state, "first_ts", extent->first_time, sizeof(extent->first_time));
 	copy_time(state, "last_ts", extent->last_time, sizeof(extent->last_time));
 	extent->is_mirror = is_object(member(config, "mirror"));
 	extent->takes_any_subject = extent->is_mirror || !member(config, "sources").failed || is_object(member(config, "subject_transform"));
-	extent->has_matches = is_object(member(state, "subjects"));
+	extent->has_matches = number(answer, "total") > 0 || is_object(member(state, "subjects"));
 	/* nats-server 2.9 does not write those sequences to disk. Later versions do, and have "ts" in their answer. */
 	extent->forgets_unwanted = is_word(config, "retention", "interest") && count_replicas(answer) <= 1 && member(answer, "ts").failed;
 	extent->unsafe_to_overwrite = is_unsafe_to_overwrite(config);
 	extent->leaderless = !is_from_leader(member(answer, "cluster"), count_replicas(answer));
 	return true;
-}
-
-/* The set stays below 128 MB, and leaves out what lies beyond that. */
-void
-outbox_sequences_add(OutboxSequences *set, int64_t sequence)
-{
-	uint64_t bit;
-
-	if (set->bits.length == 0)
-		set->first = sequence;
-	bit = (uint64_t) sequence - (uint64_t) set->first;
-	while (bit < 1 << 30 && bit / 8 >= set->bits.length && !set->bits.no_memory)
-		outbox_buffer_put(&set->bits, "", 1);
-	if (bit / 8 < set->bits.length)
-		set->bits.data[bit / 8] |= (char) (1 << bit % 8);
-}
-
-bool
-outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set)
-{
-	OutboxJson json;
-	int64_t sequence;
-
-	outbox_json_begin(&json, text, len);
-	json = member(member(json, "state"), "deleted");
-	(void) outbox_json_enter_array(&json);
-	while (outbox_json_element(&json) && outbox_json_signed(&json, &sequence))
-	{
-		uint64_t bit = (uint64_t) sequence - (uint64_t) set->first;
-
-		if (bit / 8 < set->bits.length && (set->bits.data[bit / 8] & 1 << bit % 8) != 0)
-			return true;
-	}
-	return false;
 }
 
 int64_t
@@ -406,35 +390,6 @@ outbox_consumer_has_filter(const char *text, size_t len, const char *filter)
 	else if (!one.failed && !outbox_json_copy_string(&one, pattern, sizeof(pattern)))
 		return false;
 	return strcmp(pattern[0] == '\0' ? ">" : pattern, filter[0] == '\0' ? ">" : filter) == 0;
-}
-
-int64_t
-outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters)
-{
-	OutboxJson	answer;
-	OutboxJson	list;
-	int64_t		delivered = 0;
-	int64_t		count = 0;
-
-	outbox_json_begin(&answer, text, len);
-	list = member(answer, "consumers");
-	for ((void) outbox_json_enter_array(&list); outbox_json_element(&list); count++)
-	{
-		OutboxJson	one = member(member(list, "config"), "filter_subject");
-		OutboxJson	several = member(member(list, "config"), "filter_subjects");
-		char		pattern[PATTERN_SIZE];
-
-		read_subjects(several, filters);
-		if (several.failed)
-			outbox_subject_list_add(filters, outbox_json_copy_string(&one, pattern, sizeof(pattern)) ? pattern : ">");
-		if (__builtin_add_overflow(delivered, number(member(list, "delivered"), "consumer_seq"), &delivered))
-			delivered = INT64_MAX;
-		(void) outbox_json_skip(&list, MAX_DEPTH, true);
-	}
-	if (!list.failed && count == number(answer, "total") && member(answer, "missing").failed && filters->length + PATTERN_SIZE < sizeof(filters->patterns))
-		return delivered;
-	filters->length = 0;
-	return INT64_MAX;
 }
 
 bool

@@ -50,8 +50,8 @@ typedef struct OutboxStreamExtent
 	int64_t first_sequence;
 	int64_t last_sequence;
 	int64_t last_hole; /* the highest deleted sequence, if the request has asked for their list */
+	int64_t last_kept; /* the highest sequence that is not in that list */
 	int64_t consumers;
-	int64_t		delivered;		/* by all consumers of a replay's target; INT64_MAX: unknown */
 	char created[40];
 	char first_time[40];
 	char last_time[40];
@@ -61,20 +61,7 @@ typedef struct OutboxStreamExtent
 	bool forgets_unwanted; /* a restart can take back the sequences of the last messages that no consumer wanted */
 	bool unsafe_to_overwrite; /* overwriting a deleted message may destroy others */
 	bool leaderless; /* another replica than the leader has answered, however far behind it is */
-	bool lacks_own; /* it has deleted one of the sequences that broker_look() was given */
 } OutboxStreamExtent;
-
-/* A set of sequences: a bit for each one from the first that was added. It begins as zeros. */
-typedef struct OutboxSequences
-{
-	int64_t first;
-	OutboxBuffer bits;
-} OutboxSequences;
-
-extern void outbox_sequences_add(OutboxSequences *set, int64_t sequence);
-
-/* Whether an answer to STREAM.INFO lists one of them as deleted. */
-extern bool outbox_stream_has_deleted(const char *text, size_t len, const OutboxSequences *set);
 
 /* The answer to CONSUMER.CREATE. A limit of 0 is no limit. */
 typedef struct OutboxConsumerFacts
@@ -102,9 +89,6 @@ extern bool outbox_consumer_info_read(const char *text, size_t len, OutboxConsum
 /* Whether the answer to CONSUMER.INFO shows a consumer with this filter and no other. "" stands for all subjects. */
 extern bool outbox_consumer_has_filter(const char *text, size_t len, const char *filter);
 extern bool outbox_account_info_read(const char *text, size_t len, OutboxStreamFacts *facts);
-
-/* Reads an answer to CONSUMER.LIST. Returns the number of all deliveries, or INT64_MAX and no filters if the list is not whole. */
-extern int64_t outbox_consumer_list_read(const char *text, size_t len, OutboxSubjectList *filters);
 
 /* A replay changes only streams that have this description. */
 #define OUTBOX_REPLAY_DESCRIPTION "Created by a replay of outbox"

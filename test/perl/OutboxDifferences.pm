@@ -20,6 +20,10 @@ use List::Util qw(all any);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
 our @LIST = (
+	{ changelog => 'A replay into a stream that others use can be `done` with a `note`',
+		part => 'replays', topic => qr/^(?:outcome|answer|state|messages)$/, apply => \&_replay_with_a_note },
+	{ changelog => 'A replay into a stream that others use can be `done` with a `note`',
+		part => 'replays', topic => qr/^health$/, apply => \&_warnings_of_replays_with_notes },
 	{ changelog => '`unsubscribe(forget => true)` and a new `inbox` give a notice',
 		part => 'subscriptions', topic => qr/^forgetting$/, apply => \&_notice_of_forgetting },
 	{ changelog => '`except_columns` also leaves out a new column that takes the name of a renamed one.',
@@ -229,6 +233,27 @@ sub _notice_of_forgetting
 	my $notice = qr/NOTICE: +the NATS consumer keeps its position\nDETAIL: .*\nHINT: .*rewind_subscription\(\)\./;
 
 	return join("\n", map { $_->{text} } @$new) =~ /\A.*$notice\z/ ? @$new : ();
+}
+
+# --------------------------------------------------------------------- replays
+
+# The release has stopped where the checkout has a note. OutboxReplayOracle.pm judges the messages of such replays.
+sub _replay_with_a_note
+{
+	my ($old, $new, $case) = @_;
+
+	return if !$case->{note} || !$case->{may_have_note} || $case->{of_release}{outcome}[0]{text} ne 'not done';
+	return (@$old, @$new);
+}
+
+sub _stopped_replays { my ($rows) = @_; return grep { $_->{text} =~ /"reason":"replay_stopped"/ } @$rows }
+
+sub _warnings_of_replays_with_notes
+{
+	my ($old, $new, $facts) = @_;
+
+	return if !$facts->{notes} || _stopped_replays($old) != _stopped_replays($new) + $facts->{notes};
+	return (_stopped_replays($old), grep { $_->{text} =~ /"verdict":"ok"/ } @$new);
 }
 
 # --------------------------------------------------------------- the changelog

@@ -261,7 +261,7 @@ sub ask_nats
 	return $nats->api($what, $json);
 }
 
-# The consumer never reads, so it is no reason for a message to be gone.
+# The consumer never reads, so the replay must say so if a message is gone.
 sub draw_consumer
 {
 	my ($case) = @_;
@@ -273,7 +273,7 @@ sub draw_consumer
 		qq({"name": "$name", "subjects": ["$name.>"], "retention": "$retention", "max_msgs_per_subject": $limit}));
 	ask_nats($case, "CONSUMER.DURABLE.CREATE.$name.c", encode_json({ stream_name => $name,
 		config => { durable_name => 'c', ack_policy => 'explicit', filter_subject => "$name.$filter" } }));
-	push @{ $case->{causes} }, 'no longer has';
+	$case->{may_have_note} = 1;
 	return;
 }
 
@@ -303,6 +303,8 @@ sub draw_target
 		$nats->tool('publish', $subject, 'x');
 	}
 	push @{ $case->{causes} }, 'no longer has', 'maximum messages';
+	# Among other messages, a stream's counters do not show which ones this limit has removed.
+	$case->{may_have_note} = $kind eq 'used' && $case->{limit} =~ /per_subject/;
 	return;
 }
 
@@ -375,6 +377,7 @@ sub by_sql
 	sql_in($name, "SELECT outbox.replay_resume('$id')");
 	wait_until(60, $has_ended) or die "$case->{call} does not end after a resume";
 	my $end = replay_field($node, $name, $id, 'state, last_error');
+	$case->{note} = sql_in($name, "SELECT to_jsonb(r) ->> 'note' FROM outbox.replays r WHERE batch_id = '$id'");
 	return ($end eq 'done|', $end, $id);
 }
 
@@ -411,6 +414,7 @@ sub by_command
 		$said = '';
 		($run = IPC::Run::start(\@command, '<', \'', '>', \$said, '2>&1'))->finish;
 	}
+	($case->{note}) = $said =~ /outbox-replay: note: (.*)/;
 	return ($run->full_result(0) == 0, ($run->full_result(0) >> 8) . ": $said", $said =~ /^batch (\S+):/m);
 }
 

@@ -17,6 +17,16 @@ use Test::More;
 
 our @EXPORT = qw(check_replays);
 
+# A note stands for missing events and for nothing else, and only a target that others use may have one.
+sub judge_note
+{
+	my ($case, @problems) = @_;
+
+	return (@problems, "a note in place of an error: $case->{note}") if !$case->{may_have_note};
+	return (@problems, 'a note, but nothing is missing') if !any { /is missing$/ } @problems;
+	return grep { !/is missing$/ } @problems;
+}
+
 sub try_replay
 {
 	my ($nats, $seed, $history, $stream) = @_;
@@ -40,6 +50,7 @@ sub try_replay
 	{
 		@problems = $info ? replay_problems($nats, $stream, $id, \@requested, prefix => "$stream.")
 		  : map { "$_->{msg_id} is missing" } @requested;
+		@problems = judge_note($case, @problems) if $case->{note};
 		push @problems, 'no word of the rest' if $case->{warning} && $said !~ /$case->{warning}/;
 	}
 	my $name = "seed $seed, $stream: $case->{by} from $case->{source} is " . ($is_done ? 'done' : 'not done');

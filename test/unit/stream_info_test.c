@@ -148,17 +148,6 @@ test_overwriting(void)
 	ok(!is_unsafe(COMPRESSION("none") SERVER("2.12.0") ",\"num_replicas\":3"), "which does not matter without compression");
 }
 
-static int64_t
-deliveries(int total, const char *config, OutboxSubjectList *filters)
-{
-	char		text[512];
-
-	snprintf(text, sizeof(text), "{\"total\":%d,\"consumers\":[{\"config\":{\"filter_subject\":\"a.*\"},\"delivered\":{\"consumer_seq\":3}},"
-			 "{\"config\":{%s},\"delivered\":{\"consumer_seq\":4}}]}", total, config);
-	filters->length = 0;
-	return outbox_consumer_list_read(text, strlen(text), filters);
-}
-
 static bool
 has_filter(const char *members, const char *filter)
 {
@@ -177,16 +166,21 @@ test_consumer_filter(void)
 	ok(!outbox_consumer_has_filter("{}", 2, ""), "an answer without a consumer fits no filter");
 }
 
-static void
-test_consumers(void)
+static int64_t
+last_kept(const char *holes)
 {
-	static OutboxSubjectList filters;
+	OutboxStreamExtent extent = {0};
+	char text[128];
 
-	ok(deliveries(2, "\"filter_subjects\":[\"b\",\"c.\\u003e\"]", &filters) == 7, "deliveries are added up");
-	ok(outbox_subject_list_covers(&filters, "a.1") && outbox_subject_list_covers(&filters, "c.1.2") && !outbox_subject_list_covers(&filters, "d"),
-	   "each filter counts");
-	ok(deliveries(2, "", &filters) == 7 && outbox_subject_list_covers(&filters, "d"), "a consumer without one wants all");
-	ok(deliveries(300, "", &filters) == INT64_MAX && filters.length == 0, "one page of several says nothing");
+	snprintf(text, sizeof(text), "{\"state\":{\"last_seq\":9,\"deleted\":[%s]}}", holes);
+	return outbox_stream_extent_read(text, strlen(text), &extent) ? extent.last_kept : -1;
+}
+
+static void
+test_last_message(void)
+{
+	ok(last_kept("") == 9 && last_kept("7,8") == 9, "holes in the middle leave the last message");
+	ok(last_kept("2,3,7,8,9") == 6 && last_kept("7,9") == 8, "holes at the end lead to the message before them");
 }
 
 #define TARGET(description, subject) "{\"description\":\"" description "\",\"subjects\":[\"" subject "\"],\"max_bytes\":9}"
@@ -207,7 +201,7 @@ test_widening(void)
 int
 main(void)
 {
-	test_consumers();
+	test_last_message();
 	test_consumer_filter();
 	test_widening();
 	test_overwriting();

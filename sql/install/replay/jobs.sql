@@ -34,7 +34,9 @@ CREATE TABLE outbox.replay_job (
     finished_at      timestamptz,
     has_start        boolean     NOT NULL DEFAULT false, -- from_position or from_time was given
     ranges           bigint[],                      -- the generations that the log had when the replay was asked for
-    stored           text                           -- for each stream: events, first sequence, creation, name
+    stored           text,                          -- for each stream: events, first sequence, its time, name
+    not_due          bigint      NOT NULL DEFAULT 0,
+    note             text
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 
@@ -112,7 +114,7 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
        CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
             ELSE outbox.without_source_text(j.last_error) END AS last_error,
-       j.started_at, j.updated_at, j.finished_at
+       j.started_at, j.updated_at, j.finished_at, j.not_due, j.note
 FROM outbox.replay_job j;
 COMMENT ON VIEW outbox.replays IS 'all replays, with their source, filters, target and progress';
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
@@ -144,6 +146,10 @@ COMMENT ON COLUMN outbox.replays.last_error IS 'the source, code and text of the
 COMMENT ON COLUMN outbox.replays.started_at IS 'when the current run began';
 COMMENT ON COLUMN outbox.replays.updated_at IS 'when these figures were recorded';
 COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
+COMMENT ON COLUMN outbox.replays.not_due IS
+'events that were left out because they wait in NATS for their not_before; total includes them';
+COMMENT ON COLUMN outbox.replays.note IS
+'for a replay that is done: that the limits of its target have removed events, or may have';
 
 CREATE VIEW outbox.replay_progress AS
 SELECT p.batch_id, p.state, p.done, p.total, p.rate,

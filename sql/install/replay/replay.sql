@@ -259,6 +259,7 @@ BEGIN
     job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
     job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
     job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    job.not_due := 0;
     PERFORM outbox.check_replay(job, caller);
     PERFORM outbox.check_filter(subject);
     -- Midnight is on a quarter of an hour in every time zone.

@@ -142,6 +142,7 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 
 #define MICROSECONDS(column) "(extract(epoch FROM " column ") * 1000000)::bigint"
 #define TIMES MICROSECONDS("occurred_at") ", " MICROSECONDS("created_at")
+#define NOT_BEFORE "CASE WHEN not_before BETWEEN 'epoch' AND '9999-01-01' THEN " MICROSECONDS("not_before") " ELSE 0 END"
 
 #define FROM_TIME "(to_timestamp($3::bigint / 1000000) + ($3::bigint % 1000000) * interval '1 microsecond')"
 #define TO_TIME "(to_timestamp($4::bigint / 1000000) + ($4::bigint % 1000000) * interval '1 microsecond')"
@@ -157,7 +158,7 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 #define READ_QUERY(kind, bytes, join) \
 	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, " kind ", coalesce(" \
 	"convert_to(payload_text, CASE WHEN $8 THEN 'UTF8' ELSE getdatabaseencoding() END), " bytes "), headers::text, " TIMES \
-	", content_type, dataschema, aggregate_version FROM outbox.events" join WANTED " ORDER BY position"
+	", content_type, dataschema, aggregate_version, " NOT_BEFORE " FROM outbox.events" join WANTED " ORDER BY position"
 
 static const char exact_query[] =
 	READ_QUERY("kind", "bytes", " JOIN (SELECT * FROM outbox.sent_payloads WHERE position BETWEEN $1 AND $2) p USING (position)");
@@ -310,6 +311,7 @@ read_row(DatabaseSource *source, OutboxRow *row)
 	row->dataschema = text_at(source, 12);
 	row->has_version = version != NULL;
 	row->aggregate_version = version == NULL ? 0 : strtoll(version, NULL, 10);
+	row->not_before = strtoll(value_at(source, 14), NULL, 10);
 	source->at++;
 	return source->payload != NULL || outbox_source_fail(&source->base, "out of memory");
 }

@@ -66,6 +66,7 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 	if (play_options->subject_prefix == NULL && target->route != NULL && config.stream_config == NULL)
 		config.stream_config = target->route->stream_config;
 	config.for_replay = play_options->subject_prefix != NULL;
+	config.stream_watch = true;
 	config.stream = target->stream;
 	config.stream_subjects = target->subjects;
 	*broker = broker_create();
@@ -95,6 +96,10 @@ report(const OutboxRun *run, int64_t since_us)
 			   run->state == OUTBOX_RUN_DONE ? "" : ", stopped early");
 	if (!options->quiet && repeated > 0)
 		printf("%lld of them were sent twice\n", (long long) repeated);
+	if (!options->quiet && player->not_due > 0)
+		printf("%lld events were left out, because they wait in NATS for their not_before\n", (long long) player->not_due);
+	if (run->state == OUTBOX_RUN_DONE && run->note[0] != '\0')
+		fprintf(stderr, "outbox-replay: note: %s\n", run->note);
 	if (run->state == OUTBOX_RUN_DONE)
 		return;
 	fprintf(stderr, "outbox-replay: ");
@@ -136,7 +141,7 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 		for (int i = 0; i < run.player.broker_count; i++)
 			(void) check_connection(&run, &run.player.brokers[i], &status);
 		if (!options->quiet)
-			cli_show_progress("replayed", run.player.done, total, since_us, run.state != OUTBOX_RUN_RUNNING);
+			cli_show_progress("replayed", run.player.done, total - run.player.not_due, since_us, run.state != OUTBOX_RUN_RUNNING);
 		if (run.state == OUTBOX_RUN_RUNNING)
 			wait_for_brokers(&run, NULL, wait_us);
 	}
@@ -144,7 +149,7 @@ cli_play(const CliOptions *options, const OutboxEnvelope *envelope, int64_t tota
 	outbox_run_close(&run);
 	for (int i = 0; i < run.player.broker_count; i++)
 		(void) broker_destroy(run.player.brokers[i], EXIT_GRACE_MS / run.player.broker_count);
-	if (run.state == OUTBOX_RUN_DONE && run.player.done == 0)
+	if (run.state == OUTBOX_RUN_DONE && run.player.done == 0 && run.player.not_due == 0)
 		cli_explain_nothing(options, envelope);
 	return cli_interrupted && run.state == OUTBOX_RUN_BAD_SOURCE ? CLI_INTERRUPTED : exit_codes[run.state];
 }

@@ -16,25 +16,21 @@ my $nats = OutboxNats->start;
 
 $nats->tool('create', 'OUTBOX', 'outbox.>');
 $nats->tool('publish', 'outbox.other', $_) foreach 1 .. 4;
-$nats->write_config(
-	config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "info", "$JS.API.STREAM.MSG.GET.OUTBOX": "get" }');
+$nats->write_config(config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "info" }');
 $nats->restart;
 
 my $leader = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
 my $received = '';
 
-print {$leader} "CONNECT {\"verbose\":false}\r\nSUB info 1\r\nSUB get 2\r\n";
+print {$leader} "CONNECT {\"verbose\":false}\r\nSUB info 1\r\n";
 my $node = new_cluster('main', nats => $nats);
 
 sub answer
 {
-	my ($state, $next) = @_;
-	my $none = { code => 404, err_code => 10037, description => 'no message found' };
-	my $message = encode_json($next ? { message => { seq => $next } } : { error => $none });
-	my $json = encode_json({
+	my ($state, $holes) = @_;
+	my %info = (
 		config => { name => 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3 },
-		cluster => { name => 'c', leader => 'n1', replicas => [ { name => 'n2' } ] },
-		state => $state });
+		cluster => { name => 'c', leader => 'n1', replicas => [ { name => 'n2' } ] });
 
 	return if !IO::Select->new($leader)->can_read(0.05);
 	sysread($leader, $received, 65536, length($received)) or die 'the connection was closed';
@@ -43,35 +39,38 @@ sub answer
 		my $line = $1;
 
 		print {$leader} "PONG\r\n" if $line =~ /^PING/;
-		printf {$leader} "PUB %s %d\r\n%s\r\n", $1, length($json), $json if $line =~ /^MSG \S+ 1 (\S+)/;
-		printf {$leader} "PUB %s %d\r\n%s\r\n", $1, length($message), $message if $line =~ /^MSG \S+ 2 (\S+)/;
+		my ($reply, $asks_for_holes) = $line =~ /^MSG \S+ 1 (\S+) (\d+)/ or next;
+		my $json = encode_json({ %info, state => { %$state, $asks_for_holes ? (deleted => $holes) : () } });
+
+		printf {$leader} "PUB %s %d\r\n%s\r\n", $reply, length($json), $json;
 	}
 	return;
 }
 
-# The leader's stream ends at sequence 6. The replica has 1 to 4. $next is the leader's first message after those.
+# The leader's stream ends at sequence 6, unless $last says otherwise. The replica has 1 to 4.
 sub erase
 {
-	my ($first, $messages, $next) = @_;
+	my ($first, $messages, $holes, $last) = @_;
 	my $sql = q{SELECT remaining, detail FROM outbox.erase('customer', 'ann') WHERE place = 'stream OUTBOX'};
 	my $call = IPC::Run::start([ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', $sql ], '>', \my $result);
 
 	while ($call->pumpable)
 	{
-		answer({ first_seq => $first, last_seq => 6, messages => $messages }, $next);
+		answer({ first_seq => $first, last_seq => $last // 6, messages => $messages }, $holes);
 		$call->pump_nb;
 	}
 	$call->finish;
 	return $result;
 }
 
-like(erase(1, 6, 5), qr/^\|.*counts 6 messages, but has delivered only 4$/,
+like(erase(1, 6, []), qr/^\|.*counts 6 messages, but has delivered only 4$/,
 	'the replica lacks two messages: what remains is unknown');
-like(erase(3, 4, 5), qr/^\|.*counts 4 messages, but has delivered only 2$/,
+like(erase(3, 4, []), qr/^\|.*counts 4 messages, but has delivered only 2$/,
 	'two that the leader has removed do not make up for them');
-like(erase(1, 4, 5), qr/^\|.*replica/, 'nor do two that earlier erasures have deleted');
-is(erase(1, 4), "0|\n", 'the last two were deleted: the stream is read');
-is(erase(3, 2), "0|\n", '... also if the first two are removed');
+like(erase(1, 4, [ 2, 3 ]), qr/^\|.*replica/, 'nor do two that earlier erasures have deleted');
+is(erase(1, 4, [ 5, 6 ]), "0|\n", 'the last two were deleted: the stream is read');
+is(erase(3, 2, [ 5, 6 ]), "0|\n", '... also if the first two are removed');
+like(erase(1, 4, [], 200_000), qr/^\|.*too many gaps/, 'a list of holes over max_payload is not asked for');
 
 # A real leader confirms the end of a stream whose last message is erased.
 my $databases = 0;
