@@ -24,12 +24,20 @@ my @hubs;
 
 sub url { return $_[0]->{leaf}->url }
 
+# The leaf's log comes last, because it has what a server says about the product's connections.
+sub log_content
+{
+	my ($self) = @_;
+
+	return $self->SUPER::log_content . $self->{leaf}->log_content;
+}
+
 # The lines in which either server says that it has closed the link for a message's size.
 sub oversized
 {
 	my ($self) = @_;
 
-	return grep { /\blid:\d+ .*maximum payload exceeded/ } map { split(/\n/, $_->log_content) } $self, $self->{leaf};
+	return grep { /\blid:\d+ .*maximum payload exceeded/ } split(/\n/, $self->log_content);
 }
 
 sub _leaf_options
