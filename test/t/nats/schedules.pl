@@ -146,8 +146,9 @@ SKIP:
 	create_stream('REPLAY', subjects => ['replay.>']);
 	my $batch = $node->safe_psql($db, q{SELECT DISTINCT batch_id FROM outbox.replay(aggregate_type => 'order', target_stream => 'REPLAY', target_prefix => 'replay')});
 	ok(wait_for_query($node, $db, "SELECT state = 'done' FROM outbox.replays WHERE batch_id = '$batch'"), 'replayed');
-	is_deeply([ map { [ $_->{headers}{'ce-id'}, $_->{headers}{'Nats-Schedule'} ] } messages_under('replay.wide.order.late', 'REPLAY') ],
-		[ [ $late, undef ] ], 'at once, under its own subject');
+	is_deeply([ grep { $_->{headers}{'ce-id'} eq $late } messages_under('replay.wide.order.late', 'REPLAY') ], [],
+		'without the event that still waits');
+	is($node->safe_psql($db, 'SELECT not_due > 0 FROM outbox.replays'), 't', 'which is counted');
 	my $far = enqueue_for('far', 300 * 366 * 86400);
 	my $near = enqueue_for('near', 3600);
 	ok(wait_until(30, sub { publish_state($near) eq 'published' }), 'a later event has gone to the stream');
