@@ -279,9 +279,18 @@ show_unchecked(OutboxRelay *relay)
 	for (int i = 0; i < outbox_relay_connections(relay); i++)
 	{
 		const OutboxDestination *destination = &relay->destinations[i];
+		BrokerStatus broker;
 
-		if (destination->mark.loss[0] != '\0' || destination->mark.absent || broker_awaits_check(destination->broker))
-			unchecked[count++] = destination->stream;
+		if (destination->mark.loss[0] == '\0' && !destination->mark.absent && !broker_awaits_check(destination->broker))
+			continue;
+		broker_get_status(destination->broker, &broker);
+		/* Retention waits for the first attempt to connect too, but that is no reason for a warning. */
+		if (broker.state != BROKER_ONLINE && broker.text[0] == '\0')
+		{
+			outbox_stream_checks_forget(relay->database);
+			return;
+		}
+		unchecked[count++] = destination->stream;
 	}
 	outbox_stream_checks_report(relay->database, unchecked, count);
 }

@@ -42,6 +42,14 @@ outbox_stream_checks_report(OutboxDatabase *database, const char *const *uncheck
 	LWLockRelease(&database->status_lock);
 }
 
+void
+outbox_stream_checks_forget(OutboxDatabase *database)
+{
+	LWLockAcquire(&database->status_lock, LW_EXCLUSIVE);
+	database->relays->checks.valid_until = OUTBOX_LONG_AGO;
+	LWLockRelease(&database->status_lock);
+}
+
 /* outbox.stream_is_unchecked(stream text) returns NULL if there is no recent report, and false if the server runs no relays. */
 Datum
 outbox_stream_is_unchecked(PG_FUNCTION_ARGS)

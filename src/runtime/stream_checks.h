@@ -10,4 +10,7 @@
 /* Replaces the list. A relay calls this in each round. */
 extern void outbox_stream_checks_report(OutboxDatabase *database, const char *const *unchecked, int count);
 
+/* Makes the state of all streams unknown, until the next report. */
+extern void outbox_stream_checks_forget(OutboxDatabase *database);
+
 #endif /* OUTBOX_STREAM_CHECKS_H */
