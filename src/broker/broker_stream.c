@@ -66,6 +66,7 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	if (reason == NULL)
 		stream->holes_fit = holes_fit(stream, natsConnection_GetMaxPayload(side->nc) - natsMsg_GetDataLength(answer));
 	natsMsg_Destroy(answer);
+	stream->info_denied = side->denied;
 	if (reason == NULL)
 		return BROKER_SIGHT_SEEN;
 	if (refusal.error_code == JSStreamNotFoundErr)

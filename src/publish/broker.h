@@ -132,6 +132,9 @@ extern BrokerLook broker_look(Broker *broker, uint64_t *ticket, OutboxStreamExte
 /* Tries to give these subjects to a stream that a replay has created. Call it as broker_look(), until it returns true. */
 extern bool broker_widen(Broker *broker, const char *subjects, uint64_t *ticket);
 
+/* Whether a loss could go unnoticed for now, because the stream is out of reach or not yet judged. It needs a mark. */
+extern bool broker_awaits_check(const Broker *broker);
+
 extern void broker_get_status(const Broker *broker, BrokerStatus *status);
 
 /*

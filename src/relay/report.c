@@ -14,6 +14,7 @@
 #include "runtime/meter.h"
 #include "runtime/relays.h"
 #include "runtime/settings.h"
+#include "runtime/stream_checks.h"
 
 static OutboxRelayState
 relay_state(const OutboxRelay *relay, const OutboxDestination *destination, const BrokerStatus *broker)
@@ -268,6 +269,32 @@ outbox_report_start(OutboxRelay *relay)
 				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/routes.md.")));
 }
 
+/* Tells retention which streams it must wait for. A loss holds it up by itself only once it is recorded. */
+static void
+show_unchecked(OutboxRelay *relay)
+{
+	const char *unchecked[lengthof(relay->destinations)] = {0};
+	int count = 0;
+
+	for (int i = 0; i < outbox_relay_connections(relay); i++)
+	{
+		const OutboxDestination *destination = &relay->destinations[i];
+		BrokerStatus broker;
+
+		if (destination->mark.loss[0] == '\0' && !destination->mark.absent && !broker_awaits_check(destination->broker))
+			continue;
+		broker_get_status(destination->broker, &broker);
+		/* Retention waits for the first attempt to connect too, but that is no reason for a warning. */
+		if (broker.state != BROKER_ONLINE && broker.text[0] == '\0')
+		{
+			outbox_stream_checks_forget(relay->database);
+			return;
+		}
+		unchecked[count++] = destination->stream;
+	}
+	outbox_stream_checks_report(relay->database, unchecked, count);
+}
+
 void
 outbox_report(OutboxRelay *relay)
 {
@@ -276,6 +303,7 @@ outbox_report(OutboxRelay *relay)
 	bool		news = false;
 	int			in_flight = 0;
 
+	show_unchecked(relay);
 	for (int i = 0; i < relay->destination_count; i++)
 	{
 		OutboxDestination *destination = &relay->destinations[i];
