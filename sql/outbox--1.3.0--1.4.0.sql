@@ -481,6 +481,9 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 -- ---- sql/install/relay/pending.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+COMMENT ON FUNCTION outbox.flush(interval) IS
+'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first.
+On a sidecar it covers the events that the bridge has read, and also waits for the lease';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 
 -- ---- sql/install/relay/dead_letters.sql
@@ -507,6 +510,104 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE OR REPLACE FUNCTION outbox.redrive(
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    parked bigint[];
+    positions bigint[];
+    redriven bigint;
+BEGIN
+    PERFORM outbox.require_lease();
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    IF positions = '{}' THEN
+        RETURN 0;
+    END IF;
+    parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
+    -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
+    SELECT array_agg(pos) INTO positions
+    FROM (SELECT d.position AS pos FROM outbox.delivery d
+          WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
+          ORDER BY d.position FOR UPDATE) locked;
+    -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
+    UPDATE outbox.log l SET refusal = NULL
+    WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ' AND l.refusal <> 'erased';
+    WITH changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL
+        WHERE d.position = ANY (positions)
+        RETURNING d.position AS pos, d.agg_hash AS agg
+    ), asked AS (
+        INSERT INTO outbox.request (kind, agg_hash, position)
+        SELECT 'r', agg, pos FROM changed WHERE agg <> ALL (parked)
+        UNION ALL
+        SELECT 'p', agg, min(pos) FROM changed WHERE agg = ANY (parked) GROUP BY agg
+    )
+    SELECT count(*) INTO redriven FROM changed;
+    IF redriven > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN redriven;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.discard(
+    reason text,
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    positions bigint[];
+    dead bigint;
+    pending bigint := 0;
+BEGIN
+    IF coalesce(reason, '') = '' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
+    END IF;
+    IF num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before) = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
+    END IF;
+    PERFORM outbox.require_lease();
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    WITH chosen AS MATERIALIZED (
+        SELECT d.position AS pos, d.agg_hash AS agg, d.state AS was
+        FROM outbox.delivery d
+        WHERE d.state IN ('f', 'b', 'p') AND d.position = ANY (positions)
+        ORDER BY d.position FOR UPDATE
+    ), changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'x', next_attempt_at = NULL, discarded_at = pg_catalog.clock_timestamp(), discarded_by = session_user, discard_reason = reason
+        WHERE d.position IN (SELECT pos FROM chosen WHERE was IN ('f', 'p'))
+    ), asked AS (
+        -- The aggregate waits for this one: its relay must know.
+        INSERT INTO outbox.request (kind, agg_hash, position, reason) SELECT 'x', agg, pos, reason FROM chosen WHERE was = 'b'
+        UNION ALL
+        -- The aggregate may have been parked because of this one.
+        SELECT 'x', agg, min(pos), reason FROM chosen WHERE was = 'p' GROUP BY agg
+    )
+    SELECT count(*) INTO dead FROM chosen;
+    IF dead = 0 AND event_id IS NOT NULL THEN
+        INSERT INTO outbox.request (kind, agg_hash, position, reason)
+        SELECT 'x', outbox.aggregate_hash(l.aggregate_type, l.aggregate_id), l.position, reason
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position = (SELECT outbox.position_of(event_id)) AND (aggregate_type IS NULL OR l.aggregate_type = aggregate_type)
+          AND (aggregate_id IS NULL OR l.aggregate_id = aggregate_id) AND (event_type IS NULL OR l.event_type = event_type)
+          AND num_nonnulls(error_code, failed_after, failed_before) = 0
+          AND (d.state = 'r' OR d.position IS NULL AND outbox.settled_at(l.position) IS NULL);
+        GET DIAGNOSTICS pending = ROW_COUNT;
+    END IF;
+    IF dead + pending > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN dead + pending;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -542,6 +643,37 @@ COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; n
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
+CREATE OR REPLACE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+        OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
+            DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
+    END IF;
+    PERFORM outbox.check_filter(subject), outbox.require_lease(is_deferrable => true);
+    INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
+    ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.resume(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.require_lease(is_deferrable => true);
+    DELETE FROM outbox.pauses p
+    WHERE p.aggregate_type IS NOT DISTINCT FROM aggregate_type AND p.subject IS NOT DISTINCT FROM subject;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findings',
     section => 'Paused', meaning => 'outbox.pause() is in effect',
     remedy => 'SELECT outbox.resume();');
@@ -567,6 +699,58 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE OR REPLACE FUNCTION outbox.route(
+    aggregate_type text, stream text, subject_template text DEFAULT NULL, partitions integer DEFAULT 1, stream_config jsonb DEFAULT NULL)
+RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    wanted outbox.routing := ROW(aggregate_type, stream, subject_template, partitions, nullif(stream_config, 'null'), session_user, clock_timestamp());
+    replaced outbox.route_partitions[];
+    old_streams text[];
+BEGIN
+    IF num_nulls(aggregate_type, stream, partitions) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'aggregate_type, stream and partitions must not be null',
+            DETAIL = 'A route leads one aggregate type to one stream, or to its partitions.', HINT = 'outbox.unroute() removes a route.';
+    END IF;
+    IF NOT outbox.library_fits() THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'routes need the library of this version',
+            DETAIL = format('The loaded library has version %s.', outbox.library_version()), HINT = 'Restart the server. See docs/upgrading.md.';
+    END IF;
+    -- An older snapshot would hide a route that collides with this one.
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE feature_not_supported USING MESSAGE = 'routes can only be made at isolation level READ COMMITTED',
+            DETAIL = 'A route is checked against all others.', HINT = 'Call outbox.route() in a transaction of its own.';
+    END IF;
+    wanted.subject_template := coalesce(subject_template,
+        lower(stream COLLATE "C") || CASE WHEN partitions > 1 THEN '.{partition}' ELSE '' END || '.{aggregate_type}.{event_path}');
+    PERFORM outbox.check_route(wanted);
+    LOCK TABLE outbox.routing IN SHARE ROW EXCLUSIVE MODE;
+    replaced := ARRAY(SELECT p FROM outbox.route_partitions p WHERE p.aggregate_type = aggregate_type);
+    old_streams := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
+    INSERT INTO outbox.routing SELECT wanted.*;
+    PERFORM outbox.check_route_fits(wanted);
+    PERFORM outbox.warn_of_old_streams(replaced);
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.tell_relays();
+    RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    old_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+BEGIN
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -798,6 +982,29 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, 
 
 -- ---- sql/install/replay/jobs.sql
 
+CREATE OR REPLACE FUNCTION outbox.replay_resume(batch_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    PERFORM outbox.require_armed(), outbox.require_lease(is_deferrable => true);
+    IF EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id AND j.source = 'verify') THEN
+        RAISE NOTICE USING MESSAGE = 'a verify cannot be resumed',
+            DETAIL = 'What it has found may no longer be true.', HINT = 'Call outbox.verify() again.';
+        RETURN false;
+    END IF;
+    UPDATE outbox.replay_job j SET state = 'queued', finished_at = NULL
+    WHERE j.batch_id = batch_id AND j.state IN ('stopped', 'cancelled') RETURNING j.* INTO job;
+    IF NOT FOUND THEN
+        PERFORM outbox.require_replay(batch_id);
+        RETURN false;
+    END IF;
+    RAISE NOTICE USING MESSAGE = format('the replay continues after position %s', job.position_reached),
+        DETAIL = format('%s later events are already stored, and are sent again with the same Nats-Msg-Id; outbox.replays counts them as repeated.', job.ahead);
+    PERFORM outbox.tell_replayers();
+    RETURN true;
+END $$;
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -849,6 +1056,70 @@ CALL outbox.fix_settings('outbox.replay_query');
 COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
 COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
 COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+    END IF;
+    IF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
@@ -881,6 +1152,25 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.forget_loss(stream text) RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    was_absent boolean;
+BEGIN
+    IF stream IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'stream must not be null', DETAIL = 'Losses are forgotten for one stream at a time.',
+            HINT = 'outbox.stream_losses lists the streams.';
+    END IF;
+    PERFORM outbox.require_lease(is_deferrable => true);
+    was_absent := outbox.end_absence(stream);
+    DELETE FROM outbox.stream_loss l WHERE l.stream = stream;
+    IF NOT FOUND AND NOT was_absent THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RAISE LOG USING MESSAGE = format('the loss of stream "%s" in database "%s" is forgotten, by "%s"', stream, current_database(), session_user);
+    RETURN true;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true);');
@@ -922,6 +1212,52 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.verify(
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    INOUT stream text DEFAULT NULL, repair boolean DEFAULT false,
+    OUT checked bigint, OUT missing bigint, OUT expired bigint, OUT unverifiable bigint, OUT duplicated bigint, OUT out_of_order bigint, OUT repaired bigint)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    run uuid;
+    removed text;
+    unchecked text;
+    unpublished numeric;
+    unrepaired numeric;
+BEGIN
+    PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    PERFORM outbox.require_lease();
+    -- The run may end the loss, so this comes first.
+    SELECT outbox.removed_events(max(l.to_position)) INTO unchecked
+    FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
+          UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
+    WHERE l.stream = coalesce(stream, l.stream);
+    run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
+    IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
+        removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
+    END IF;
+    IF removed IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
+    END IF;
+    SELECT sum(r.unpublished), sum(r.missing - r.repaired) INTO unpublished, unrepaired
+    FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF repair AND unrepaired > 0 THEN
+        RAISE WARNING USING MESSAGE = format('missing events that were not repaired: %s', unrepaired),
+            DETAIL = 'outbox.verify_findings has the reason for each.',
+            HINT = 'Remove the cause and repair again, or send them with outbox.replay(). '
+                   'To accept a loss, call outbox.forget_loss().';
+    END IF;
+    IF unpublished > 0 THEN
+        RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
+    END IF;
+    RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
+                 FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2199,6 +2535,27 @@ SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, brid
 
 -- ---- sql/install/bridge/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lease text := outbox.lease_state();
+BEGIN
+    PERFORM outbox.tell_relays();
+    -- This comes first, because the worker stores no further page once the row is locked.
+    WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF lease = 'held' THEN
+        PERFORM outbox.bridge_drop();
+    ELSE
+        PERFORM outbox.bridge_withhold();
+    END IF;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.unbridge() IS
+'stops reading the source and publishing its events. The unpublished ones leave the log, and the next sidecar gets them
+from the source. If the bridge is not active, they become dead letters instead: redrive them only if the source is lost.
+Returns false if there is no bridge';
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS
@@ -2217,7 +2574,6 @@ COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refuse_spare', NULL, '1.3.0');
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '
@@ -2238,6 +2594,84 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_findings,
              removed_bridge}'::name[]), '1.2.0';
+
+-- ---- sql/install/bridge/lease.sql
+
+CREATE FUNCTION outbox.lease_state() RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    progress jsonb := (SELECT b.progress FROM outbox.bridge_source b);
+BEGIN
+    IF progress IS NULL THEN
+        RETURN NULL;
+    ELSIF progress ? 'refused' OR NOT progress ?| '{receipt, cursor}' THEN
+        RETURN 'none';
+    ELSIF NOT progress->'receipt' ? 'at' THEN
+        RETURN 'spare';
+    END IF;
+    RETURN (SELECT CASE b.state WHEN 'active' THEN 'held' ELSE 'lapsed' END FROM outbox.bridge_status b);
+END $$;
+COMMENT ON FUNCTION outbox.lease_state() IS
+'what the source last said of this sidecar''s lease: held, lapsed (held, but not renewed), spare, or none (it has not
+answered yet, or has refused this sidecar). It is null without a bridge';
+CREATE FUNCTION outbox.require_lease(is_deferrable boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    until timestamptz := clock_timestamp() + interval '15 s';
+    bridge record;
+BEGIN
+    LOOP
+        SELECT outbox.lease_state() AS lease, s.state, s.last_error, b.progress INTO bridge
+        FROM outbox.bridge_source b, outbox.bridge_status s;
+        -- UNLISTED: such a volume may get no lease until its events are discarded.
+        IF NOT FOUND OR bridge.lease = 'held'
+            OR bridge.lease <> 'spare' AND (is_deferrable OR bridge.progress ?| '{cursor, unlisted}') THEN
+            RETURN;
+        END IF;
+        EXIT WHEN bridge.state <> 'starting' OR clock_timestamp() > until;
+        PERFORM pg_sleep(0.05);
+    END LOOP;
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = CASE bridge.lease WHEN 'spare' THEN 'this sidecar is a spare'
+                                    ELSE 'this sidecar does not hold the lease of its source' END,
+        DETAIL = format('Only the holder knows and publishes the source''s events. The bridge is %s%s.',
+                        bridge.state, ': ' || rtrim(bridge.last_error, '.')),
+        HINT = 'Call it on the sidecar whose state in outbox.bridge_status is active.';
+END $$;
+COMMENT ON FUNCTION outbox.require_lease IS
+'fails on a sidecar that does not hold the lease. It waits for a bridge that is starting';
+CREATE FUNCTION outbox.note_route_of_spare() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.lease_state() = 'spare' THEN
+        RAISE NOTICE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar is a spare',
+            DETAIL = 'The change of the route takes effect only when this sidecar takes over.',
+            HINT = 'To change it now, repeat the call on the sidecar whose state in outbox.bridge_status is active.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.note_route_of_spare() IS
+'part of outbox.route() and unroute(): says that a spare''s change has no effect yet';
+CREATE FUNCTION outbox.bridge_withhold() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    withheld bigint;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    IF NOT EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
+        RETURN;
+    END IF;
+    PERFORM outbox.restart_workers();
+    UPDATE outbox.log l
+    SET refusal = coalesce(l.refusal, 'the bridge was removed, and another sidecar may publish this event')
+    WHERE l.position IN (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished');
+    GET DIAGNOSTICS withheld = ROW_COUNT;
+    RAISE WARNING USING MESSAGE = format('unpublished events of the source that become dead letters: %s', withheld),
+        DETAIL = 'The bridge was not active, so the source may no longer have them.',
+        HINT = 'If the source is lost, publish them with outbox.redrive(). Otherwise its next sidecar publishes them.';
+END $$;
+COMMENT ON FUNCTION outbox.bridge_withhold() IS
+'part of outbox.unbridge(): has the relays make dead letters of the source''s unfinished events';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lease_state, require_lease, note_route_of_spare, bridge_withhold}'::name[]), '1.4.0';
 
 -- ---- sql/install/bridge/worker.sql
 
@@ -2347,6 +2781,33 @@ SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}':
 
 -- ---- sql/install/erase/erase.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase_stream(
+    step jsonb, stream text, OUT erased bigint, OUT remaining bigint, OUT detail text, OUT keeps_bytes boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    r record;
+BEGIN
+    -- The source may be a copy, and the stream that of its original.
+    IF outbox.lease_state() IN ('none', 'spare') THEN
+        erased := 0;
+        detail := 'it was not read, because this sidecar has no lease; call outbox.erase() on the active sidecar';
+        RETURN;
+    END IF;
+    SELECT n[1] AS found, n[2] AS deleted, n[3] AS unproven, n[4] AS unnamed, n[5] = 1 AS is_read,
+           n[6] = 1 AS is_absent, n[7] = 1 AS consumes, n[8] = 1 AS keeps_bytes,
+           split_part(result, chr(10), 2) AS error
+    INTO r FROM outbox.erase_in_worker(step::text, stream) result,
+                CAST(string_to_array(split_part(result, chr(10), 1), ' ') AS bigint[]) n;
+    erased := CASE WHEN step @> '{"dry_run": true}' THEN r.found ELSE r.deleted END;
+    remaining := CASE WHEN r.is_absent OR r.is_read AND r.unnamed = 0 THEN r.found - erased + r.unproven END;
+    keeps_bytes := r.keeps_bytes AND NOT r.is_absent;
+    detail := nullif(concat_ws('; ',
+        CASE WHEN r.is_absent THEN 'the stream does not exist'
+             WHEN r.consumes THEN 'it was not read, because it has interest or work-queue retention'
+             WHEN NOT r.is_read OR erased < r.found THEN r.error END,
+        'messages that were left, because nothing proves them to be this database''s: ' || nullif(r.unproven, 0),
+        'messages that name no aggregate, and whose events are not in the log: ' || nullif(r.unnamed, 0)), '');
+END $$;
 CREATE OR REPLACE FUNCTION outbox.erase(aggregate_type text, aggregate_id text, dry_run boolean DEFAULT false)
 RETURNS TABLE (place text, erased bigint, remaining bigint, detail text)
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -2366,7 +2827,8 @@ BEGIN
     PERFORM outbox.erase_wait(
         'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
     WHERE NOT dry_run;
-    PERFORM outbox.refuse_spare();
+    -- A spare that cannot read its source learns of no erasure, so it may erase its own tables.
+    PERFORM outbox.require_lease(is_deferrable => true) FROM outbox.bridge_status b WHERE b.state = 'waiting';
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));
@@ -2811,6 +3273,7 @@ BEGIN
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
+        'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -241,10 +241,13 @@ static void
 note_error(const char *error)
 {
 	static Statement note = {"UPDATE outbox.bridge_source SET last_error = $1 WHERE last_error IS DISTINCT FROM $1"};
+	static Statement note_refusal = {"UPDATE outbox.bridge_source SET progress = progress || '{\"refused\": true}' WHERE NOT progress ? 'refused'"};
 
 	set_lease(0);
 	is_holder = false;
 	begin();
+	if (outbox_source_has_refused())
+		(void) run(&note_refusal, (const char *[]) {NULL});
 	if (run(&note, (const char *[]) {error, NULL}))
 		ereport(LOG,
 				(errmsg("outbox bridge cannot read its source: %s", error),

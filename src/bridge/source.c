@@ -39,6 +39,7 @@ PG_FUNCTION_INFO_V1(outbox_ask_source);
 static PGconn *connection = NULL;
 static PGresult *rows[1 + OUTBOX_PAGE_ROWS];
 static int row_count = 0;
+static bool was_refused = false;
 
 /* A password with an unescaped slash turns into a port and a database, and a whole URL may hide in dbname. */
 static bool
@@ -211,6 +212,8 @@ describe_error(const PGresult *result)
 
 	if (message == NULL || code == NULL)
 		return pchomp(PQerrorMessage(connection));
+	/* The kit raises object_not_in_prerequisite_state for a sidecar that must not read this source. */
+	was_refused = strcmp(code, "55000") == 0;
 	/* These mean a missing schema or function, and a missing privilege. */
 	if (strcmp(code, "3F000") == 0 || strcmp(code, "42883") == 0)
 		hint = "Run outbox-source.sql in this database of the source.";
@@ -257,6 +260,7 @@ outbox_source_read(const char *conninfo, const char *request)
 {
 	const char *error = connection == NULL ? connect_to(conninfo) : NULL;
 
+	was_refused = false;
 	while (row_count > 0)
 		PQclear(rows[--row_count]);
 	if (error == NULL && PQsendQueryParams(connection, "SELECT * FROM outbox.source_read($1)", 1, NULL, &request, NULL, NULL, 1) &&
@@ -294,6 +298,12 @@ outbox_ask_source(PG_FUNCTION_ARGS)
 	}
 	PG_END_TRY();
 	PG_RETURN_DATUM(outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER)));
+}
+
+bool
+outbox_source_has_refused(void)
+{
+	return was_refused;
 }
 
 int

@@ -38,6 +38,9 @@ typedef enum OutboxSourceColumn
 /* Returns NULL once the source has committed, and otherwise why it has not. Call it outside of transactions. */
 extern const char *outbox_source_read(const char *conninfo, const char *request);
 
+/* Whether the last read failed because the source does not accept this sidecar. */
+extern bool outbox_source_has_refused(void);
+
 /* These describe the page that was read last. A value is in binary format and ends with an added zero byte. */
 extern int outbox_source_rows(void);
 extern int outbox_source_encoding(void);

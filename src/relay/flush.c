@@ -65,6 +65,22 @@ nothing_is_retried(bool *own)
 	return nothing;
 }
 
+/* Whether this is a sidecar without the lease, whose log says nothing of the source's events. Fails on a spare. */
+static bool
+lacks_lease(void)
+{
+	bool		lacks;
+
+	PushActiveSnapshot(GetLatestSnapshot());
+	outbox_spi_connect();
+	outbox_spi_execute("SELECT outbox.require_lease(is_deferrable => true) FROM outbox.bridge_source WHERE outbox.lease_state() <> 'held'",
+					   0, NULL, NULL, NULL, true, 1);
+	lacks = SPI_processed > 0;
+	SPI_finish();
+	PopActiveSnapshot();
+	return lacks;
+}
+
 /*
  * outbox.flush(timeout interval): waits until everything that was committed
  * before the call is published or a dead letter. False: not within the timeout.
@@ -90,6 +106,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 	}
 	database = outbox_database_attach(outbox_database_catalog(false));
 	outbox_standing_require();
+	(void) lacks_lease();
 	end = pg_atomic_read_u64(&database->max_assigned);
 	call = pg_atomic_add_fetch_u64(&database->relays->flush_calls, 1);
 	outbox_shmem_wake_relays(database);
@@ -97,7 +114,8 @@ outbox_flush(PG_FUNCTION_ARGS)
 	{
 		CHECK_FOR_INTERRUPTS();
 		/* In this order: the audit turns an event without a record into one that is retried. */
-		if (is_flushed(database, call, end) && outbox_audit_confirm(database, &checked, end, until) && nothing_is_retried(&hopeless))
+		if (is_flushed(database, call, end) && outbox_audit_confirm(database, &checked, end, until) && nothing_is_retried(&hopeless) &&
+			!lacks_lease())
 			PG_RETURN_BOOL(true);
 		if (outbox_clock_now() >= until)
 			PG_RETURN_BOOL(false);

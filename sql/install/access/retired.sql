@@ -38,6 +38,7 @@ BEGIN
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
+        'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -78,14 +78,25 @@ A second call changes these two.
 Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
 
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lease text := outbox.lease_state();
 BEGIN
     PERFORM outbox.tell_relays();
+    -- This comes first, because the worker stores no further page once the row is locked.
     WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
     INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
-    RETURN FOUND;
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF lease = 'held' THEN
+        PERFORM outbox.bridge_drop();
+    ELSE
+        PERFORM outbox.bridge_withhold();
+    END IF;
+    RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.unbridge() IS
-'stops reading the source. Events that were read are still published, without a lease.
+'stops reading the source and publishing its events. The unpublished ones leave the log, and the next sidecar gets them
+from the source. If the bridge is not active, they become dead letters instead: redrive them only if the source is lost.
 Returns false if there is no bridge';
 
 CREATE FUNCTION outbox.forget_bridge_alarm() RETURNS boolean
@@ -129,17 +140,6 @@ COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
-
-CREATE FUNCTION outbox.refuse_spare() RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF EXISTS (SELECT FROM outbox.bridge_status b WHERE b.state = 'waiting') THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar is a spare',
-            DETAIL = 'The call would have no effect on the sidecar that publishes.',
-            HINT = 'Call it on the sidecar whose state in outbox.bridge_status is active.';
-    END IF;
-END $$;
-COMMENT ON FUNCTION outbox.refuse_spare() IS 'fails on a sidecar that waits for another one';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refuse_spare', NULL, '1.3.0');
 
 CREATE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

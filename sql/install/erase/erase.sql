@@ -86,6 +86,12 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     r record;
 BEGIN
+    -- The source may be a copy, and the stream that of its original.
+    IF outbox.lease_state() IN ('none', 'spare') THEN
+        erased := 0;
+        detail := 'it was not read, because this sidecar has no lease; call outbox.erase() on the active sidecar';
+        RETURN;
+    END IF;
     SELECT n[1] AS found, n[2] AS deleted, n[3] AS unproven, n[4] AS unnamed, n[5] = 1 AS is_read,
            n[6] = 1 AS is_absent, n[7] = 1 AS consumes, n[8] = 1 AS keeps_bytes,
            split_part(result, chr(10), 2) AS error
@@ -198,7 +204,8 @@ BEGIN
     PERFORM outbox.erase_wait(
         'SELECT count(*) FROM outbox.bridge_status WHERE state IN (''starting'', ''unreachable'')', NULL, '15 s')
     WHERE NOT dry_run;
-    PERFORM outbox.refuse_spare();
+    -- A spare that cannot read its source learns of no erasure, so it may erase its own tables.
+    PERFORM outbox.require_lease(is_deferrable => true) FROM outbox.bridge_status b WHERE b.state = 'waiting';
     -- Retention removes no range until the transaction ends.
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     step := outbox.erase_ask_source(jsonb_build_object('type', aggregate_type, 'id', aggregate_id, 'dry_run', dry_run));

@@ -109,6 +109,7 @@ DECLARE
     positions bigint[];
     redriven bigint;
 BEGIN
+    PERFORM outbox.require_lease();
     positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
     IF positions = '{}' THEN
         RETURN 0;
@@ -164,6 +165,7 @@ BEGIN
                 THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
                 ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
     END IF;
+    PERFORM outbox.require_lease();
     positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
     WITH chosen AS MATERIALIZED (
         SELECT d.position AS pos, d.agg_hash AS agg, d.state AS was

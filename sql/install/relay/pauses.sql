@@ -28,7 +28,7 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
             DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
     END IF;
-    PERFORM outbox.check_filter(subject), outbox.refuse_spare();
+    PERFORM outbox.check_filter(subject), outbox.require_lease(is_deferrable => true);
     INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
     ON CONFLICT DO NOTHING;
     IF NOT FOUND THEN
@@ -44,7 +44,7 @@ CREATE FUNCTION outbox.resume(aggregate_type text DEFAULT NULL, subject text DEF
 RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
-    PERFORM outbox.refuse_spare();
+    PERFORM outbox.require_lease(is_deferrable => true);
     DELETE FROM outbox.pauses p
     WHERE p.aggregate_type IS NOT DISTINCT FROM aggregate_type AND p.subject IS NOT DISTINCT FROM subject;
     IF NOT FOUND THEN

@@ -207,6 +207,7 @@ BEGIN
     PERFORM outbox.check_route_fits(wanted);
     PERFORM outbox.warn_of_old_streams(replaced);
     PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.note_route_of_spare();
     PERFORM outbox.tell_relays();
     RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
 END $$;
@@ -225,6 +226,7 @@ BEGIN
         RETURN false;
     END IF;
     PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.note_route_of_spare();
     PERFORM outbox.tell_relays();
     RETURN true;
 END $$;

@@ -73,7 +73,7 @@ LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, 
 DECLARE
     job outbox.replay_job;
 BEGIN
-    PERFORM outbox.require_armed();
+    PERFORM outbox.require_armed(), outbox.require_lease(is_deferrable => true);
     IF EXISTS (SELECT FROM outbox.replay_job j WHERE j.batch_id = batch_id AND j.source = 'verify') THEN
         RAISE NOTICE USING MESSAGE = 'a verify cannot be resumed',
             DETAIL = 'What it has found may no longer be true.', HINT = 'Call outbox.verify() again.';

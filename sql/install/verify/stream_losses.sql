@@ -240,6 +240,7 @@ BEGIN
         RAISE null_value_not_allowed USING MESSAGE = 'stream must not be null', DETAIL = 'Losses are forgotten for one stream at a time.',
             HINT = 'outbox.stream_losses lists the streams.';
     END IF;
+    PERFORM outbox.require_lease(is_deferrable => true);
     was_absent := outbox.end_absence(stream);
     DELETE FROM outbox.stream_loss l WHERE l.stream = stream;
     IF NOT FOUND AND NOT was_absent THEN

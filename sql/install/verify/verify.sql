@@ -149,7 +149,7 @@ DECLARE
     unrepaired numeric;
 BEGIN
     PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
-    PERFORM outbox.refuse_spare() WHERE repair;
+    PERFORM outbox.require_lease();
     -- The run may end the loss, so this comes first.
     SELECT outbox.removed_events(max(l.to_position)) INTO unchecked
     FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
