@@ -81,8 +81,8 @@ set_option() {
 	export "OUTBOX_${name^^}=$2"
 }
 
-# absolute VARIABLE PATH: also for a path that ends with a line break, which $(...) would drop.
-absolute() { IFS= read -r -d '' "$1" < <(realpath -mz -- "$2"); }
+# absolute VARIABLE PATH [OPTION of realpath]: also for a path that ends with a line break, which $(...) would drop.
+absolute() { IFS= read -r -d '' "$1" < <(realpath -mz "${@:3}" -- "$2"); }
 
 read_paths() {
 	local LC_ALL=C
@@ -91,7 +91,8 @@ read_paths() {
 	# libpq splits a socket's path at commas, and PostgreSQL writes it into a file of lines.
 	[[ $data != *[,$'\n\r']* ]] || refuse 'the path of --data cannot contain a comma or a line break'
 	[ ${#data} -le 93 ] || refuse "the path of --data is too long for a socket: it has ${#data} bytes, and the limit is 93"
-	[ -z "${OUTBOX_CONFIG:-}" ] || absolute config "$OUTBOX_CONFIG"
+	# Kubernetes replaces a file by turning a link, so links stay in this path.
+	[ -z "${OUTBOX_CONFIG:-}" ] || absolute config "$OUTBOX_CONFIG" -s
 	export OUTBOX_DATA=$data OUTBOX_CONFIG=$config
 }
 
@@ -280,6 +281,9 @@ write_settings() {
 	if [ -n "$config" ] && ! clean_config | cmp -s - "$config"; then
 		included=$data/config.conf
 		clean_config >"$included" || return
+	elif [ -n "$config" ] && LC_ALL=C grep -qi '^[[:space:]]*include' -- "$config"; then
+		# Those paths begin at the target of a link.
+		absolute included "$config"
 	fi
 	{
 		echo '# outbox-sidecar writes this file at each start. Give your own settings with --config.'
@@ -312,12 +316,13 @@ write_files() {
 
 # supervise SIGNAL COMMAND...: runs the command and returns its exit status. SIGNAL stops it, also if this script is killed.
 supervise() {
-	local status
+	local status child
 	stop_signal=$1
 	setpriv --pdeathsig "$1" "${@:2}" <&0 &
+	child=$!
 	while true; do
 		status=0 interrupted=
-		wait $! || status=$?
+		wait "$child" || status=$?
 		[ -n "$interrupted" ] || return "$status"
 	done
 }

@@ -56,7 +56,8 @@ refused('a time without a unit', 2, qr/unit/, '--keep', '3');
 refused('a path that no socket fits', 2, qr/too long/, '--data', "$top/" . 'x' x 100);
 refused('a missing file', 1, qr/cannot read/, '--config', $config);
 refused('a cluster of somebody else', 1, qr/not a sidecar's/, '--data', $source->data_dir) if length($source->data_dir) <= 93;
-append_to_file($config, "fsync = off\n");
+append_to_file("$top/first.conf", "fsync = off\n");
+symlink("$top/first.conf", $config) or die "symlink: $!";
 refused('a directory with files', 1, qr/not a sidecar's/, '--data', $top);
 ok(!-e $data, 'nothing was created');
 
@@ -96,6 +97,21 @@ refused('a second sidecar in the directory', 1, qr/another sidecar/);
 append_to_file($config, "work_mem = 5MB\n");
 kill('HUP', $sidecar->pid);
 ok(wait_until(60, sub { sidecar_sql($data, 'SHOW work_mem') eq '5MB' }), 'SIGHUP reloads the settings');
+
+# Kubernetes replaces a file by turning a link, and removes the old target.
+append_to_file("$top/second.conf", "fsync = off\nwork_mem = 6MB\n");
+unlink($config, "$top/first.conf");
+symlink("$top/second.conf", $config) or die "symlink: $!";
+kill('HUP', $sidecar->pid);
+ok(wait_until(60, sub { sidecar_sql($data, 'SHOW work_mem') eq '6MB' }), 'also from the new target of a link');
+
+mkdir("$top/elsewhere") or die "mkdir: $!";
+append_to_file("$top/elsewhere/main.conf", "include 'more.conf'\n");
+append_to_file("$top/elsewhere/more.conf", "fsync = off\nwork_mem = 7MB\n");
+unlink($config);
+symlink("$top/elsewhere/main.conf", $config) or die "symlink: $!";
+kill('HUP', $sidecar->pid);
+ok(wait_until(60, sub { sidecar_sql($data, 'SHOW work_mem') eq '7MB' }), 'which may include a file beside it');
 
 my $megabytes = 5;
 my %saved_with = (
