@@ -27,6 +27,7 @@
 #define MAX_HOSTS 16
 #define NEXT_HOST_US INT64CONST(5000000)
 #define SHUTDOWN_US INT64CONST(3000000)
+#define READ_AGAIN_US INT64CONST(100000)
 #define MIN_READ_US INT64CONST(20000000)
 #define MAX_READ_US INT64CONST(1200000000)
 
@@ -191,13 +192,17 @@ await_result(int64 began)
 
 	while ((unsent = PQflush(connection)) != 0 || PQisBusy(connection))
 	{
-		if (unsent >= 0 && !await_socket(WL_SOCKET_READABLE | (unsent > 0 ? WL_SOCKET_WRITEABLE : 0), began + patience))
+		if (unsent < 0 || !PQconsumeInput(connection))
+			return pchomp(PQerrorMessage(connection));
+		if (unsent == 0 && !PQisBusy(connection))
+			break;
+		if (outbox_clock_now() >= began + patience)
 		{
 			patience = Min(2 * patience, MAX_READ_US);
 			return "the source did not answer in time";
 		}
-		if (unsent < 0 || !PQconsumeInput(connection))
-			return pchomp(PQerrorMessage(connection));
+		/* libpq may have left a part of a large TLS record inside OpenSSL, and the socket does not show that. */
+		(void) await_socket(WL_SOCKET_READABLE | (unsent > 0 ? WL_SOCKET_WRITEABLE : 0), outbox_clock_now() + READ_AGAIN_US);
 	}
 	patience = row_count > 0 && outbox_clock_now() - began < MIN_READ_US / 2 ? MIN_READ_US : patience;
 	return NULL;
