@@ -2673,6 +2673,32 @@ COMMENT ON FUNCTION outbox.bridge_withhold() IS
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lease_state, require_lease, note_route_of_spare, bridge_withhold}'::name[]), '1.4.0';
 
+-- ---- sql/install/bridge/denial.sql
+
+CREATE FUNCTION outbox.bridge_is_denied() RETURNS boolean
+LANGUAGE c VOLATILE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_bridge_is_denied'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'bridge_is_denied' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.bridge_is_denied() IS
+'whether this sidecar has offered its lease because NATS denies all its messages';
+CREATE FUNCTION outbox.denial_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'sidecar_denied',
+                   'NATS has denied every message for 30 seconds, so this sidecar has offered its lease', NULL::text
+            FROM outbox.bridge_source WHERE outbox.bridge_is_denied();
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.denial_findings() IS 'a sidecar that may not publish, for outbox.health()';
+CALL outbox.declare_reason('sidecar_denied', 'critical', found_by => 'outbox.denial_findings',
+    section => 'Sidecar denied', meaning => 'NATS does not permit this sidecar to publish',
+    remedy => 'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another '
+              'login. The view outbox.stat_errors names a denied subject.');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{bridge_is_denied, denial_findings}'::name[]), '1.4.0';
+
 -- ---- sql/install/bridge/worker.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2740,9 +2766,81 @@ SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]),
 
 -- ---- sql/install/erase/bridge.sql
 
+CREATE FUNCTION outbox.bridge_erase_parked(erasure jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    step jsonb := jsonb_build_object(
+        'type', outbox.from_hex(erasure->>'type'), 'id', outbox.from_hex(erasure->>'id'), 'own_source', true,
+        'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+        'ids', (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM jsonb_array_elements_text(erasure->'ids') i));
+BEGIN
+    PERFORM outbox.discard_messages(ARRAY[p.subscription], p.id, true)
+    FROM outbox.erase_parked(step) e
+    JOIN outbox.parked_message p ON p.subscription = e.subscription AND p.id = e.id
+    CROSS JOIN LATERAL (SELECT (p.message).*) m
+    WHERE e.is_proven
+      AND (step->'ids' ? m.event_id::text
+           OR substring(coalesce(m.headers->>'ce-sequence', m.payload->>'sequence') FROM '^0?([0-9]{1,18})$')::bigint
+              <= (erasure->>'position')::bigint AND (SELECT outbox.has_own_source()));
+    IF FOUND THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_erase_parked(jsonb) IS
+'for the bridge''s worker: removes the parked messages of events that another sidecar has erased';
+CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
+    e record;
+BEGIN
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
+    -- Some of the events may have arrived during the call. From now on none can.
+    FOR e IN
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at)
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)), outbox.erase_data(to_jsonb(e));
+        END IF;
+    END LOOP;
+    -- This sidecar's own call removes and counts its parked messages itself.
+    IF answer ? 'erasures' THEN
+        PERFORM outbox.bridge_erase_parked(x) FROM jsonb_array_elements(answer->'erasures') x
+        WHERE (coalesce(x->>'part_of', x->>'call')::uuid = confirmed) IS NOT TRUE
+          AND (EXISTS (SELECT FROM outbox.parked_message p WHERE (p.message).aggregate_type IS NULL)
+               OR outbox.from_hex(x->>'id') IN (SELECT (p.message).aggregate_id FROM outbox.parked_message p));
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
-UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';
+UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0'
+UNION ALL SELECT 'owner', 'ALL', 'bridge_erase_parked', '1.4.0';
 
 -- ---- sql/install/erase/subscriptions.sql
 

@@ -5,7 +5,8 @@ CREATE TABLE IF NOT EXISTS outbox.source_erasure (
     call    uuid   NOT NULL UNIQUE,
     erasure jsonb  NOT NULL
 );
-COMMENT ON TABLE outbox.source_erasure IS 'the calls of outbox.erase() on a sidecar, for the logs of the others';
+COMMENT ON TABLE outbox.source_erasure IS
+'the calls of outbox.erase() on a sidecar with their event ids, for the logs and parked messages of the others';
 
 -- The names come as UTF-8 in hex, because this database's encoding may lack their characters.
 CREATE OR REPLACE FUNCTION outbox.source_ids(aggregate jsonb) RETURNS SETOF uuid LANGUAGE plpgsql AS $$
@@ -43,8 +44,15 @@ CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS void LANGU
           AND convert_to(e.aggregate_id, 'UTF8') = decode($1->>'id', 'hex')
         RETURNING e.n)
     DELETE FROM outbox.source_failure f WHERE f.n = ANY (ARRAY(TABLE emptied));
+    -- A large erasure comes in parts. Each gets a row, because another sidecar may have read the earlier ones.
+    WITH part (call) AS (
+        SELECT CASE WHEN EXISTS (SELECT FROM outbox.source_erasure s
+                                 WHERE s.call = ($1->>'call')::uuid AND s.erasure->'ids' IS DISTINCT FROM $1->'ids')
+                    THEN left(encode(sha256(convert_to($1::text, 'UTF8')), 'hex'), 32) ELSE $1->>'call' END::uuid)
     INSERT INTO outbox.source_erasure
-    SELECT coalesce(max(s.n), 0) + 1, ($1->>'call')::uuid, $1 - 'ids' FROM outbox.source_erasure s
+    SELECT (SELECT coalesce(max(s.n), 0) + 1 FROM outbox.source_erasure s), p.call,
+           $1 || jsonb_build_object('call', p.call, 'part_of', $1->'call')
+    FROM part p
     ON CONFLICT DO NOTHING;
 $$;
 COMMENT ON FUNCTION outbox.source_erase IS 'part of outbox.source_read(): empties the events with the given ids';

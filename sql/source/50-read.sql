@@ -125,10 +125,12 @@ BEGIN
                                   THEN encode(s.configuration, 'hex') END,
             'database', CASE WHEN NOT s.had_protocol_1 THEN encode(convert_to(current_database(), 'UTF8'), 'hex') END,
             'erasures', (SELECT jsonb_agg(e.erasure ORDER BY e.n) FROM (
-                SELECT * FROM outbox.source_erasure r
+                SELECT *, sum(jsonb_array_length(r.erasure->'ids')) OVER (ORDER BY r.n) AS ids
+                FROM outbox.source_erasure r
                 WHERE r.n > coalesce((SELECT k.n FROM outbox.source_erasure k
                                       WHERE k.call = (request->>'last_erasure')::uuid), 0)
-                ORDER BY r.n LIMIT 2000) e))
+                ORDER BY r.n LIMIT 2000) e
+                WHERE coalesce(e.ids, 0) <= 50000))
         FROM outbox.source_state s);
 END $$;
 COMMENT ON FUNCTION outbox.source_news IS 'part of outbox.source_read(): what other sidecars have saved';

@@ -22,6 +22,7 @@
 #include "utils/memutils.h"
 #include "utils/wait_event.h"
 
+#include "bridge/denial.h"
 #include "bridge/source.h"
 #include "log/database.h"
 #include "log/position.h"
@@ -55,7 +56,7 @@ typedef struct Statement
 typedef enum Claim
 {
 	CLAIM_STOPPED,
-	CLAIM_NO_NATS,
+	CLAIM_CANNOT_PUBLISH,
 	CLAIM_PUBLISHES
 } Claim;
 
@@ -141,6 +142,17 @@ needs_answer(void)
 	return !is_holder || is_leaving || (claim == CLAIM_PUBLISHES && !outbox_shmem_bridge_allows(database));
 }
 
+/* Returns the keys that override those of outbox.bridge_report(). */
+static const char *
+lowered_claim(void)
+{
+	if (is_leaving)
+		return psprintf("{\"claim\": %d, \"rows\": 0}", CLAIM_STOPPED);
+	if (outbox_denial_lowers_claim(database, is_holder))
+		return psprintf("{\"claim\": %d}", CLAIM_CANNOT_PUBLISH);
+	return "{}";
+}
+
 /* A report reads all unfinished events, so it takes no more than a tenth of the time. */
 static const char *
 make_report(void)
@@ -152,7 +164,7 @@ make_report(void)
 	int64 began = outbox_clock_now();
 	bool with_health = is_holder && !is_leaving && began >= health_at;
 
-	(void) run(&report, (const char *[]) {with_health ? "t" : "f", is_leaving ? "{\"claim\": 0, \"rows\": 0}" : "{}", NULL});
+	(void) run(&report, (const char *[]) {with_health ? "t" : "f", lowered_claim(), NULL});
 	/* No crash may undo what the source has been told. Only a transaction with an id flushes the WAL. */
 	ForceSyncCommit();
 	/* The first events of a new holder go before its health. */

@@ -32,6 +32,9 @@
 /* A stream may recover for some subjects only. So the more events wait, the less often all of them are tried. */
 #define RECOVERY_US_PER_EVENT 100
 
+/* A denied event's next attempt can be this late, for example while the bridge offers its lease. */
+#define LATE_RETRY_US (10 * USECS_PER_SEC)
+
 static void
 settle_soon(OutboxRelay *relay, int64 now)
 {
@@ -297,6 +300,23 @@ run_failed(OutboxRelay *relay, OutboxEvent *first, const BrokerOutcome *outcome,
 	return true;
 }
 
+/* Records for bridge/denial.c since when NATS has answered with nothing but denials. Silence changes nothing. */
+static void
+track_denials(OutboxRelays *relays, BrokerOutcomeKind kind, int64 now)
+{
+	bool was_denied = now < (int64) pg_atomic_read_u64(&relays->denied_until);
+
+	if (kind == BROKER_DENIED)
+	{
+		if (!was_denied)
+			pg_atomic_write_u64(&relays->denied_since, now);
+		pg_write_barrier();
+		pg_atomic_write_u64(&relays->denied_until, now + outbox_retry_max_delay * INT64CONST(1000) + LATE_RETRY_US);
+	}
+	else if (was_denied && kind != BROKER_TIMED_OUT && kind != BROKER_LOST)
+		pg_atomic_write_u64(&relays->denied_until, 0);
+}
+
 /* What the broker reports about one message that it had accepted, or about a batch. */
 void
 outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
@@ -309,6 +329,8 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	OutboxBackoff delays = backoff();
 	char		text[OUTBOX_FAILURE_TEXT_SIZE];
 
+	if (relay->is_bridged)
+		track_denials(relay->database->relays, outcome->kind, now);
 	/* A leader that is shutting down refuses messages that its replicas have, and that they store later. */
 	if (class == OUTBOX_ERROR_UNKNOWN || (outcome->kind == BROKER_REFUSED && outcome->may_pass))
 		doubt_all(relay, event);

@@ -22,6 +22,8 @@ outbox_relays_shmem_reset(OutboxDatabase *database)
 	pg_atomic_write_u64(&database->relays->watermark, 0);
 	pg_atomic_write_u64(&database->relays->due_at, 0);
 	pg_atomic_write_u64(&database->relays->barred, 0);
+	pg_atomic_write_u64(&database->relays->denied_until, 0);
+	pg_atomic_write_u64(&database->relays->lease_offered_at, 0);
 	outbox_slots_reset(&database->relays->slots);
 	for (int i = 0; i < OUTBOX_MAX_RELAYS; i++)
 	{

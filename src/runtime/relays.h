@@ -92,6 +92,9 @@ typedef struct OutboxRelays
 	pg_atomic_uint32 requests;	/* raised when operators have asked for something: store_requests.c */
 	pg_atomic_uint64 bridge_lease; /* a sidecar may send until then, by outbox_clock_now(): bridge/bridge.c */
 	pg_atomic_uint32 requests_saved; /* the value of requests at the last report that its source has taken */
+	pg_atomic_uint64 denied_since; /* NATS has denied each message of a sidecar since then: relay/outcome.c */
+	pg_atomic_uint64 denied_until; /* without a further denial, that holds until then */
+	pg_atomic_uint64 lease_offered_at; /* when the bridge last offered its lease for that reason; 0: it has not */
 	pg_atomic_uint64 flush_calls; /* calls of outbox.flush() */
 	pg_atomic_uint32 careful;	/* the next relay builds each event in a subtransaction: one can't be read */
 	pg_atomic_uint64 due_at;	/* the last relay gave its worker back, and the next is needed then: relay/turn.c; 0: none did */

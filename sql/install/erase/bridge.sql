@@ -49,6 +49,31 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_erasures() IS
 'for the bridge''s worker: the next 2,000 ids of an erasure that the source has not confirmed';
 
+-- The log may never have had these events. So the proof is the message's ce-source together with an erased id. Where
+-- the ce-source is a proof by itself, the position tells an erased event from a later one.
+CREATE FUNCTION outbox.bridge_erase_parked(erasure jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    step jsonb := jsonb_build_object(
+        'type', outbox.from_hex(erasure->>'type'), 'id', outbox.from_hex(erasure->>'id'), 'own_source', true,
+        'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+        'ids', (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM jsonb_array_elements_text(erasure->'ids') i));
+BEGIN
+    PERFORM outbox.discard_messages(ARRAY[p.subscription], p.id, true)
+    FROM outbox.erase_parked(step) e
+    JOIN outbox.parked_message p ON p.subscription = e.subscription AND p.id = e.id
+    CROSS JOIN LATERAL (SELECT (p.message).*) m
+    WHERE e.is_proven
+      AND (step->'ids' ? m.event_id::text
+           OR substring(coalesce(m.headers->>'ce-sequence', m.payload->>'sequence') FROM '^0?([0-9]{1,18})$')::bigint
+              <= (erasure->>'position')::bigint AND (SELECT outbox.has_own_source()));
+    IF FOUND THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_erase_parked(jsonb) IS
+'for the bridge''s worker: removes the parked messages of events that another sidecar has erased';
+
 CREATE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -87,14 +112,21 @@ BEGIN
                   r.erased_by AS by, r.call
     LOOP
         IF e.position >= lowest THEN
-            PERFORM outbox.erase_record(to_jsonb(e)),
-                    outbox.erase_data(to_jsonb(e) || jsonb_build_object('own_source', outbox.has_own_source()));
+            PERFORM outbox.erase_record(to_jsonb(e)), outbox.erase_data(to_jsonb(e));
         END IF;
     END LOOP;
+    -- This sidecar's own call removes and counts its parked messages itself.
+    IF answer ? 'erasures' THEN
+        PERFORM outbox.bridge_erase_parked(x) FROM jsonb_array_elements(answer->'erasures') x
+        WHERE (coalesce(x->>'part_of', x->>'call')::uuid = confirmed) IS NOT TRUE
+          AND (EXISTS (SELECT FROM outbox.parked_message p WHERE (p.message).aggregate_type IS NULL)
+               OR outbox.from_hex(x->>'id') IN (SELECT (p.message).aggregate_id FROM outbox.parked_message p));
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_erased(jsonb) IS
 'for the bridge''s worker: takes the erasures that the source confirms, and those of other sidecars';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
-UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0';
+UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0'
+UNION ALL SELECT 'owner', 'ALL', 'bridge_erase_parked', '1.4.0';
