@@ -482,7 +482,8 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
 COMMENT ON FUNCTION outbox.flush(interval) IS
-'waits until every event that was committed before the call is published, is a dead letter or is discarded. Returns false if the timeout ends first.
+'waits until every event that was committed before the call is published, is a dead letter or is discarded.
+Returns false if the timeout ends first.
 On a sidecar it covers the events that the bridge has read, and also waits for the lease';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 

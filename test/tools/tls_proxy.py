@@ -1,8 +1,10 @@
-"""A proxy that ends TLS in front of PostgreSQL, and fills records of 16 kB. PostgreSQL's own have at most 8 kB.
+"""A proxy that ends TLS in front of PostgreSQL, and fills records of 16 kB.
+PostgreSQL's own have at most 8 kB.
 
 Usage: python3 tls_proxy.py CERTIFICATE KEY SOCKET_OF_THE_SERVER
 
-It prints its port, and ends when its standard input is closed. The server must ask for no password.
+It prints its port, and ends when its standard input is closed.
+The server must ask for no password.
 """
 
 import socket
@@ -27,7 +29,8 @@ def receive_until(peer, end):
 def serve(plain, context, path):
     plain.recv(8, socket.MSG_WAITALL)  # SSLRequest
     plain.sendall(b"S")
-    with context.wrap_socket(plain, server_side=True) as client, socket.socket(socket.AF_UNIX) as server:
+    client = context.wrap_socket(plain, server_side=True)
+    with client, socket.socket(socket.AF_UNIX) as server:
         server.connect(path)
         server.sendall(client.recv(65536))  # StartupMessage
         while True:
@@ -48,7 +51,8 @@ def main(certificate, key, path):
     context.load_cert_chain(certificate, key)
     listener = socket.create_server(("127.0.0.1", 0))
     print(listener.getsockname()[1], flush=True)
-    threading.Thread(target=accept, args=(listener, context, path), daemon=True).start()
+    arguments = (listener, context, path)
+    threading.Thread(target=accept, args=arguments, daemon=True).start()
     sys.stdin.read()
 
 
