@@ -27,6 +27,7 @@
 #define MAX_HOSTS 16
 #define NEXT_HOST_US INT64CONST(5000000)
 #define SHUTDOWN_US INT64CONST(3000000)
+#define READ_AGAIN_US INT64CONST(100000)
 #define MIN_READ_US INT64CONST(20000000)
 #define MAX_READ_US INT64CONST(1200000000)
 
@@ -39,6 +40,7 @@ PG_FUNCTION_INFO_V1(outbox_ask_source);
 static PGconn *connection = NULL;
 static PGresult *rows[1 + OUTBOX_PAGE_ROWS];
 static int row_count = 0;
+static bool was_refused = false;
 
 /* A password with an unescaped slash turns into a port and a database, and a whole URL may hide in dbname. */
 static bool
@@ -190,13 +192,17 @@ await_result(int64 began)
 
 	while ((unsent = PQflush(connection)) != 0 || PQisBusy(connection))
 	{
-		if (unsent >= 0 && !await_socket(WL_SOCKET_READABLE | (unsent > 0 ? WL_SOCKET_WRITEABLE : 0), began + patience))
+		if (unsent < 0 || !PQconsumeInput(connection))
+			return pchomp(PQerrorMessage(connection));
+		if (unsent == 0 && !PQisBusy(connection))
+			break;
+		if (outbox_clock_now() >= began + patience)
 		{
 			patience = Min(2 * patience, MAX_READ_US);
 			return "the source did not answer in time";
 		}
-		if (unsent < 0 || !PQconsumeInput(connection))
-			return pchomp(PQerrorMessage(connection));
+		/* libpq may have left a part of a large TLS record inside OpenSSL, and the socket does not show that. */
+		(void) await_socket(WL_SOCKET_READABLE | (unsent > 0 ? WL_SOCKET_WRITEABLE : 0), outbox_clock_now() + READ_AGAIN_US);
 	}
 	patience = row_count > 0 && outbox_clock_now() - began < MIN_READ_US / 2 ? MIN_READ_US : patience;
 	return NULL;
@@ -211,6 +217,8 @@ describe_error(const PGresult *result)
 
 	if (message == NULL || code == NULL)
 		return pchomp(PQerrorMessage(connection));
+	/* The kit raises object_not_in_prerequisite_state for a sidecar that must not read this source. */
+	was_refused = strcmp(code, "55000") == 0;
 	/* These mean a missing schema or function, and a missing privilege. */
 	if (strcmp(code, "3F000") == 0 || strcmp(code, "42883") == 0)
 		hint = "Run outbox-source.sql in this database of the source.";
@@ -257,6 +265,7 @@ outbox_source_read(const char *conninfo, const char *request)
 {
 	const char *error = connection == NULL ? connect_to(conninfo) : NULL;
 
+	was_refused = false;
 	while (row_count > 0)
 		PQclear(rows[--row_count]);
 	if (error == NULL && PQsendQueryParams(connection, "SELECT * FROM outbox.source_read($1)", 1, NULL, &request, NULL, NULL, 1) &&
@@ -294,6 +303,12 @@ outbox_ask_source(PG_FUNCTION_ARGS)
 	}
 	PG_END_TRY();
 	PG_RETURN_DATUM(outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER)));
+}
+
+bool
+outbox_source_has_refused(void)
+{
+	return was_refused;
 }
 
 int
