@@ -156,13 +156,272 @@ UPDATE outbox.identity SET version = '1.4.0' WHERE version = '1.3.0';
 -- ---- sql/install/log/identity.sql
 
 CALL outbox.fix_settings('outbox.not_armed_because');
+CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    reason text;
+    writer name;
+    item record;
+    highest bigint;
+    keys bigint[];
+BEGIN
+    -- Waits for those who are just loading something.
+    LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
+    reason := outbox.not_armed_because();
+    IF reason IS NULL THEN
+        RETURN false;
+    END IF;
+    SELECT s.subname INTO writer FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid JOIN pg_class c ON c.oid = r.srrelid
+    WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
+    END IF;
+    -- Numbers that are in use: sequences aren't replicated.
+    FOR item IN
+        SELECT s.oid::regclass AS sequence, t.oid::regclass AS "table", a.attname AS "column"
+        FROM pg_class s JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'
+        JOIN pg_class t ON t.oid = d.refobjid JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
+        WHERE s.relkind = 'S' AND s.relnamespace = 'outbox'::regnamespace
+        UNION ALL SELECT 'outbox.position'::regclass, 'outbox.log'::regclass, 'position'
+    LOOP
+        EXECUTE format('SELECT max(%I) FROM %s', item."column", item."table") INTO highest;
+        CONTINUE WHEN highest <= coalesce(pg_sequence_last_value(item.sequence), 0) IS NOT FALSE;
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', item."table");
+        PERFORM setval(item.sequence, greatest(highest, pg_sequence_last_value(item.sequence)));
+    END LOOP;
+    -- A data-only restore disables all triggers, and then enables them in another way.
+    FOR item IN SELECT g.tgrelid::regclass AS "table", g.tgname FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE c.relnamespace = 'outbox'::regnamespace AND g.tgname IN ('outbox_loaded', 'outbox_replicated', 'outbox_changed', 'outbox_kept') AND g.tgenabled <> 'A'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', item."table", item.tgname);
+    END LOOP;
+    -- A dump of an earlier version has no grants on what is new.
+    PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
+    WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
+    WHERE state IN ('queued', 'running');
+    -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
+    WITH inherited AS (DELETE FROM outbox.id_key RETURNING key) SELECT array_agg(i.key) INTO keys FROM inherited i;
+    INSERT INTO outbox.id_key
+    SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.branch_lineage();
+    PERFORM outbox.identify(), outbox.tell_armed();
+    RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
+        DETAIL = format('It was not armed before, because %s.', reason);
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
 
 -- ---- sql/install/log/origin.sql
 
+CREATE OR REPLACE FUNCTION outbox.current_origin() RETURNS bigint LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) & (2 ^ 48 - 1)::bigint
+    FROM pg_control_system() s, substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) timeline,
+         encode(pg_read_binary_file('backup_label.old', 0, 1024, true), 'hex') backup,
+         (SELECT (SELECT d.oid FROM pg_database d
+                  WHERE d.datname = current_database() AND outbox.not_armed_because() IS NOT NULL)) c (copy)
+$$;
+COMMENT ON FUNCTION outbox.current_origin() IS
+'a number that changes when the server is promoted, upgraded or restored, and when the database becomes a copy';
+CREATE OR REPLACE FUNCTION outbox.jump_target(used bigint) RETURNS bigint
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    clock numeric := 1e6 * extract(epoch FROM clock_timestamp() - timestamptz '2026-01-01 UTC');
+    target bigint;
+BEGIN
+    IF (SELECT o.last_value FROM outbox.origin o) = outbox.current_origin() THEN
+        RETURN NULL;
+    END IF;
+    IF clock NOT BETWEEN 1 AND 4e15 THEN
+        clock := NULL;
+    END IF;
+    IF clock > used - 1e6 THEN
+        -- outbox.position_gaps() finds no shorter jump.
+        target := greatest(clock, used + 100000);
+    ELSE
+        -- The milliseconds put a second restore of the same backup above the first.
+        target := used + 1e9 + coalesce(clock / 1000, 0);
+        RAISE WARNING USING MESSAGE = 'outbox cannot use the system''s clock to skip the positions of forgotten events',
+            DETAIL = 'The clock is wrong, or the sequence is ahead of it. At least a billion positions are skipped.',
+            HINT = 'Check the clock. See docs/ha.md, "Positions".';
+    END IF;
+    RAISE LOG USING MESSAGE = format('sequence outbox.position jumps from %s to %s', used, target),
+        DETAIL = 'The database was promoted, restored, upgraded or copied, so those between may have been published.';
+    RETURN target;
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);
+
+-- ---- sql/install/log/lineage.sql
+
+CREATE TABLE outbox.lineage (
+    id              uuid,          -- as in the manifests; NULL: whichever database had the name
+    database        text,          -- NULL: a name in ClickHouse that a version before 1.4.0 did not record
+    inherited_until timestamptz,   -- its events up to this created_at belong to this database; NULL: the present row
+    doubtful_until  timestamptz,   -- a replay refuses later events up to this time, and ignores the rest
+    named_at        timestamptz    -- rows that ClickHouse got earlier under this name are of another database
+);
+ALTER TABLE outbox.lineage REPLICA IDENTITY FULL;
+COMMENT ON TABLE outbox.lineage IS 'this database, its former names and its originals, whose archives a replay reads';
+SELECT pg_catalog.pg_extension_config_dump('outbox.lineage', '');
+CREATE FUNCTION outbox.own_name() RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN convert_from(convert_to(current_database(), 'UTF8'), 'UTF8');
+EXCEPTION WHEN data_exception OR undefined_function THEN
+    RETURN '?';
+END $$;
+COMMENT ON FUNCTION outbox.own_name() IS 'the name of this database for outbox.lineage';
+INSERT INTO outbox.lineage (id, database, named_at)
+VALUES (pg_catalog.gen_random_uuid(), outbox.own_name(), pg_catalog.clock_timestamp());
+CREATE FUNCTION outbox.archived_until() RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT coalesce(max(a.last_time), '-infinity') FROM outbox.archives a);
+END $$;
+COMMENT ON FUNCTION outbox.archived_until() IS 'the created_at of the newest event that is recorded as archived';
+CREATE FUNCTION outbox.record_name() RETURNS uuid
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    present outbox.lineage;
+BEGIN
+    SELECT * INTO present FROM outbox.lineage l WHERE l.inherited_until IS NULL AND l.id IS NOT NULL;
+    IF present.database IS DISTINCT FROM outbox.own_name() THEN
+        UPDATE outbox.lineage SET inherited_until = outbox.archived_until() WHERE inherited_until IS NULL;
+        INSERT INTO outbox.lineage (id, database, named_at)
+        VALUES (coalesce(present.id, gen_random_uuid()), outbox.own_name(), clock_timestamp())
+        RETURNING * INTO present;
+    END IF;
+    RETURN present.id;
+END $$;
+COMMENT ON FUNCTION outbox.record_name() IS
+'records the name under which this database is about to archive, and returns its id in outbox.lineage';
+CREATE FUNCTION outbox.parted_lineage() RETURNS SETOF outbox.lineage
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    parted timestamptz;
+    armed timestamptz;
+BEGIN
+    SELECT greatest(max(l.settled_at), outbox.archived_until()) INTO parted
+    FROM outbox.ledger l
+    WHERE l.bucket = (SELECT max(bucket) FROM outbox.ledger);
+    IF EXISTS (SELECT FROM outbox.identity i JOIN pg_database d ON d.oid = i.database
+               WHERE d.datname = current_database()) THEN
+        SELECT greatest(parted, max(i.armed_at)), clock_timestamp() INTO parted, armed FROM outbox.identity i;
+    END IF;
+    -- A database that takes its original's place has all that the original has published until then.
+    RETURN QUERY
+        SELECT l.id, l.database, greatest(parted, CASE WHEN l.database = outbox.own_name() THEN armed END),
+               armed, l.named_at
+        FROM outbox.lineage l
+        WHERE l.inherited_until IS NULL;
+END $$;
+COMMENT ON FUNCTION outbox.parted_lineage() IS
+'the present rows of outbox.lineage in a copy, with the ends that outbox.arm() would give them now';
+CREATE FUNCTION outbox.database_of_file(file text) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    bytes bytea;
+BEGIN
+    SELECT string_agg(coalesce(decode(part[1], 'hex'), decode(part[2], 'escape')), '' ORDER BY n) INTO bytes
+    FROM regexp_matches(split_part(file, '-', 2), '%([0-9A-F]{2})|(.)', 'g') WITH ORDINALITY p (part, n);
+    RETURN convert_from(bytes, 'UTF8');
+EXCEPTION WHEN data_exception OR undefined_function THEN
+    RETURN '?';
+END $$;
+COMMENT ON FUNCTION outbox.database_of_file(text) IS 'decodes the database''s name in the name of an archive file';
+CREATE FUNCTION outbox.record_earlier_lineage() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    is_armed boolean := outbox.not_armed_because() IS NULL;
+    armed timestamptz := (SELECT min(i.armed_at) FROM outbox.identity i);
+BEGIN
+    IF EXISTS (SELECT FROM outbox.lineage l WHERE l.database IS NULL) THEN
+        RETURN;
+    END IF;
+    WITH names AS (
+        SELECT outbox.database_of_file(min(a.file)) AS database, max(a.last_time) AS newest,
+               lead(min(a.archived_at)) OVER (ORDER BY max(a.id)) AS succeeded
+        FROM outbox.archives a
+        WHERE a.file IS NOT NULL
+        GROUP BY split_part(a.file, '-', 2)
+        UNION ALL VALUES (NULL, NULL::timestamptz, NULL::timestamptz), (outbox.own_name(), clock_timestamp(), NULL)
+    )
+    INSERT INTO outbox.lineage (database, inherited_until, doubtful_until)
+    SELECT n.database,
+           CASE WHEN is_armed OR n.succeeded IS NOT NULL THEN greatest(n.newest, least(armed, n.succeeded)) END,
+           least(armed, n.succeeded)
+    FROM names n;
+END $$;
+COMMENT ON FUNCTION outbox.record_earlier_lineage() IS
+'fills outbox.lineage for a database or a dump of a version that did not have it';
+CREATE FUNCTION outbox.branch_lineage() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.identity i
+               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1\.[0-3]\.') THEN
+        PERFORM outbox.record_earlier_lineage();
+    END IF;
+    -- By disarming and arming a new outbox, the operator says that it continues an earlier one: see docs/ha.md.
+    IF pg_sequence_last_value('outbox.position') IS NULL
+       AND ARRAY(SELECT i.database FROM outbox.identity i WHERE i.database <> 0)
+           = ARRAY(SELECT d.oid FROM pg_database d WHERE d.datname = current_database()) THEN
+        INSERT INTO outbox.lineage (database) VALUES (outbox.own_name());
+    END IF;
+    INSERT INTO outbox.lineage SELECT * FROM outbox.parted_lineage();
+    DELETE FROM outbox.lineage WHERE inherited_until IS NULL;
+    PERFORM outbox.record_name();
+END $$;
+COMMENT ON FUNCTION outbox.branch_lineage() IS
+'part of outbox.arm(): records what this database inherits from its original, and gives it an id of its own';
+CREATE FUNCTION outbox.current_lineage() RETURNS SETOF outbox.lineage
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    present outbox.lineage;
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.lineage l WHERE l.inherited_until IS NOT NULL;
+    IF outbox.not_armed_because() IS NOT NULL THEN
+        RETURN QUERY SELECT * FROM outbox.parted_lineage();
+        RETURN;
+    END IF;
+    SELECT * INTO present FROM outbox.lineage l WHERE l.inherited_until IS NULL;
+    IF present.database <> outbox.own_name() THEN
+        -- The database has not archived since it was renamed.
+        present.inherited_until := outbox.archived_until();
+        RETURN NEXT present;
+        present.named_at := clock_timestamp();
+    ELSIF (SELECT count(*) FROM outbox.lineage) = 1 THEN
+        -- A new database must be able to read the table of an earlier version, whose rows look like today's.
+        present.named_at := NULL;
+    END IF;
+    IF EXISTS (SELECT FROM outbox.bridge_source) THEN
+        -- The sidecars of a source take turns in writing one archive.
+        present := NULL;
+    END IF;
+    present.database := current_database();
+    present.inherited_until := 'infinity';
+    RETURN NEXT present;
+END $$;
+COMMENT ON FUNCTION outbox.current_lineage() IS 'outbox.lineage as a replay reads it, with an end in each row';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lineage, own_name, archived_until, record_name, parted_lineage, database_of_file,
+                                record_earlier_lineage, branch_lineage, current_lineage}'::name[]), '1.4.0';
+
+-- ---- sql/update/1.4.0/lineage.sql
+
+-- The records of a database's past.
+ALTER TABLE outbox.archives ADD COLUMN adopted boolean;
+
+SELECT outbox.record_earlier_lineage();
+
+-- The origin 1 meant the first timeline of any cluster. It now names the cluster, so that pg_upgrade changes it.
+SELECT pg_catalog.setval('outbox.origin',
+                         pg_catalog.hashtextextended(i.system || ' 00000001', 0) & (2 ^ 48 - 1)::bigint)
+FROM outbox.identity i, outbox.origin o
+WHERE o.last_value = 1 AND outbox.not_armed_because() IS NULL;
 
 -- ---- sql/install/log/snapshots.sql
 

@@ -21,6 +21,7 @@
 #define ARCHIVE_NAME_SIZE 320
 #define ARCHIVE_TIME_SIZE 40
 #define ARCHIVE_KEYS_SIZE 192
+#define ARCHIVE_LINEAGE_SIZE 37
 #define ARCHIVE_SHA256_SIZE 65
 #define ARCHIVE_ERROR_SIZE 1024
 
@@ -55,6 +56,7 @@ typedef struct ArchiveManifest
 	char		database[ARCHIVE_NAME_SIZE];
 	char		system_identifier[ARCHIVE_TIME_SIZE]; /* of the PostgreSQL cluster */
 	char id_keys[ARCHIVE_KEYS_SIZE]; /* up to 16 keys of outbox.id_key, with spaces between; empty before version 1.2.0 */
+	char lineage[ARCHIVE_LINEAGE_SIZE]; /* the writer's id in outbox.lineage; empty before version 1.4.0 */
 	int64_t		range;			/* the number of the range: one more with each */
 	int64_t		first_position;
 	int64_t		last_position;

@@ -45,6 +45,7 @@ static const struct
 	{"database", TEXT(database), REQUIRED},
 	{"system_identifier", TEXT(system_identifier), REQUIRED},
 	{"id_keys", TEXT(id_keys), OPTIONAL},
+	{"lineage", TEXT(lineage), OPTIONAL},
 	{"subject_template", TEXT(subject_template), OPTIONAL},
 	{"envelope", TEXT(envelope), OPTIONAL},
 	{"cloudevents_source", TEXT(source), OPTIONAL},

@@ -322,34 +322,33 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 	return !outbox_replay_wants(source->wish.filter, source->behind, &spans->own) || add_file(source, path, &spans->own, &manifest);
 }
 
-/* Whether a file with another database's name is from before this one was renamed or restored. */
+/*
+ * Corrects *is_own, which says whether a file has the database's name, by the lineage.
+ * Fails if the replay wants events of which only the operator can say whether they belong to it.
+ */
 static bool
-is_recorded(const ArchiveSource *source, const OutboxSpan *span)
+ask_lineage(ArchiveSource *source, const char *path, bool *is_own)
 {
-	for (int i = 0; i < source->wish.known.count; i++)
-	{
-		const OutboxSpan *known = &source->wish.known.spans[i];
+	bool		has_name = *is_own;
+	ArchiveManifest manifest;
+	ArchiveError error;
+	OutboxSpan	span;
+	OutboxKinship kinship;
 
-		if (known->range == span->range && known->last_position == span->last_position && known->first_time == span->first_time)
-			return true;
-	}
-	return false;
-}
-
-/* Whether this database is a copy of the one that wrote a file. A copy has all keys of its original; older files have only a name. */
-static bool
-is_of_original(const char *lineage, const ArchiveManifest *manifest)
-{
-	char		word[ARCHIVE_NAME_SIZE];
-	int			length;
-
-	outbox_archive_prefix(manifest->database, word);
-	for (const char *rest = manifest->id_keys; sscanf(rest, "%191s%n", word, &length) == 1; rest += length)
-	{
-		if (strstr(lineage, word) == NULL)
-			return false;
-	}
-	return strstr(lineage, word) != NULL;
+	if (source->wish.lineage == NULL || !outbox_archive_manifest_read(path, &manifest, &error))
+		return true;
+	span = span_of(&manifest).own;
+	kinship = outbox_lineage_judge(source->wish.lineage, &manifest, &span);
+	*is_own = kinship == OUTBOX_FILE_OWN || (has_name && manifest.lineage[0] == '\0');
+	if (*is_own || !outbox_replay_wants(source->wish.filter, source->behind, &span))
+		return true;
+	if (kinship == OUTBOX_FILE_DOUBTFUL)
+		return outbox_source_fail(&source->base, OUTBOX_DOUBTFUL_EVENTS, manifest.database, (long long) span.first_position);
+	if (kinship == OUTBOX_FILE_UNRELATED && has_name)
+		return complain_of_file(source, path,
+								"two servers or databases have had this name, and the other one wrote the file; "
+								"leave its events out by position or time, move its files away, or replay them with outbox-replay");
+	return true;
 }
 
 /* One of the names in the directory. prefix: of the database's files; while it is "" it becomes that of the first one. */
@@ -361,6 +360,7 @@ take_name(ArchiveSource *source, const char *name, char *prefix)
 	int64_t		first;
 	int64_t		last;
 	bool		is_file = outbox_archive_parse_name(name, &first, &last, NULL);
+	bool		is_own;
 	char		path[PATH_SIZE];
 	ArchiveManifest manifest;
 	ArchiveError error;
@@ -371,20 +371,14 @@ take_name(ArchiveSource *source, const char *name, char *prefix)
 	if (prefix[0] == '\0')
 		memcpy(prefix, name, stem - tail);
 	snprintf(path, sizeof(path), "%s/%.*s", source->wish.place, (int) (is_file ? strlen(name) : stem), name);
-	if (strncmp(name, prefix, strlen(prefix)) != 0)
-	{
-		if (source->wish.database == NULL)
-			return outbox_source_fail(&source->base, "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
-									  prefix, (int) (stem - tail), name);
-		if (source->wish.lineage == NULL || !outbox_archive_manifest_read(path, &manifest, &error))
-			return true;
-		span = span_of(&manifest).own;
-		if (!is_recorded(source, &span) && (!is_of_original(source->wish.lineage, &manifest) || span.first_time > source->wish.armed_at))
-			return true;
-		if (!is_recorded(source, &span) && span.last_time > source->wish.made_at)
-			return !outbox_replay_wants(source->wish.filter, source->behind, &span) ||
-				outbox_source_fail(&source->base, OUTBOX_DOUBTFUL_EVENTS, manifest.database, (long long) span.first_position);
-	}
+	is_own = strncmp(name, prefix, strlen(prefix)) == 0;
+	if (!is_own && source->wish.database == NULL)
+		return outbox_source_fail(&source->base, "the archive has files of several databases, such as \"%s*\" and \"%.*s*\"; choose one with --database",
+								  prefix, (int) (stem - tail), name);
+	if (!ask_lineage(source, path, &is_own))
+		return false;
+	if (!is_own)
+		return true;
 	source->has_files |= is_file;
 	if (is_file)
 		return take_file(source, path, first, last);

@@ -8,6 +8,7 @@
 #define OUTBOX_REPLAY_ARCHIVE_H
 
 #include "history/archive_file.h"
+#include "history/lineage.h"
 #include "history/replay_gap.h"
 
 /* What is wanted of an archive; all of it must live as long as the source. */
@@ -21,14 +22,7 @@ typedef struct OutboxArchiveWish
 	OutboxKnownRanges known;
 	void (*use_settings)(const ArchiveManifest *manifest); /* optional: may change the envelope before a file's events are read */
 	bool		with_streams;	/* reads the column "stream", which the table must have */
-
-	/*
-	 * A copy inherits the events that its original enqueued before the copy was made, and none from after it was armed.
-	 * Nobody can tell whose those in between are.
-	 */
-	int64_t		made_at;
-	int64_t		armed_at;
-	const char *lineage;		/* the database's id keys, and the prefixes of its files; NULL: unknown */
+	const OutboxLineage *lineage; /* NULL: the caller has no records, and asks by the name */
 } OutboxArchiveWish;
 
 #define OUTBOX_DOUBTFUL_EVENTS                                                                                        \

@@ -29,7 +29,7 @@ typedef struct ClickhouseSource
 	OutboxArchiveWish wish;
 	OutboxClickhouse server;
 	OutboxBuffer whose;			/* the condition for the database's rows, under each name that it has had */
-	OutboxBuffer later;			/* for what its original has archived since; empty if it had no other name */
+	OutboxBuffer later;			/* for the rows that are doubtful unless they are its own; may be empty */
 	OutboxBuffer wanted;		/* the conditions of the filter */
 	int64_t		last;			/* position handed out, or passed over */
 	char		last_id[37];	/* the next page begins after this event of that position */
@@ -63,44 +63,81 @@ fetch_number(ClickhouseSource *source, const char *aggregate, long long first, l
 	return true;
 }
 
-/* Adds the name that the database had when it archived a range, from a position on. The time of the range's oldest event finds it. */
+/* Adds to a condition the rows of an ancestor, after a position and up to a time. */
+static void
+put_rows(OutboxBuffer *condition, const OutboxAncestor *ancestor, long long after, int64_t until)
+{
+	char		text[120];
+
+	if (until <= YEAR_5_US)
+		return;
+	snprintf(text, sizeof(text), " OR position > %lld AND toUInt32(archived_at) >= %lld AND database = ", after,
+			 (long long) (ancestor->named_at > 0 ? ancestor->named_at / 1000000 : 0));
+	outbox_clickhouse_put_value(condition, text, ancestor->database);
+	outbox_encode_time(until < YEAR_10000_US ? until : YEAR_10000_US - 1, text);
+	outbox_clickhouse_put_value(condition, " AND created_at <= ", text);
+}
+
+static void
+add_ancestor(ClickhouseSource *source, const OutboxAncestor *ancestor, long long after)
+{
+	put_rows(&source->whose, ancestor, after, ancestor->inherited_until);
+	put_rows(&source->later, ancestor, after, ancestor->doubtful_until);
+}
+
+/* Begins the conditions. With a lineage, a row that has only the database's name is doubtful. */
+static void
+add_lineage(ClickhouseSource *source, const OutboxLineage *lineage)
+{
+	/* No database has an empty name, so this only gives the alternatives something to follow. */
+	outbox_clickhouse_put_value(&source->whose, "database = ", "");
+	outbox_clickhouse_put_value(lineage != NULL ? &source->later : &source->whose, " OR database = ", source->wish.database);
+	for (int i = 0; lineage != NULL && i < lineage->count; i++)
+	{
+		if (lineage->ancestors[i].database != NULL)
+			add_ancestor(source, &lineage->ancestors[i], 0);
+	}
+}
+
+/*
+ * Adds the name under which a range was archived, from a position on, if the lineage may lack it. The range's oldest event
+ * finds the name. A copy may have archived that event too, but not the end of the range, or not the ranges before it.
+ */
 static bool
 add_name(ClickhouseSource *source, const OutboxSpan *span, long long from)
 {
+	static const OutboxAncestor unknown = {.inherited_until = INT64_MIN, .doubtful_until = INT64_MAX};
+	const OutboxAncestor *unnamed = source->wish.lineage != NULL ? outbox_lineage_unnamed(source->wish.lineage) : &unknown;
 	const char *name;
 	char		text[120];
 
+	if (unnamed == NULL)
+		return true;
 	outbox_encode_time(span->first_time, text);
-	name = outbox_clickhouse_select(&source->server, "any(database) FROM %s WHERE position >= %lld AND position <= %lld AND created_at = '%s'",
-									source->server.table, (long long) span->first_position, (long long) span->last_position, text);
+	name = outbox_clickhouse_select(&source->server,
+									"any(database) FROM (SELECT database FROM %s WHERE position <= %lld GROUP BY database"
+									" HAVING countIf(position >= %lld AND created_at = '%s') > 0"
+									" ORDER BY max(position) DESC, min(position), min(archived_at) LIMIT 1)",
+									source->server.table, (long long) span->last_position, (long long) span->first_position, text);
 	if (name == NULL || name[0] == '\0' || strcmp(name, source->wish.database) == 0)
 		return name != NULL || complain(source);
 	snprintf(text, sizeof(text), " OR position >= %lld AND position <= %lld AND database = ", from, (long long) span->last_position);
 	outbox_clickhouse_put_value(&source->whose, text, name);
-	snprintf(text, sizeof(text), " OR position > %lld AND database = ", (long long) span->last_position);
-	outbox_clickhouse_put_value(&source->later, text, name);
+	add_ancestor(source, &(OutboxAncestor) {NULL, name, unnamed->inherited_until, unnamed->doubtful_until, 0}, span->last_position);
 	return true;
 }
 
-/* Adds the rows that a copy inherits without a record of them, and fails if it wants doubtful ones. */
+/* Fails if the replay wants rows that the database may or may not inherit. */
 static bool
-add_inherited(ClickhouseSource *source)
+check_doubtful(ClickhouseSource *source)
 {
 	const char *row;
-	char		time[64];
 
 	if (source->later.length == 0)
 		return true;
-	outbox_encode_time(source->wish.made_at, time);
-	outbox_buffer_put_text(&source->whose, " OR (0");
-	outbox_buffer_put_text(&source->whose, source->later.data);
-	outbox_clickhouse_put_value(&source->whose, ") AND created_at <= ", time);
-	if (source->whose.no_memory)
-		return outbox_source_fail(&source->base, "out of memory");
-	outbox_encode_time(source->wish.armed_at < YEAR_10000_US ? source->wish.armed_at : YEAR_10000_US - 1, time);
 	row = outbox_clickhouse_select(&source->server,
-								   "min(position), any(database) FROM %s WHERE (0%s) AND NOT (%s) AND created_at <= '%s' AND position > %lld AND position <= %lld AND %s",
-								   source->server.table, source->later.data, source->whose.data, time, (long long) source->last,
+								   "min(position), any(database) FROM %s WHERE (0%s) AND NOT (%s) AND position > %lld AND position <= %lld AND %s",
+								   source->server.table, source->later.data, source->whose.data, (long long) source->last,
 								   (long long) source->wish.filter->to_position, source->wanted.data);
 	if (row == NULL)
 		return complain(source);
@@ -155,7 +192,7 @@ check_known_ranges(ClickhouseSource *source, int64_t behind)
 			return outbox_source_fail(base, "ClickHouse has only %lld of the %lld events of range %lld, at positions %lld to %lld", (long long) found,
 									  (long long) span->events, (long long) span->range, (long long) span->first_position, (long long) span->last_position);
 	}
-	return add_inherited(source) && fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) &&
+	return check_doubtful(source) && fetch_number(source, "max(position)", 0, INT64_MAX, &base->last_position) &&
 		fetch_number(source, "max(created_at)", base->last_position, base->last_position, &base->last_time);
 }
 
@@ -265,7 +302,7 @@ outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, cha
 	/* "z" sorts after every id. */
 	*source = (ClickhouseSource) {.base = {.next = next, .close = close_source}, .wish = *wish, .last_id = "z", .at = SIZE_MAX};
 	source->last = behind > wish->filter->from_position - 1 ? behind : wish->filter->from_position - 1;
-	outbox_clickhouse_put_value(&source->whose, "database = ", wish->database);
+	add_lineage(source, wish->lineage);
 	put_filter(&source->wanted, wish->filter);
 	if (outbox_clickhouse_open(&source->server, wish->place, wish->go_on) ? check_known_ranges(source, behind) : complain(source))
 		return &source->base;

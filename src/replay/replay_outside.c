@@ -6,8 +6,6 @@
  */
 #include "postgres.h"
 
-#include <sys/stat.h>
-
 #include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "commands/dbcommands.h"
@@ -90,6 +88,46 @@ number_at(uint64 row, int column)
 	return outbox_spi_is_null(row, column) ? 0 : DatumGetInt64(outbox_spi_value(row, column));
 }
 
+/* Returns a time of the last result. A null lies before all others. */
+static int64
+time_at(uint64 row, int column)
+{
+	return outbox_spi_is_null(row, column) ? PG_INT64_MIN : unix_time(number_at(row, column));
+}
+
+/* Returns a text of the last result in UTF-8, or NULL. */
+static const char *
+text_at(uint64 row, int column, MemoryContext memory)
+{
+	return outbox_spi_is_null(row, column) ? NULL : MemoryContextStrdup(memory, outbox_text_to_utf8(outbox_spi_text(row, column)));
+}
+
+/* Returns the database's lineage, allocated in the given context. The caller is connected to SPI. */
+static OutboxLineage *
+read_lineage(MemoryContext memory)
+{
+	OutboxLineage *lineage = MemoryContextAllocZero(memory, sizeof(OutboxLineage));
+	OutboxAncestor *ancestors;
+
+	outbox_spi_read("SELECT concat(file, ' ', sha256) COLLATE \"C\" FROM outbox.archive_files ORDER BY 1", 0, NULL, NULL);
+	lineage->file_count = (int) SPI_processed;
+	lineage->files = MemoryContextAlloc(memory, sizeof(char *) * (SPI_processed + 1));
+	for (int i = 0; i < lineage->file_count; i++)
+		lineage->files[i] = text_at(i, 1, memory);
+
+	/* A dry run may come before the update of the SQL objects, which have recorded no former name. */
+	outbox_spi_read("SELECT to_regclass('outbox.lineage')", 0, NULL, NULL);
+	if (outbox_spi_is_null(0, 1))
+		outbox_spi_read("VALUES (NULL, current_database()::text, timestamptz 'infinity', NULL, NULL), (NULL, NULL, NULL, NULL, NULL)", 0, NULL, NULL);
+	else
+		outbox_spi_read("SELECT id::text, database, inherited_until, doubtful_until, named_at FROM outbox.current_lineage()", 0, NULL, NULL);
+	lineage->count = (int) SPI_processed;
+	lineage->ancestors = ancestors = MemoryContextAlloc(memory, sizeof(OutboxAncestor) * (SPI_processed + 1));
+	for (int i = 0; i < lineage->count; i++)
+		ancestors[i] = (OutboxAncestor) {text_at(i, 1, memory), text_at(i, 2, memory), time_at(i, 3), time_at(i, 4), time_at(i, 5)};
+	return lineage;
+}
+
 /* Reads what the database knows of itself and of the ranges that it has removed. Inside SPI. */
 static void
 read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *wish)
@@ -97,7 +135,6 @@ read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *w
 	Oid			type = TEXTOID;
 	Datum		value = CStringGetTextDatum(destination);
 	OutboxSpan *spans;
-	struct stat status;
 
 	outbox_spi_read("SELECT DISTINCT ON (range) * FROM (SELECT range, events, first_position, last_position, first_time, last_time,"
 					" (pg_catalog.rtrim(destination, '/') <> pg_catalog.rtrim($1, '/'))::int::bigint AS elsewhere"
@@ -110,15 +147,7 @@ read_records(const char *destination, MemoryContext memory, OutboxArchiveWish *w
 	for (int i = 0; i < wish->known.count; i++)
 		spans[i] = (OutboxSpan) {number_at(i, 1), number_at(i, 2), number_at(i, 3), number_at(i, 4),
 								 unix_time(number_at(i, 5)), unix_time(number_at(i, 6)), number_at(i, 7) > 0};
-	outbox_spi_read("SELECT concat((SELECT string_agg(lpad(to_hex(key), 11, '0'), ' ') FROM outbox.id_key), ' ',"
-					" (SELECT string_agg(DISTINCT substring(file, '^outbox-[^-]*-'), ' ') FROM outbox.archives)),"
-					" coalesce(max(armed_at), 'infinity') FROM outbox.identity WHERE outbox.not_armed_because() IS NULL",
-					0, NULL, NULL);
-	wish->lineage = MemoryContextStrdup(memory, outbox_spi_text(0, 1));
-	wish->armed_at = unix_time(number_at(0, 2));
-	/* CREATE DATABASE writes this file, and PostgreSQL has no other record of that time. */
-	if (stat(psprintf("%s/PG_VERSION", DatabasePath), &status) == 0)
-		wish->made_at = Min(wish->armed_at, status.st_mtim.tv_sec * INT64CONST(1000000) + status.st_mtim.tv_nsec / 1000);
+	wish->lineage = read_lineage(memory);
 	MemoryContextSwitchTo(memory);
 	wish->database = outbox_text_to_utf8(get_database_name(MyDatabaseId));
 }

@@ -15,7 +15,8 @@
  * outbox.archives remembers what is durable, so that it isn't written again
  * after a crash, or while only the lock can't be had. It knows the checksum of a
  * file before the file gets its name: what has the name already and isn't known
- * is somebody else's, and not touched.
+ * is somebody else's, and not touched. If it has the same checksum, as after a
+ * recovery to before it was written, it is adopted: it counts, and never changes.
  */
 #include "retention/archive.h"
 
@@ -49,7 +50,7 @@
  * Whether row "o" of outbox.archives was written since this server came up. An older one may have come with a copy of
  * the data directory, which has the same system identifier, and whose original may have removed the file's events.
  */
-#define WRITTEN_HERE "o.archived_at > greatest(pg_catalog.pg_postmaster_start_time(), pg_catalog.pg_last_xact_replay_timestamp())"
+#define WRITTEN_HERE "o.adopted IS NOT TRUE AND o.archived_at > greatest(pg_catalog.pg_postmaster_start_time(), pg_catalog.pg_last_xact_replay_timestamp())"
 
 /* A range on its way into one place. */
 typedef struct Job
@@ -59,6 +60,7 @@ typedef struct Job
 	char		kind;			/* as in outbox.archives: f, u */
 	const char *destination;
 	bool		was_done;		/* outbox.archives says so, which may be out of date */
+	bool		adopted;		/* somebody else has written the same file */
 	OutboxArchiveRows rows;
 	ArchiveManifest manifest;	/* file is empty if there is none */
 	int64		id;				/* of the row in outbox.archives */
@@ -76,21 +78,22 @@ note(Job *job, char state)
 	const ArchiveManifest *m = &job->manifest;
 	bool		is_file = m->file[0] != '\0';
 	Oid			types[] = {INT8OID, CHAROID, TEXTOID, TEXTOID, INT8OID, INT8OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, INT8OID, TEXTOID,
-				   CHAROID, INT8ARRAYOID, INT8OID};
+				   CHAROID, INT8ARRAYOID, INT8OID, BOOLOID};
 	Datum		values[] = {Int64GetDatum(job->archived->range), CharGetDatum(job->kind), CStringGetTextDatum(job->destination),
 					  CStringGetTextDatum(m->file), Int64GetDatum(job->rows.first_position), Int64GetDatum(job->rows.last_position),
 					  TimestampTzGetDatum(job->rows.first_time), TimestampTzGetDatum(job->rows.last_time),
 					  Int64GetDatum(job->rows.events), Int64GetDatum(job->rows.text_bytes), Int64GetDatum(m->file_bytes),
-					  CStringGetTextDatum(m->sha256), CharGetDatum(state), job->archived->kept, Int64GetDatum(job->archived->ledger_rows)};
-	char		nulls[lengthof(types) + 1] = "               ";
+					  CStringGetTextDatum(m->sha256), CharGetDatum(state), job->archived->kept, Int64GetDatum(job->archived->ledger_rows),
+					  BoolGetDatum(job->adopted)};
+	char		nulls[lengthof(types) + 1] = "                ";
 
 	if (!is_file)
 		nulls[3] = nulls[10] = nulls[11] = 'n';
 	if (job->rows.events == 0)
 		nulls[4] = nulls[5] = nulls[6] = nulls[7] = 'n';
 	outbox_spi_execute("INSERT INTO outbox.archives (id, range, kind, destination, file, first_position, last_position, first_time, last_time,"
-					   " events, text_bytes, file_bytes, sha256, state, kept, ledger_rows)"
-					   " SELECT coalesce(max(id), 0) + 1, $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15"
+					   " events, text_bytes, file_bytes, sha256, state, kept, ledger_rows, adopted)"
+					   " SELECT coalesce(max(id), 0) + 1, $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16"
 					   " FROM outbox.archives RETURNING id",
 					   lengthof(types), types, values, nulls, false, 0);
 	job->id = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
@@ -100,18 +103,21 @@ note(Job *job, char state)
 static bool
 is_own(const Job *job, const ArchiveManifest *found)
 {
+	if (found->lineage[0] != '\0' && strcmp(found->lineage, job->archived->lineage) != 0)
+		return false;
 	return strcmp(found->database, job->rows.database) == 0 && strtou64(found->system_identifier, NULL, 10) == GetSystemIdentifier();
 }
 
-/* Whether what already has the file's name is known: then it may be replaced. An error: it isn't. */
+/* Returns whether a file has the name already. Raises an error unless it has the same content, or may be replaced. */
 static bool
-is_known(const Job *job)
+is_known(Job *job)
 {
 	char	   *path = psprintf("%s/%s", job->destination, job->manifest.file);
 	ArchiveManifest found;
 	ArchiveError error;
 	Oid			types[] = {TEXTOID, TEXTOID, INT8OID};
 	Datum		values[3];
+	bool		is_ours;
 
 	if (!outbox_archive_manifest_read(path, &found, &error))
 	{
@@ -122,19 +128,29 @@ is_known(const Job *job)
 	values[0] = CStringGetTextDatum(job->manifest.file);
 	values[1] = CStringGetTextDatum(found.sha256);
 	values[2] = Int64GetDatum(job->archived->range);
-	outbox_spi_run("SELECT bool_and(range = $3 AND removed_at IS NULL), bool_and(" WRITTEN_HERE ") FROM outbox.archives o WHERE file = $1 AND sha256 = $2",
+	outbox_spi_run("SELECT bool_and(range = $3 AND removed_at IS NULL), bool_and(" WRITTEN_HERE "), bool_or(adopted)"
+				   " FROM outbox.archives o WHERE file = $1 AND sha256 = $2",
 				   lengthof(types), types, values);
 	if (!DatumGetBool(outbox_spi_result(1, BoolGetDatum(true))))
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists, and holds events that were removed earlier", path),
 				 errhint("Positions have been used twice. Archive into another directory.")));
-	if (!DatumGetBool(outbox_spi_result(1, BoolGetDatum(false))) || !is_own(job, &found))
+	is_ours = !outbox_spi_is_null(0, 1) && !DatumGetBool(outbox_spi_result(3, BoolGetDatum(false))) && is_own(job, &found);
+	if (strcmp(found.sha256, job->manifest.sha256) == 0)
+	{
+		/* The same bytes still take the file's place, because only its manifest was read. That keeps naming the first writer. */
+		job->adopted = !is_ours;
+		strlcpy(job->manifest.lineage, found.lineage, sizeof(job->manifest.lineage));
+		return true;
+	}
+	if (!is_ours)
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists, and this database did not write it", path),
-				 errhint("Perhaps a copy of the database, or another server's, archives into the same directory.")));
-	if (strcmp(found.sha256, job->manifest.sha256) != 0 && !DatumGetBool(outbox_spi_result(2, BoolGetDatum(false))))
+				 errhint("Perhaps a copy of the database, or another server's, archives into the same directory. "
+						 "If this database was restored and has taken the writer's place, move the file and its manifest away.")));
+	if (!DatumGetBool(outbox_spi_result(2, BoolGetDatum(false))))
 		ereport(ERROR,
 				(errcode(ERRCODE_DUPLICATE_FILE),
 				 errmsg("\"%s\" exists with other content, and was written before this server started", path),
@@ -193,6 +209,7 @@ fill_manifest(Job *job)
 	manifest->format_version = ARCHIVE_FORMAT_VERSION;
 	strlcpy(manifest->database, job->rows.database, sizeof(manifest->database));
 	snprintf(manifest->system_identifier, sizeof(manifest->system_identifier), UINT64_FORMAT, GetSystemIdentifier());
+	strlcpy(manifest->lineage, job->archived->lineage, sizeof(manifest->lineage));
 	manifest->range = job->archived->range;
 	manifest->first_position = job->rows.first_position;
 	manifest->last_position = job->rows.last_position;
@@ -419,6 +436,8 @@ plan(const OutboxRetention *retention, int child, MemoryContext context, OutboxA
 							child),
 				   0, NULL, NULL);
 	archived->routed = DatumGetBool(outbox_spi_result(1, BoolGetDatum(false)));
+	outbox_spi_run("SELECT outbox.record_name()::text", 0, NULL, NULL);
+	strlcpy(archived->lineage, outbox_spi_text(0, 1), sizeof(archived->lineage));
 	outbox_retire_commit();
 	return true;
 }

@@ -19,6 +19,7 @@ typedef struct OutboxArchived
 	Datum		kept;			/* bigint[]: what isn't in the archive, and stays */
 	int			kept_count;
 	bool		routed;			/* the database has routes, or another stream than outbox.stream took events of the range */
+	char		lineage[ARCHIVE_LINEAGE_SIZE]; /* the database's id in outbox.lineage */
 } OutboxArchived;
 
 /*

@@ -106,6 +106,7 @@ BEGIN
     SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
     -- The next event lets the sequence of positions jump.
     PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.branch_lineage();
     PERFORM outbox.identify(), outbox.tell_armed();
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
         DETAIL = format('It was not armed before, because %s.', reason);

@@ -1,18 +1,17 @@
 -- ---------------------------------------------------------------- origin
 -- A database that may have forgotten events skips their positions: see src/log/position.c.
 
--- It is 1 in an armed database whose server was never promoted or restored. A base backup that starts without recovery
--- settings keeps its timeline, but PostgreSQL leaves its label behind.
+-- A base backup that starts without recovery settings keeps its timeline, but PostgreSQL leaves its label behind.
+-- pg_upgrade erases both signs, so its new cluster counts as another origin too.
 CREATE FUNCTION outbox.current_origin() RETURNS bigint LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN timeline = '00000001' AND backup IS NULL AND copy IS NULL THEN 1
-                ELSE hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) & (2 ^ 48 - 1)::bigint END
+    SELECT hashtextextended(concat_ws(' ', s.system_identifier, timeline, backup, copy), 0) & (2 ^ 48 - 1)::bigint
     FROM pg_control_system() s, substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) timeline,
          encode(pg_read_binary_file('backup_label.old', 0, 1024, true), 'hex') backup,
          (SELECT (SELECT d.oid FROM pg_database d
                   WHERE d.datname = current_database() AND outbox.not_armed_because() IS NOT NULL)) c (copy)
 $$;
 COMMENT ON FUNCTION outbox.current_origin() IS
-'a number that changes when the server is promoted or restored from a base backup, and when the database becomes a copy';
+'a number that changes when the server is promoted, upgraded or restored, and when the database becomes a copy';
 
 -- A sequence is not rolled back, just as the jump is not, and it looks the same under every snapshot. It is not dumped.
 -- Its values are far below its maximum, because monitoring tools warn of sequences that are nearly used up.
@@ -45,7 +44,7 @@ BEGIN
             HINT = 'Check the clock. See docs/ha.md, "Positions".';
     END IF;
     RAISE LOG USING MESSAGE = format('sequence outbox.position jumps from %s to %s', used, target),
-        DETAIL = 'The database was promoted, restored or copied, so the positions between may have been published.';
+        DETAIL = 'The database was promoted, restored, upgraded or copied, so those between may have been published.';
     RETURN target;
 END $$;
 COMMENT ON FUNCTION outbox.jump_target(bigint) IS

@@ -21,7 +21,8 @@ CREATE TABLE outbox.archives (
     removed_at     timestamptz,                   -- since then the events aren't in the log any more
     -- While the range is in the log: what isn't in the archive, and outbox.range_changes(), by which changes are noticed.
     kept           bigint[],
-    ledger_rows    bigint      NOT NULL
+    ledger_rows    bigint      NOT NULL,
+    adopted        boolean                        -- the file was there already, so another server may rely on it
 );
 CREATE INDEX archives_range ON outbox.archives (range);
 COMMENT ON TABLE outbox.archives IS 'what outbox.archive_directory and outbox.archive_url have got, one row for each range and place; see outbox.archive_files';

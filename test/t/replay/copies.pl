@@ -1,5 +1,5 @@
 # A copy under another name replays what its original had enqueued before the copy was made, and nothing from after it
-# was armed. It refuses the events between these two moments.
+# was armed. A restored dump refuses the events between these two moments.
 
 use strict;
 use warnings;
@@ -37,7 +37,8 @@ sub check
 	my ($db, $filter, $expected, $name) = @_;
 
 	unlink(glob("$old/*"));
-	append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "id_keys": .*\n//mr) foreach glob("$directory/*");
+	append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "(?:id_keys|lineage)": .*\n//mgr)
+	  foreach glob("$directory/*");
 	like(dry_run($node, $db, "$_$filter"), $expected, "$name: " . s/ .*//r)
 	  foreach "archive => '$directory'", "archive => '$old'", "clickhouse => '$url'";
 	return;
@@ -50,10 +51,12 @@ sql('CREATE DATABASE staging TEMPLATE shop');
 publish_events($node, 'shop', 'made', 3);
 system_or_bail('pg_dump', '-f', $dump, $node->connstr('shop'));
 archive('shop');
+sql('CREATE DATABASE early');
+sql_in('early', "\\i $dump");
 archive('shop', 4);
 sql('CREATE DATABASE restored');
 sql_in('restored', "\\i $dump");
-sql_in($_, 'SELECT outbox.arm()') foreach qw(restored staging);
+sql_in($_, 'SELECT outbox.arm()') foreach qw(restored early staging);
 sql_in('shop', q{SELECT outbox.enqueue_text('order', '1', 'named', 'M' || chr(252) || 'ller')});
 archive('shop', 10);
 
@@ -61,8 +64,9 @@ check('restored', '', qr/^9$/m, 'a restored dump has the events from after the d
 check('restored', ', to_time => now()', qr/\A9\z/, 'also up to a time, although its log has some of them');
 archive('restored', 1);
 check('restored', '', qr/\A10\z/, 'and then its own');
-check('staging', '', qr/ERROR: .*"shop".*may not belong/, 'events from between copying and arming are refused');
-check('staging', ', to_position => 2', qr/\A2\z/, 'and earlier ones are not');
+check('early', '', qr/ERROR: .*"shop".*may not belong/, 'events from between restoring and arming are refused');
+check('early', ', to_position => 2', qr/\A2\z/, 'and earlier ones are not');
+check('staging', '', qr/\A2\z/, 'a copy by TEMPLATE has nothing from after it was made');
 check('shop', '', qr/\A20\z/, 'the original has none of a copy');
 
 my @restored = ('--from-clickhouse', $url, qw(--database restored --from 2020-01-01));

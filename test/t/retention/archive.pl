@@ -86,6 +86,7 @@ is($file, sprintf('outbox-postgres-%020d-%020d.jsonl.gz', $events[0]{position}, 
 is_deeply($manifest, {
 		format => 'outbox-archive', format_version => 1, file => $file, database => $db, range => 1,
 		id_keys => sprintf('%011x', $node->safe_psql($db, 'SELECT key FROM outbox.id_key')),
+		lineage => $node->safe_psql($db, 'SELECT id FROM outbox.lineage'),
 		subject_template => 'outbox.{aggregate_type}.{aggregate_id}.{event_type}', envelope => 'binary',
 		cloudevents_source => "/outbox/$db",
 		system_identifier => $node->safe_psql($db, 'SELECT system_identifier FROM pg_control_system()'),

@@ -23,6 +23,7 @@ publish_events($node, $db, 'first', 2);
 $node->safe_psql($db, q{SELECT outbox.pause('later', s), outbox.enqueue('later', s, 'waits', '1', subject => s) FROM unnest('{outbox.inside}'::text[]) s});
 publish_events($node, $db, 'second', 2);
 $node->safe_psql($db, q{SELECT outbox.pause('later', s), outbox.enqueue('later', s, 'waits', '1', subject => s) FROM unnest('{outbox.after}'::text[]) s});
+$node->backup('unarchived');
 my $reader = $node->background_psql($db);
 $reader->query_safe('BEGIN; SELECT count(*) FROM outbox.events');
 like(purge_all($node, $db), qr/another session is using it/, 'a range is archived and not removed');
@@ -44,6 +45,21 @@ ok(wait_published($copy, $db, 6), 'the copy publishes an event at the end of the
 like(purge_all($copy, $db), qr/^removed\|6\|0\|/, 'the range goes under another name');
 unlike(problems($node, $db), qr/0+1-0+5\./, 'the file of the original is not deleted');
 like(replay_command('--from-archive', $directory), qr/^0: .*^all +6 /ms, 'and a replay has each event once');
+
+# ---------------------------------------------- a copy from before the range was archived
+
+my $earlier = PostgreSQL::Test::Cluster->new('earlier');
+$earlier->init_from_backup($node, 'unarchived');
+$earlier->start;
+$reader = $earlier->background_psql($db);
+$reader->query_safe('BEGIN; SELECT count(*) FROM outbox.events');
+like(purge_all($earlier, $db), qr/another session is using it/, 'a file with the same checksum counts');
+$reader->quit;
+$earlier->safe_psql($db, q{SELECT outbox.resume('later', 'outbox.inside')});
+ok(wait_published($earlier, $db, 5), 'the range changes afterwards');
+like(purge_all($earlier, $db), qr/^kept\|.*did not write it/, 'the file has not become its own');
+unlike(problems($node, $db), qr/0+1-0+5\./, 'and is still that of the original');
+$earlier->stop;
 
 # ------------------------------------------- equal positions at the same moment in a table of 1.0.0
 
