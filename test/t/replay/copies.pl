@@ -85,5 +85,18 @@ like(replay_command('--from-archive', $directory, qw(--database shop --envelope 
 sql('ALTER DATABASE store SET outbox.envelope = structured');
 like(dry_run($node, 'store', "archive => '$directory'"), qr/WARNING: .*data_base64/, 'and so does replay()');
 
+# A new database takes the name that the rename has freed.
+sql('CREATE DATABASE shop');
+sql_in('shop', 'CREATE EXTENSION outbox');
+like(dry_run($node, 'shop', "archive => '$directory'"), qr/ERROR: .*have had this name/,
+	'a new database refuses the files of an earlier one of its name');
+is(dry_run($node, 'shop', $_), 20, 'an archive that has only the name still opens: ' . s/ .*//r)
+  foreach "archive => '$old'", "clickhouse => '$url'";
+is( sql_in('shop', qq{BEGIN; INSERT INTO outbox.bridge_source (conninfo, keep) VALUES ('', '1 day');
+		SELECT events FROM outbox.replay(archive => '$directory') WHERE of_type IS NULL; ROLLBACK}),
+	20, 'a sidecar reads the files of its predecessors');
+sql_in('shop', $_) foreach 'SELECT outbox.disarm()', 'SELECT outbox.arm()';
+check('shop', '', qr/\A20\z/, 'disarming and arming a new database lets it continue the archive');
+
 check_no_crash($node);
 done_testing();
