@@ -22,6 +22,7 @@ CREATE TABLE outbox.archives (
     -- While the range is in the log: what isn't in the archive, and outbox.range_changes(), by which changes are noticed.
     kept           bigint[],
     ledger_rows    bigint      NOT NULL,
+    adopted        boolean,                       -- the file was there already, so another server may rely on it
     lookup_denied  boolean     NOT NULL DEFAULT false  -- the ClickHouse user had no SELECT
 );
 CREATE INDEX archives_range ON outbox.archives (range);

@@ -1,5 +1,5 @@
 # A copy under another name replays what its original had enqueued before the copy was made, and nothing from after it
-# was armed. It refuses the events between these two moments.
+# was armed. A restored dump refuses the events between these two moments.
 
 use strict;
 use warnings;
@@ -37,7 +37,8 @@ sub check
 	my ($db, $filter, $expected, $name) = @_;
 
 	unlink(glob("$old/*"));
-	append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "id_keys": .*\n//mr) foreach glob("$directory/*");
+	append_to_file("$old/" . s{.*/}{}r, slurp_file($_) =~ s/^ "(?:id_keys|lineage)": .*\n//mgr)
+	  foreach glob("$directory/*");
 	like(dry_run($node, $db, "$_$filter"), $expected, "$name: " . s/ .*//r)
 	  foreach "archive => '$directory'", "archive => '$old'", "clickhouse => '$url'";
 	return;
@@ -50,10 +51,12 @@ sql('CREATE DATABASE staging TEMPLATE shop');
 publish_events($node, 'shop', 'made', 3);
 system_or_bail('pg_dump', '-f', $dump, $node->connstr('shop'));
 archive('shop');
+sql('CREATE DATABASE early');
+sql_in('early', "\\i $dump");
 archive('shop', 4);
 sql('CREATE DATABASE restored');
 sql_in('restored', "\\i $dump");
-sql_in($_, 'SELECT outbox.arm()') foreach qw(restored staging);
+sql_in($_, 'SELECT outbox.arm()') foreach qw(restored early staging);
 sql_in('shop', q{SELECT outbox.enqueue_text('order', '1', 'named', 'M' || chr(252) || 'ller')});
 archive('shop', 10);
 
@@ -61,8 +64,9 @@ check('restored', '', qr/^9$/m, 'a restored dump has the events from after the d
 check('restored', ', to_time => now()', qr/\A9\z/, 'also up to a time, although its log has some of them');
 archive('restored', 1);
 check('restored', '', qr/\A10\z/, 'and then its own');
-check('staging', '', qr/ERROR: .*"shop".*may not belong/, 'events from between copying and arming are refused');
-check('staging', ', to_position => 2', qr/\A2\z/, 'and earlier ones are not');
+check('early', '', qr/ERROR: .*"shop".*may not belong/, 'events from between restoring and arming are refused');
+check('early', ', to_position => 2', qr/\A2\z/, 'and earlier ones are not');
+check('staging', '', qr/\A2\z/, 'a copy by TEMPLATE has nothing from after it was made');
 check('shop', '', qr/\A20\z/, 'the original has none of a copy');
 
 my @restored = ('--from-clickhouse', $url, qw(--database restored --from 2020-01-01));
@@ -80,6 +84,19 @@ like(replay_command('--from-archive', $directory, qw(--database shop --envelope 
 	qr/^0: .*warning: position 10 .*data_base64/, 'the command warns of a text that it cannot convert');
 sql('ALTER DATABASE store SET outbox.envelope = structured');
 like(dry_run($node, 'store', "archive => '$directory'"), qr/WARNING: .*data_base64/, 'and so does replay()');
+
+# A new database takes the name that the rename has freed.
+sql('CREATE DATABASE shop');
+sql_in('shop', 'CREATE EXTENSION outbox');
+like(dry_run($node, 'shop', "archive => '$directory'"), qr/ERROR: .*have had this name/,
+	'a new database refuses the files of an earlier one of its name');
+is(dry_run($node, 'shop', $_), 20, 'an archive that has only the name still opens: ' . s/ .*//r)
+  foreach "archive => '$old'", "clickhouse => '$url'";
+is( sql_in('shop', qq{BEGIN; INSERT INTO outbox.bridge_source (conninfo, keep) VALUES ('', '1 day');
+		SELECT events FROM outbox.replay(archive => '$directory') WHERE of_type IS NULL; ROLLBACK}),
+	20, 'a sidecar reads the files of its predecessors');
+sql_in('shop', $_) foreach 'SELECT outbox.disarm()', 'SELECT outbox.arm()';
+check('shop', '', qr/\A20\z/, 'disarming and arming a new database lets it continue the archive');
 
 check_no_crash($node);
 done_testing();
