@@ -2241,6 +2241,28 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   ELSE b.keep END),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
+        FROM outbox.bridge_source b;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';

@@ -206,6 +206,7 @@ DECLARE
     said jsonb;
     step record;
 BEGIN
+    PERFORM outbox.source_check_identity(request, is_holder => is_own OR shown = latest.at);
     c.claim := coalesce((request->>'claim')::smallint, latest.claim);
     IF NOT is_own AND latest.claim IS NULL THEN
         RAISE object_not_in_prerequisite_state USING
@@ -279,6 +280,7 @@ BEGIN
                                                          THEN (request->>'rows')::integer + 1000 ELSE 0 END);
     DELETE FROM outbox.source_receipt r WHERE r.id = latest.id AND r.open IS NULL;
     INSERT INTO outbox.source_receipt SELECT c.*;
+    PERFORM outbox.source_record_identity(request->>'stream');
     -- FLUSH: this commit makes the events' commits durable, on synchronous standbys too.
     PERFORM set_config('synchronous_commit', 'on', true);
     RETURN said || outbox.source_news(request) || jsonb_build_object(
@@ -295,7 +297,7 @@ BEGIN
         SELECT FROM pg_class t
         WHERE t.relnamespace = 'outbox'::regnamespace AND t.relfilenode <> pg_relation_filenode(t.oid)
           AND t.relname = ANY ('{source_event, source_receipt, source_state, source_failure, source_erasure,
-                                 inbox_consumer}'))
+                                 source_identity, inbox_consumer}'))
     THEN
         RAISE serialization_failure USING MESSAGE = 'a table of the kit was rewritten during this read',
             DETAIL = 'The snapshot of the read may lack some of its rows.', HINT = 'The sidecar reads again by itself.';

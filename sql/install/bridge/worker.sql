@@ -13,7 +13,7 @@ BEGIN
     END IF;
     RETURN QUERY
         SELECT b.conninfo, b.progress || jsonb_build_object(
-                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes,
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
                    'position', coalesce(pg_sequence_last_value('outbox.position'), 0),

@@ -18,7 +18,7 @@ my %ours = (
 	'db.example.com' => ($source->host =~ s{/}{%2F}gr) . ':' . $source->port,
 	'nats://nats.example.com' => $nats->url,
 	'/var/lib/outbox' => $data);
-my ($sidecar, $shown, $manifest, $resend);
+my ($sidecar, $shown, $manifest, $resend, %step);
 
 sub stream_has { my ($n) = @_; return wait_until(60, sub { (($nats->info('OUTBOX') // {})->{messages} // 0) == $n }) }
 
@@ -36,6 +36,10 @@ foreach my $block (blocks('docs/managed.md'))
 	elsif ($text =~ /source_resend/)
 	{
 		$resend = $text;
+	}
+	elsif ($text =~ /source_(detach|confirm)/)
+	{
+		$step{$1} = $text;
 	}
 	elsif ($block->{language} eq 'sql')
 	{
@@ -77,5 +81,17 @@ source_sql($source, 'owner', $resend);
 $next = OutboxSidecar->start('--data', "$data.3");
 ok(stream_has(5), 'the source fills a lost stream through a new sidecar');
 $next->finish('TERM');
+
+foreach my $case ([ detach => 6, '/outbox/detach' ], [ confirm => 7, '/outbox/shop' ])
+{
+	my ($db, $messages, $ce_source) = @$case;
+
+	$source->safe_psql('postgres', "CREATE DATABASE $db TEMPLATE shop OWNER owner");
+	source_sql($source, 'owner', "$step{$db} INSERT INTO orders VALUES (9, 1)", $db);
+	$next = OutboxSidecar->start('--source', source_conninfo($source, 'sidecar', $db), '--data', "$data.$db");
+	ok(stream_has($messages), "a copy publishes after source_$db()");
+	is(attribute(($nats->dump('OUTBOX'))[-1], 'source'), $ce_source, "as $ce_source");
+	$next->finish('TERM');
+}
 
 done_testing();
