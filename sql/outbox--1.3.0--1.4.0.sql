@@ -849,6 +849,73 @@ CALL outbox.fix_settings('outbox.replay_query');
 COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
 COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
 COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
+                                       only_warn => NOT has_target OR dry_run IS TRUE);
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        -- The other sidecars may have written to this archive too.
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
+    END IF;
+    IF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
@@ -922,6 +989,54 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+CREATE OR REPLACE FUNCTION outbox.verify(
+    from_time timestamptz DEFAULT NULL, to_time timestamptz DEFAULT NULL, from_position bigint DEFAULT NULL, to_position bigint DEFAULT NULL,
+    INOUT stream text DEFAULT NULL, repair boolean DEFAULT false,
+    OUT checked bigint, OUT missing bigint, OUT expired bigint, OUT unverifiable bigint, OUT duplicated bigint, OUT out_of_order bigint, OUT repaired bigint)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    run uuid;
+    removed text;
+    unchecked text;
+    unpublished numeric;
+    unrepaired numeric;
+BEGIN
+    PERFORM outbox.check_verify(from_time, to_time, from_position, to_position, stream);
+    PERFORM outbox.refuse_spare() WHERE repair;
+    -- The run may end the loss, so this comes first.
+    SELECT outbox.removed_events(max(l.to_position)) INTO unchecked
+    FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
+          UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
+    WHERE l.stream = coalesce(stream, l.stream);
+    PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time,
+                                   has_start => num_nonnulls(from_position, from_time) > 0);
+    run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
+    IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
+        removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
+    END IF;
+    IF removed IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = removed, DETAIL = 'Only the events that the log still has were checked.', HINT = 'Replay older ones from the archive. See docs/recovery.md.';
+    END IF;
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = unchecked,
+            DETAIL = 'A stream with a loss may have had them. They were neither checked nor sent again.',
+            HINT = 'See docs/recovery.md, "Events that the log no longer has".';
+    END IF;
+    SELECT sum(r.unpublished), sum(r.missing - r.repaired) INTO unpublished, unrepaired
+    FROM outbox.verify_runs r WHERE r.batch_id = run;
+    IF repair AND unrepaired > 0 THEN
+        RAISE WARNING USING MESSAGE = format('missing events that were not repaired: %s', unrepaired),
+            DETAIL = 'outbox.verify_findings has the reason for each.',
+            HINT = 'Remove the cause and repair again, or send them with outbox.replay(). '
+                   'To accept a loss, call outbox.forget_loss().';
+    END IF;
+    IF unpublished > 0 THEN
+        RAISE NOTICE USING MESSAGE = format('events that are not published were not checked: %s', unpublished), DETAIL = 'They are pending, dead or discarded.';
+    END IF;
+    RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
+                 FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2257,15 +2372,150 @@ BEGIN
                    'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
-                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0), 'asked_at', now(),
                    -- This is where outbox.jump_target() leads, too.
                    'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
         FROM outbox.bridge_source b;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    o record;
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'held', CASE WHEN answer ? 'reserved'
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at')
+                         ELSE b.progress->'held' END,
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN answer->'events' <> '[]'
+                              THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
+    END IF;
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(request->'outcomes')
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
+    LOOP
+        IF o.outcome = 'unfinished' THEN
+            UPDATE outbox.bridge_event b SET failed_at = o.failed_at
+            WHERE b.receipt = o.receipt AND b.n = lower(o.numbers);
+        ELSE
+            DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        END IF;
+    END LOOP;
+    INSERT INTO outbox.bridge_event
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END
+    FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
+    END IF;
+    RETURN '{}';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
+
+-- ---- sql/install/bridge/gaps.sql
+
+CREATE TABLE outbox.bridge_gap (
+    after    bigint      NOT NULL,     -- other sidecars had the positions above this one,
+    up_to    bigint      PRIMARY KEY,  -- up to this one
+    began_at timestamptz NOT NULL,
+    ended_at timestamptz NOT NULL
+);
+COMMENT ON TABLE outbox.bridge_gap IS
+'one row for each takeover by this sidecar: the positions and the time of which its log may lack events';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_gap', '');
+CREATE FUNCTION outbox.bridge_record_gap(held jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    newest record;
+    gap outbox.bridge_gap;
+BEGIN
+    SELECT l.position, l.created_at INTO newest FROM outbox.log l ORDER BY l.position DESC LIMIT 1;
+    gap.after := coalesce((held->>'reserved')::bigint, newest.position, 0);
+    gap.up_to := pg_sequence_last_value('outbox.position');
+    gap.began_at := coalesce((held->>'at')::timestamptz, newest.created_at, '-infinity');
+    gap.ended_at := clock_timestamp();
+    INSERT INTO outbox.bridge_gap SELECT gap.* WHERE gap.after < gap.up_to ON CONFLICT DO NOTHING;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_record_gap IS 'for the bridge''s worker: records that it follows another sidecar';
+CREATE FUNCTION outbox.check_takeovers(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean,
+    only_warn boolean DEFAULT false)
+RETURNS void LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+    lack text;
+    facts text;
+    remedy text;
+BEGIN
+    SELECT * INTO gap FROM outbox.bridge_gap g
+    WHERE (g.up_to < from_position OR g.after >= to_position OR g.ended_at < from_time OR g.began_at > to_time)
+          IS NOT TRUE
+      AND (has_start OR NOT EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0 AND p.last_position > g.up_to))
+    ORDER BY g.up_to DESC LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    lack := format('other sidecars may have published events between positions %s and %s', gap.after + 1, gap.up_to);
+    facts := format('This sidecar took over at %s, and does not have their events.', gap.ended_at);
+    remedy := format('Give from_position => %s for the events since then. '
+                     'See docs/managed.md, "Replays after a takeover".', gap.up_to + 1);
+    IF NOT only_warn AND (has_start OR (SELECT min(l.position) FROM outbox.log l) <= gap.after) THEN
+        RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+    END IF;
+    RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+END $$;
+COMMENT ON FUNCTION outbox.check_takeovers IS
+'fails if another sidecar has worked within these positions and times; a null is no bound';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
+    ('owner', 'ALL', 'bridge_gap', '1.4.0'),
+    ('owner', 'ALL', 'bridge_record_gap', '1.4.0');
+
+-- ---- sql/update/1.4.0/takeovers.sql
+
+-- Version 1.3.0 recorded that a sidecar had followed another one, but not when. Its positions jumped at each takeover,
+-- so every jump in the log of such a sidecar counts as a gap.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}') THEN
+        INSERT INTO outbox.bridge_gap
+        SELECT g.after, g.up_to,
+               coalesce((SELECT l.created_at FROM outbox.log l WHERE l.position = g.after), '-infinity'),
+               coalesce((SELECT l.created_at - interval '1 us' FROM outbox.log l WHERE l.position = g.up_to + 1),
+                        pg_catalog.now())
+        FROM outbox.position_gaps(0, pg_catalog.pg_sequence_last_value('outbox.position')) g;
+    END IF;
+END $$;
 
 -- ---- sql/install/erase/erasures.sql
 
@@ -2466,6 +2716,30 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/log/reset.sql
 
+CREATE OR REPLACE FUNCTION outbox.reset() RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    used bigint;
+    emptied text;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        PERFORM outbox.require_armed();
+    END IF;
+    used := outbox.reset_begin();
+    used := greatest(used, pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), (SELECT max(w.position) FROM outbox.watermark w));
+    -- TRUNCATE writes new files, which takes its time, so tables that have never had a row are left out.
+    SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
+    WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
+      AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
+                   bridge_gap,
+                   inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
+    IF emptied IS NOT NULL THEN
+        EXECUTE 'TRUNCATE ' || emptied;
+    END IF;
+    INSERT INTO outbox.watermark (position) SELECT used WHERE used > 0;
+    INSERT INTO outbox.resets DEFAULT VALUES;
+    PERFORM outbox.tell_armed(), outbox.reset_stats();
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 

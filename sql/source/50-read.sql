@@ -258,7 +258,7 @@ BEGIN
         UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
-            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
+            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id OR NOT is_own AND shown <> latest.at),
             'rewound', is_rewound);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN

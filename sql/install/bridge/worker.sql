@@ -16,7 +16,7 @@ BEGIN
                    'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
                    'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
                                                    ELSE b.keep END),
-                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0), 'asked_at', now(),
                    -- This is where outbox.jump_target() leads, too.
                    'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
@@ -125,6 +125,9 @@ BEGIN
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
             'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
             'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'held', CASE WHEN answer ? 'reserved'
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at')
+                         ELSE b.progress->'held' END,
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
                               THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
@@ -140,6 +143,7 @@ BEGIN
         RETURN NULL;
     ELSIF NOT is_valid THEN
         PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
         PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
     END IF;
     FOR o IN

@@ -274,9 +274,13 @@ BEGIN
         SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
         FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
         PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
+                                       only_warn => NOT has_target OR dry_run IS TRUE);
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        -- The other sidecars may have written to this archive too.
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
     END IF;
     IF NOT has_target OR dry_run THEN
         RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;

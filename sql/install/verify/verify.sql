@@ -155,6 +155,8 @@ BEGIN
     FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
           UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
     WHERE l.stream = coalesce(stream, l.stream);
+    PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time,
+                                   has_start => num_nonnulls(from_position, from_time) > 0);
     run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
     IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
         removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));

@@ -259,6 +259,24 @@ check_start(DatabaseSource *source, int64_t first)
 	return good;
 }
 
+/* Fails if the database is a sidecar, and other sidecars have worked in the range. Earlier releases cannot tell. */
+static bool
+check_takeovers(DatabaseSource *source, int64_t first)
+{
+	char		query[512];
+	PGresult   *result;
+
+	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege(to_regproc('outbox.check_takeovers'), 'EXECUTE')") == NULL)
+		return true;
+	snprintf(query, sizeof(query), "SELECT outbox.check_takeovers($1, $2, %s, %s, %s)", FROM_TIME, TO_TIME,
+			 outbox_replay_has_start(source->filter, source->behind) ? "true" : "false");
+	result = run_filtered(source, query, 4, first, source->filter->to_position);
+	if (result == NULL)
+		return false;
+	PQclear(result);
+	return true;
+}
+
 static bool
 count_blocks(DatabaseSource *source)
 {
@@ -269,7 +287,8 @@ count_blocks(DatabaseSource *source)
 	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege(to_regclass('outbox.sent_payloads'), 'SELECT')") != NULL;
 	if (PQntuples(source->database->blocks) > 0 && !source->database->has_payloads)
 		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Update the extension, and use a role with outbox.grant_reader()\n");
-	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first));
+	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first)) &&
+		check_takeovers(source, first);
 }
 
 static char *

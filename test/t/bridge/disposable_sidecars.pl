@@ -343,7 +343,8 @@ sub replay
 {
 	$nats->tool('create', 'COPIES', 'copies.>') if !$nats->info('COPIES');
 	$oracle->watch('COPIES');
-	operate(q{replay(target_stream => 'COPIES', target_prefix => 'copies')});
+	my $start = $holder->sql('SELECT coalesce(max(up_to), 0) + 1 FROM outbox.bridge_gap');
+	operate("replay(target_stream => 'COPIES', target_prefix => 'copies', from_position => $start)");
 	wait_until(30, sub { !$holder->sql(q{SELECT count(*) FROM outbox.replays WHERE state <> 'done'}) })
 	  or die 'a replay does not end';
 	return await_saving();

@@ -13,7 +13,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 my @updates = map { ([ $_, qw(kit sidecar) ], [ $_, qw(sidecar kit) ]) } qw(1.2.0 1.3.0);
-my @installs = map { release_install($_->[0]) } @updates;
+my @installs = map { release_install($_->[0]) } @updates, ['1.3.0'];
 my $source = new_source('source', kit => 0);
 my ($bin) = run_command([ 'pg_config', '--bindir' ]);
 my ($nats, $db, $data, $install, @written);
@@ -227,6 +227,27 @@ foreach my $update (@updates)
 	}
 	$nats->stop;
 }
+
+# Two volumes of 1.3.0 work in turn, and the first one is updated.
+($nats, $db, $install, @written) = (OutboxNats->start, 'shop', shift @installs);
+my $volumes = PostgreSQL::Test::Utils::tempdir_short();
+
+foreach my $volume (qw(first second first))
+{
+	$data = "$volumes/$volume";
+	my $sidecar = start_sidecar("$ENV{OUTBOX_RELEASES}/1.3.0/outbox-sidecar");
+
+	write_events();
+	stream_has('OUTBOX', "the turn of the $volume volume", qw(order invoice paused));
+	wait_until(60, sub { owner('SELECT events FROM outbox.source_waiting(1)') == 0 }) or die 'not finished';
+	$sidecar->finish('TERM');
+}
+install_current($install);
+my $updated = start_sidecar("$bin/outbox-sidecar");
+sidecar_says('SELECT state FROM outbox.bridge_status', 'active') or die 'not active';
+is(sidecar('SELECT after, (SELECT checked FROM outbox.verify(from_position => up_to + 1)) FROM outbox.bridge_gap'),
+	'9|9', 'the update records an earlier takeover as a gap');
+$updated->finish('TERM');
 
 check_no_crash($source);
 done_testing();

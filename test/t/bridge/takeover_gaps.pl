@@ -1,0 +1,56 @@
+# A sidecar's log lacks what other sidecars have published. A replay or a verify is complete, or says that it is not.
+
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $source = new_source('source');
+my ($first, $second) = map { new_cluster($_, nats => $nats) } qw(first second);
+my @command = ('outbox-replay', '--from-database', $first->connstr('postgres'), '--dry-run');
+my $target = q{target_stream => 'OUTBOX'};
+
+sub on { return $_[0]->safe_psql('postgres', $_[1]) }
+sub messages { return ($_[0]->psql('postgres', "SELECT outbox.$_[1]"))[2] }
+sub state_of { return (sqlstates($_[0], 'postgres', "SELECT outbox.$_[1]"))[0][0] }
+sub publish { put($source, 1, $_) foreach @_; return wait_finished($source) || die 'not published' }
+
+bridge_to($first, 'postgres', $source);
+publish('a');
+$first->restart;
+publish('b');
+is(messages($first, 'verify(from_position => 1)'), '', 'a restart alone leaves no gap');
+
+bridge_to($second, 'postgres', $source);
+$first->stop;
+publish(qw(c d));
+my $meanwhile = on($second, 'SELECT now()');
+like(messages($second, 'verify()'), qr/WARNING: .*other sidecars/, 'a successor says that its log begins late');
+is(state_of($second, "replay($target)"), '00000', 'it replays what it has');
+is(state_of($second, "replay($target, from_time => 'yesterday')"), 'P0002', 'but not from before its time');
+
+$first->start;
+wait_bridge($first, 'postgres', q{state = 'waiting'}) or die 'no spare';
+on($first, q{SELECT outbox.enqueue('note', '1', 'own', '{}')});
+$second->stop;
+publish(qw(e f g));
+is(state_of($first, $_), 'P0002', "$_ is refused after another sidecar has worked")
+  foreach "replay($target)", 'verify()', 'verify(repair => true)', "replay($target, from_position => 2)";
+is(state_of($first, "replay($target, to_time => '$meanwhile')"), 'P0002', 'so is a time that ends in the gap');
+like(messages($first, 'replay()'), qr/WARNING: .*other sidecars/, 'a dry run warns');
+command_fails_like(\@command, qr/other sidecars/, 'outbox-replay notices the gap too');
+
+my ($after) = messages($first, 'verify()') =~ /from_position => (\d+)/ or die 'no hint';
+is(on($first, "SELECT checked, missing FROM outbox.verify(from_position => $after)"), '3|0', 'the hint gives the rest');
+is(on($first, 'SELECT checked, missing FROM outbox.verify(to_position => 2)'), '2|0', 'the part before is whole too');
+my $since = on($first, q{SELECT created_at FROM outbox.events WHERE event_type = 'e'});
+is(messages($first, "replay($target, from_time => '$since')"), '', 'and so is the time since the takeover');
+command_ok([ @command, '--from-position', $after ], 'also for outbox-replay');
+
+check_no_crash($_) foreach $first, $second;
+done_testing();
