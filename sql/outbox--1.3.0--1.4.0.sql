@@ -2308,6 +2308,29 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/outcomes.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
+    id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+    reported_at timestamptz := failure.failed_at;
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_armed();
+    IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
+        OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
+        failure.position := event.position;
+        reported_at := '-infinity';  -- The next report tells the source the new position.
+    END IF;
+    UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
+    UPDATE outbox.log l
+    SET position = failure.position, follows = NULL,
+        event_id = CASE WHEN outbox.position_of(id) IS NULL THEN id ELSE l.event_id END,
+        agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
+    WHERE l.position = event.position;
+    INSERT INTO outbox.delivery SELECT failure.*;
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = reported_at
+    WHERE b.receipt = event.receipt AND b.n = event.n;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';

@@ -44,17 +44,19 @@ COMMENT ON FUNCTION outbox.bridge_drop IS
 'for the bridge''s worker: removes the source''s unfinished events from the log';
 
 -- A dead letter gets its old position back, or a consumer would take it for newer than its aggregate's later events.
--- Only an event that was enqueued on this sidecar can have taken that position.
+-- Only an event that was enqueued on this sidecar can have taken that position. After outbox.source_resend() it is 0.
 CREATE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
     id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+    reported_at timestamptz := failure.failed_at;
 BEGIN
     PERFORM outbox.restart_workers(), outbox.tell_armed();
     IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
         OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
         failure.position := event.position;
+        reported_at := '-infinity';  -- The next report tells the source the new position.
     END IF;
     UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
     UPDATE outbox.log l
@@ -63,7 +65,7 @@ BEGIN
         agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
     WHERE l.position = event.position;
     INSERT INTO outbox.delivery SELECT failure.*;
-    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = failure.failed_at
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = reported_at
     WHERE b.receipt = event.receipt AND b.n = event.n;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_restore IS
