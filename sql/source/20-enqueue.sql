@@ -50,6 +50,10 @@ BEGIN
         END IF;
     END IF;
 
+    IF current_setting('outbox_source.numbers_checked', true) IS DISTINCT FROM 'on' THEN
+        PERFORM outbox.source_check_numbers();
+    END IF;
+
     -- The lock comes before the number, so an aggregate's numbers rise in the order of the commits.
     INSERT INTO outbox.source_lock
     VALUES (hashtextextended(aggregate_id COLLATE "C", hashtextextended(aggregate_type COLLATE "C", 0)))

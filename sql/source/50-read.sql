@@ -266,8 +266,9 @@ BEGIN
         END IF;
     END IF;
     IF NOT is_native THEN
-        -- If the sequence was not restored, the numbers tell nothing.
-        c.top := (SELECT CASE WHEN s.last_value >= c.top THEN c.top ELSE 0 END FROM outbox.source_number s);
+        -- If a sequence that was not restored has been used, the numbers tell nothing.
+        c.top := (SELECT CASE WHEN s.is_called AND s.last_value < c.top THEN 0 ELSE coalesce(c.top, 0) END
+                  FROM outbox.source_number s);
         c.mended := least(coalesce(c.restored, 0), c.top);
     END IF;
     -- RESERVE: another call may have used all reserved positions. And a late request must not end the lease.
