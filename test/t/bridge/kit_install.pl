@@ -37,7 +37,9 @@ source_sql($source, 'app', $work);
 
 # An open transaction of the application is simulated by a prepared one, which keeps its locks.
 source_sql($source, 'app', "BEGIN; $work; PREPARE TRANSACTION 'open'");
-owner(q{DROP FUNCTION outbox.enqueue_many; DELETE FROM outbox.privileges WHERE object = 'enqueue_many';
+owner(q{SET search_path = pg_catalog, pg_temp;
+	DROP FUNCTION outbox.refuse_emptying CASCADE;
+	DROP FUNCTION outbox.enqueue_many; DELETE FROM outbox.privileges WHERE object = 'enqueue_many';
 	UPDATE outbox.source_version SET kit = '0.9.0'});
 run_kit($source);
 source_sql($source, 'app', q{COMMIT PREPARED 'open'; SELECT outbox.enqueue_many('{a}', '{1}', '{e}', '{1}')});
@@ -62,10 +64,19 @@ is(source_sql($source, 'migrator', "BEGIN; $kit SELECT current_user; COMMIT"), '
 is(error_of('owner', q{SELECT outbox.enqueue('a', '1', 'e', '{}', priority => 1)}), '', 'and the new functions belong to the owner');
 is(owner(q{SELECT has_function_privilege('app', 'outbox.health()', 'EXECUTE')}), 'f', 'a missing function is granted to nobody');
 
+# The clean-up of a test suite
+my @tables = split(/\n/, owner(q{SELECT 'outbox.' || tablename FROM pg_tables WHERE schemaname = 'outbox'}));
+my $truncate = 'TRUNCATE ' . join(', ', @tables);
+my @cleaners = ($truncate, "SET LOCAL session_replication_role = replica; $truncate",
+	map { "DELETE FROM outbox.$_" } qw(privileges source_version source_settings source_state));
+is_deeply([ map { $_->[0] } sqlstates($source, 'shop', @cleaners) ], [ ('55000') x 6 ], 'its own rows are not emptied');
+is(error_of('owner', 'TRUNCATE outbox.source_event, outbox.inbox, outbox.inbox_version'), '', 'its data can be');
+
 # Test databases are often made from a dump of the schema.
 $source->safe_psql('postgres', "CREATE DATABASE $_ OWNER owner") foreach qw(copy race);
 source_sql($source, 'owner', (run_command([ 'pg_dump', '--schema-only', '-n', 'outbox', '-d', source_conninfo($source, 'owner') ]))[0], 'copy');
 like(($source->psql('copy', q{SELECT outbox.grant_producer('app')}))[2], qr/Run outbox-source.sql again/, 'without its rows, a grant fails');
+is(($source->psql('copy', $truncate))[2], '', 'and a clean-up finds nothing to harm');
 run_kit($source, 'copy');
 is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source_version, outbox.source_settings', 'copy'),
 	'2|1000000', 'and the kit brings them back');

@@ -49,12 +49,23 @@ run_kit($new);
 put($new, 1, 'f');
 ok(wait_logged($node, 'postgres', 'c d e f'), 'an update of the kit does not stop a source that used such a sequence');
 
+# An earlier kit has given a low number, and no sidecar has read since the move.
+$node->stop;
+owner(
+	q{SELECT setval('outbox.source_number', 1);
+	SET outbox_source.numbers_checked = on;
+	SELECT outbox.enqueue('order', '2', 'low', '{}');
+	UPDATE outbox.source_receipt SET seen = '4000000000:4000000000:'});
+run_kit($new);
+$node->start;
+ok(wait_logged($node, 'postgres', 'c d e f low'), 'nor does it lose the events with such numbers');
+
 my @writers = map { $new->background_psql('shop') } 0, 1;
 $writers[$_]->query_safe("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT outbox.enqueue('order', '$_', 'g', '{}')")
   foreach 0, 1;
 $_->query_safe('COMMIT') foreach @writers;
 $_->quit foreach @writers;
-ok(wait_logged($node, 'postgres', 'c d e f g g'), 'the check makes no conflict between serializable writers');
+ok(wait_logged($node, 'postgres', 'c d e f low g g'), 'the check makes no conflict between serializable writers');
 
 check_no_crash($_) foreach $node, $new;
 done_testing();

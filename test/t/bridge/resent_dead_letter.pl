@@ -39,7 +39,7 @@ start_sidecar();
 wait_finished($source, 2) or die 'not published';
 remove_sidecar();
 $nats->tool('delete', 'OUTBOX');
-source_sql($source, 'owner', 'SELECT outbox.source_resend()') foreach 1, 2;
+source_sql($source, 'owner', 'SELECT outbox.source_resend()');
 
 my $position = start_sidecar();
 is(logged($node, 'postgres'), 'e1 e2 e3 e4', 'the log has the events in their order') or die 'wrong order';
@@ -47,7 +47,15 @@ ok(wait_finished($source, 2), 'the events before the dead letter do not wait for
 is(stream(), 'e1 e2', 'and the one behind it does');
 remove_sidecar();
 is(start_sidecar(), $position, 'the next sidecar has the dead letter at its new position');
+
+# Once more, with a redrive that comes before the earlier events are out.
+on('SELECT outbox.pause()');
+remove_sidecar();
+$nats->tool('delete', 'OUTBOX');
+source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+start_sidecar();
 on('SELECT outbox.redrive()');
+on('SELECT outbox.resume()');
 wait_finished($source) or die 'not published';
 is(stream(), 'e1 e2 e3 e4', 'a redrive completes the stream in order');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');

@@ -25,7 +25,7 @@ put($node, 1, 'first');
 ok(wait_logged($node, 'postgres', 'first'), 'the bridge works');
 
 my $offset = -s $node->logfile;
-source_sql($node, 'owner', 'DELETE FROM outbox.source_version');
+source_sql($node, 'owner', 'UPDATE outbox.source_version SET protocol = 0');
 ok(wait_until(60, sub { (() = slurp_file($node->logfile, $offset) =~ /ERROR: .*different protocols/g) >= 8 }), 'a damaged kit refuses each attempt');
 unlike(slurp_file($node->logfile, $offset), qr/connection to client lost|reset by peer|Broken pipe/, 'and the sidecar hangs up in good order');
 run_kit($node);
