@@ -1642,9 +1642,13 @@ BEGIN
         SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
         FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
         PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
+                                       only_warn => NOT has_target OR dry_run IS TRUE);
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        -- The other sidecars may have written to this archive too.
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
     END IF;
     IF NOT has_target OR dry_run THEN
         RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
@@ -1773,6 +1777,8 @@ BEGIN
     FROM (SELECT s.stream, s.to_position FROM outbox.stream_losses s
           UNION ALL SELECT m.stream, m.to_position FROM outbox.stream_mark m WHERE m.absent) l
     WHERE l.stream = coalesce(stream, l.stream);
+    PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time,
+                                   has_start => num_nonnulls(from_position, from_time) > 0);
     run := outbox.verify_in_worker(from_time, to_time, from_position, to_position, stream, repair IS TRUE);
     IF from_time IS NOT NULL OR from_position IS NOT NULL THEN
         removed := outbox.removed_between(coalesce(from_position, 1), coalesce(to_position, 9223372036854775807), coalesce(from_time, '-infinity'), coalesce(to_time, 'infinity'));
@@ -3070,6 +3076,29 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/outcomes.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
+    id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+    reported_at timestamptz := failure.failed_at;
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_armed();
+    IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
+        OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
+        failure.position := event.position;
+        reported_at := '-infinity';  -- The next report tells the source the new position.
+    END IF;
+    UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
+    UPDATE outbox.log l
+    SET position = failure.position, follows = NULL,
+        event_id = CASE WHEN outbox.position_of(id) IS NULL THEN id ELSE l.event_id END,
+        agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
+    WHERE l.position = event.position;
+    INSERT INTO outbox.delivery SELECT failure.*;
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = reported_at
+    WHERE b.receipt = event.receipt AND b.n = event.n;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
@@ -3242,9 +3271,166 @@ SELECT 'owner', 'ALL', unnest('{bridge_is_denied, denial_findings}'::name[]), '1
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   ELSE b.keep END),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0), 'asked_at', now(),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s))
+        FROM outbox.bridge_source b;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    o record;
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'held', CASE WHEN answer ? 'reserved'
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at')
+                         ELSE b.progress->'held' END,
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN answer->'events' <> '[]'
+                              THEN ARRAY[answer#>>'{events, -1, 0}', answer#>>'{events, -1, 1}']::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
+    END IF;
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(request->'outcomes')
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
+    LOOP
+        IF o.outcome = 'unfinished' THEN
+            UPDATE outbox.bridge_event b SET failed_at = o.failed_at
+            WHERE b.receipt = o.receipt AND b.n = lower(o.numbers);
+        ELSE
+            DELETE FROM outbox.bridge_event b WHERE b.receipt = o.receipt AND b.n <@ o.numbers;
+        END IF;
+    END LOOP;
+    INSERT INTO outbox.bridge_event
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END
+    FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
+    END IF;
+    RETURN '{}';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
+
+-- ---- sql/install/bridge/gaps.sql
+
+CREATE TABLE outbox.bridge_gap (
+    after    bigint      NOT NULL,     -- other sidecars had the positions above this one,
+    up_to    bigint      PRIMARY KEY,  -- up to this one
+    began_at timestamptz NOT NULL,
+    ended_at timestamptz NOT NULL
+);
+COMMENT ON TABLE outbox.bridge_gap IS
+'one row for each takeover by this sidecar: the positions and the time of which its log may lack events';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_gap', '');
+CREATE FUNCTION outbox.bridge_record_gap(held jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    newest record;
+    gap outbox.bridge_gap;
+BEGIN
+    SELECT l.position, l.created_at INTO newest FROM outbox.log l ORDER BY l.position DESC LIMIT 1;
+    gap.after := coalesce((held->>'reserved')::bigint, newest.position, 0);
+    gap.up_to := pg_sequence_last_value('outbox.position');
+    gap.began_at := coalesce((held->>'at')::timestamptz, newest.created_at, '-infinity');
+    gap.ended_at := clock_timestamp();
+    INSERT INTO outbox.bridge_gap SELECT gap.* WHERE gap.after < gap.up_to ON CONFLICT DO NOTHING;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_record_gap IS 'for the bridge''s worker: records that it follows another sidecar';
+CREATE FUNCTION outbox.check_takeovers(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean,
+    only_warn boolean DEFAULT false)
+RETURNS void LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+    lack text;
+    facts text;
+    remedy text;
+BEGIN
+    SELECT * INTO gap FROM outbox.bridge_gap g
+    WHERE (g.up_to < from_position OR g.after >= to_position OR g.ended_at < from_time OR g.began_at > to_time)
+          IS NOT TRUE
+      AND (has_start OR NOT EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0 AND p.last_position > g.up_to))
+    ORDER BY g.up_to DESC LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    lack := format('other sidecars may have published events between positions %s and %s', gap.after + 1, gap.up_to);
+    facts := format('This sidecar took over at %s, and does not have their events.', gap.ended_at);
+    remedy := format('Give from_position => %s for the events since then. '
+                     'See docs/managed.md, "Replays after a takeover".', gap.up_to + 1);
+    IF NOT only_warn AND (has_start OR (SELECT min(l.position) FROM outbox.log l) <= gap.after) THEN
+        RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+    END IF;
+    RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+END $$;
+COMMENT ON FUNCTION outbox.check_takeovers IS
+'fails if another sidecar has worked within these positions and times; a null is no bound';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
+    ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
+    ('owner', 'ALL', 'bridge_gap', '1.4.0'),
+    ('owner', 'ALL', 'bridge_record_gap', '1.4.0');
+
+-- ---- sql/update/1.4.0/takeovers.sql
+
+-- Version 1.3.0 recorded that a sidecar had followed another one, but not when. Its positions jumped at each takeover,
+-- so every jump in the log of such a sidecar counts as a gap.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}') THEN
+        INSERT INTO outbox.bridge_gap
+        SELECT g.after, g.up_to,
+               coalesce((SELECT l.created_at FROM outbox.log l WHERE l.position = g.after), '-infinity'),
+               coalesce((SELECT l.created_at - interval '1 us' FROM outbox.log l WHERE l.position = g.up_to + 1),
+                        pg_catalog.now())
+        FROM outbox.position_gaps(0, pg_catalog.pg_sequence_last_value('outbox.position')) g;
+    END IF;
+END $$;
 
 -- ---- sql/install/erase/erasures.sql
 
@@ -3545,6 +3731,30 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/log/reset.sql
 
+CREATE OR REPLACE FUNCTION outbox.reset() RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    used bigint;
+    emptied text;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        PERFORM outbox.require_armed();
+    END IF;
+    used := outbox.reset_begin();
+    used := greatest(used, pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), (SELECT max(w.position) FROM outbox.watermark w));
+    -- TRUNCATE writes new files, which takes its time, so tables that have never had a row are left out.
+    SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
+    WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
+      AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
+                   bridge_gap,
+                   inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
+    IF emptied IS NOT NULL THEN
+        EXECUTE 'TRUNCATE ' || emptied;
+    END IF;
+    INSERT INTO outbox.watermark (position) SELECT used WHERE used > 0;
+    INSERT INTO outbox.resets DEFAULT VALUES;
+    PERFORM outbox.tell_armed(), outbox.reset_stats();
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 

@@ -208,6 +208,7 @@ DECLARE
     said jsonb;
     step record;
 BEGIN
+    PERFORM outbox.source_check_identity(request, is_holder => is_own OR shown = latest.at);
     c.claim := coalesce((request->>'claim')::smallint, latest.claim);
     IF NOT is_own AND latest.claim IS NULL THEN
         RAISE object_not_in_prerequisite_state USING
@@ -259,7 +260,7 @@ BEGIN
         UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
-            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id),
+            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id OR NOT is_own AND shown <> latest.at),
             'rewound', is_rewound);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN
@@ -267,8 +268,9 @@ BEGIN
         END IF;
     END IF;
     IF NOT is_native THEN
-        -- If the sequence was not restored, the numbers tell nothing.
-        c.top := (SELECT CASE WHEN s.last_value >= c.top THEN c.top ELSE 0 END FROM outbox.source_number s);
+        -- If a sequence that was not restored has been used, the numbers tell nothing.
+        c.top := (SELECT CASE WHEN s.is_called AND s.last_value < c.top THEN 0 ELSE coalesce(c.top, 0) END
+                  FROM outbox.source_number s);
         c.mended := least(coalesce(c.restored, 0), c.top);
     END IF;
     -- RESERVE: another call may have used all reserved positions. And a late request must not end the lease.
@@ -281,6 +283,7 @@ BEGIN
                                                          THEN (request->>'rows')::integer + 1000 ELSE 0 END);
     DELETE FROM outbox.source_receipt r WHERE r.id = latest.id AND r.open IS NULL;
     INSERT INTO outbox.source_receipt SELECT c.*;
+    PERFORM outbox.source_record_identity(request->>'stream');
     -- FLUSH: this commit makes the events' commits durable, on synchronous standbys too.
     PERFORM set_config('synchronous_commit', 'on', true);
     RETURN said || outbox.source_news(request) || jsonb_build_object(
@@ -297,7 +300,7 @@ BEGIN
         SELECT FROM pg_class t
         WHERE t.relnamespace = 'outbox'::regnamespace AND t.relfilenode <> pg_relation_filenode(t.oid)
           AND t.relname = ANY ('{source_event, source_receipt, source_state, source_failure, source_erasure,
-                                 inbox_consumer}'))
+                                 source_identity, inbox_consumer}'))
     THEN
         RAISE serialization_failure USING MESSAGE = 'a table of the kit was rewritten during this read',
             DETAIL = 'The snapshot of the read may lack some of its rows.', HINT = 'The sidecar reads again by itself.';
