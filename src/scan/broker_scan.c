@@ -126,6 +126,25 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 	return false;
 }
 
+/* Asks the leader for the message after the last one that was read. A user who may not ask has only the count. */
+static bool
+leader_has_no_next(BrokerScan *scan)
+{
+	const BrokerConfig *config = &scan->settings->config;
+	natsMsg *answer = NULL;
+	natsStatus status;
+	AckReply refusal;
+	char json[64];
+
+	snprintf(json, sizeof(json), "{\"seq\":%lld,\"next_by_subj\":\">\"}", (long long) scan->sequence + 1);
+	status = broker_side_ask(&scan->side, "STREAM.MSG.GET.", config->stream, json, config->connect_timeout_ms, &answer);
+	if (!broker_side_read_refusal(&scan->side, answer, &refusal))
+		refusal = (AckReply) {.description = "a replica lacks the newest messages"};
+	natsMsg_Destroy(answer);
+	broker_side_describe(&scan->side, scan->result.text, "read to the end of", &refusal, "");
+	return status == NATS_NOT_PERMITTED || refusal.error_code == JSNoMessageFoundErr;
+}
+
 /*
  * A lagging replica still has what earlier erasures have deleted, and that can make up for the newest messages in the
  * count. So an erasure asks the leader for its holes. The next message would say as much, but its size is unknown, and
@@ -139,6 +158,9 @@ leader_has_no_more(BrokerScan *scan, int64_t up_to)
 
 	if (scan->erasure == NULL || scan->result.facts.replicas <= 1 || scan->sequence >= up_to || scan->result.facts.messages == 0)
 		return true;
+	/* These servers can omit the holes at a stream's end from their list. */
+	if (scan->result.facts.minor_version <= 10)
+		return leader_has_no_next(scan);
 	if (!scan->holes_fit)
 	{
 		broker_text(scan->result.text, "could not confirm the end of stream \"%s\": it has too many gaps to list; publish an event, and try again", name);

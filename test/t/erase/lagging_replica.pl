@@ -16,20 +16,22 @@ my $nats = OutboxNats->start;
 
 $nats->tool('create', 'OUTBOX', 'outbox.>');
 $nats->tool('publish', 'outbox.other', $_) foreach 1 .. 4;
-$nats->write_config(config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "info" }');
+$nats->write_config(
+	config => 'mappings { "$JS.API.STREAM.INFO.OUTBOX": "info", "$JS.API.STREAM.MSG.GET.OUTBOX": "next" }');
 $nats->restart;
 
 my $leader = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
 my $received = '';
+my %since_2_11 = (allow_msg_ttl => JSON::PP::false);
 
-print {$leader} "CONNECT {\"verbose\":false}\r\nSUB info 1\r\n";
+print {$leader} "CONNECT {\"verbose\":false}\r\nSUB info 1\r\nSUB next 2\r\n";
 my $node = new_cluster('main', nats => $nats);
 
 sub answer
 {
 	my ($state, $holes) = @_;
 	my %info = (
-		config => { name => 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3 },
+		config => { name => 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3, %since_2_11 },
 		cluster => { name => 'c', leader => 'n1', replicas => [ { name => 'n2' } ] });
 
 	return if !IO::Select->new($leader)->can_read(0.05);
@@ -39,6 +41,7 @@ sub answer
 		my $line = $1;
 
 		print {$leader} "PONG\r\n" if $line =~ /^PING/;
+		print {$leader} qq(PUB $1 21\r\n{"message":{"seq":5}}\r\n) if $line =~ /^MSG \S+ 2 (\S+)/;
 		my ($reply, $asks_for_holes) = $line =~ /^MSG \S+ 1 (\S+) (\d+)/ or next;
 		my $json = encode_json({ %info, state => { %$state, $asks_for_holes ? (deleted => $holes) : () } });
 
@@ -71,8 +74,11 @@ like(erase(1, 4, [ 2, 3 ]), qr/^\|.*replica/, 'nor do two that earlier erasures 
 is(erase(1, 4, [ 5, 6 ]), "0|\n", 'the last two were deleted: the stream is read');
 is(erase(3, 2, [ 5, 6 ]), "0|\n", '... also if the first two are removed');
 like(erase(1, 4, [], 200_000), qr/^\|.*too many gaps/, 'a list of holes over max_payload is not asked for');
+%since_2_11 = ();
+like(erase(1, 4, [ 2, 3 ]), qr/^\|.*replica/, 'an older leader shows by its next message that the replica lags');
 
-# A real leader confirms the end of a stream whose last message is erased.
+# A real leader confirms the end of a stream whose last message is erased. With so low a max_bytes, each message
+# has a block of its own, and nats-server 2.9 lists no holes for an empty block.
 my $databases = 0;
 
 foreach my $options ([], map { [ program => $_ ] } $ENV{NEWER_NATS_SERVER} || ())
@@ -83,9 +89,10 @@ foreach my $options ([], map { [ program => $_ ] } $ENV{NEWER_NATS_SERVER} || ()
 
 	$node->safe_psql(
 		'postgres', qq{CREATE DATABASE $db; ALTER DATABASE $db SET outbox.nats_url = '$url';
-		ALTER DATABASE $db SET outbox.stream_config = '{"num_replicas": 3}'});
+		ALTER DATABASE $db SET outbox.stream_config = '{"num_replicas": 3, "max_bytes": 120000}'});
 	$node->safe_psql($db,
-		q{CREATE EXTENSION outbox; SELECT outbox.enqueue('customer', i, 'new', '{}') FROM generate_series(1, 3) i});
+		q{CREATE EXTENSION outbox;
+		SELECT outbox.enqueue_text('customer', i::text, 'new', repeat('x', 20000)) FROM generate_series(1, 3) i});
 	wait_published($node, $db) or die 'not published';
 	is($node->safe_psql($db, "SELECT * FROM outbox.erase('customer', '$_') WHERE place ~ 'stream'"),
 		'stream OUTBOX|1|0|', "a cluster erases message $_") foreach 3, 2, 1;
