@@ -17,11 +17,14 @@ outbox_target_stored_by(const OutboxStreamExtent *extent)
 	return first_ns > last_ns ? first_ns : last_ns;
 }
 
-/* Whether the stream ends too early, or has stored our first sequence only after the time that was recorded for it. */
+/*
+ * Whether the stream was created to begin after our first sequence, ends too early, or has stored that sequence only
+ * after the time that was recorded for it.
+ */
 static bool
 is_replaced(const OutboxStored *stored, const OutboxStreamFacts *facts, const OutboxStreamExtent *extent)
 {
-	if (extent->last_sequence - stored->first_sequence < stored->events - 1)
+	if (extent->base_sequence >= stored->first_sequence || extent->last_sequence - stored->first_sequence < stored->events - 1)
 		return true;
 	return stored->first_by_ns > 0 && facts->messages > 0 && extent->first_sequence <= stored->first_sequence &&
 		outbox_stream_time_ns(extent->first_time) > stored->first_by_ns;

@@ -96,6 +96,13 @@ like(command('few', @rest, '--stored', '3,1,1700000000000000000,few/'), qr/^0: /
 	'an earlier release\'s --stored is accepted, and another time of creation proves no loss');
 like(command('few', @rest, '--stored', '3,1,-1,few/'), qr/^4: .*no longer has/s, 'a loss that it has recorded stays');
 
+# A relay creates a lost stream like this, and subscriptions create their consumers again.
+$nats->api('STREAM.CREATE.anew', '{"name": "anew", "subjects": ["anew.>"], "max_msgs": 1000, "first_seq": 4}');
+$nats->api('CONSUMER.DURABLE.CREATE.anew.c',
+	'{"stream_name": "anew", "config": {"durable_name": "c", "ack_policy": "explicit"}}');
+like(command('anew', @rest, '--stored', '3,1:1700000000000000000,anew/'), qr/^4: .*no longer has/s,
+	'a target that was created again to continue the sequences has lost the earlier events');
+
 # ---------------------------------------------------------------- schedules
 
 sql(q{SELECT outbox.enqueue_text('reminder', i::text, 'due', repeat('x', CASE i WHEN 3 THEN 3000 ELSE 1 END),
