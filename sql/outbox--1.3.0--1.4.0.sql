@@ -864,9 +864,9 @@ COMMENT ON COLUMN outbox.replays.started_at IS 'when the current run began';
 COMMENT ON COLUMN outbox.replays.updated_at IS 'when these figures were recorded';
 COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 COMMENT ON COLUMN outbox.replays.not_due IS
-'events that were left out because they wait in NATS for their not_before; total includes them';
+'events that were left out because they were scheduled in NATS and are not due; total includes them';
 COMMENT ON COLUMN outbox.replays.note IS
-'for a replay that is done: that the limits of its target have removed events, or may have';
+'for a replay that is done: that events were not due, or that the limits of its target have removed events, or may have';
 CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
 COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
 COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';

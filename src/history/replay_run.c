@@ -149,7 +149,7 @@ open_source(OutboxRun *run)
 	run->player.lenient = run->source != NULL && run->source->refused != NULL ? run->source : NULL;
 }
 
-/* Whether the event still waits in NATS for its time. A replayed copy has no schedule, and would be handled at once. */
+/* Whether the event was given to NATS for a time that has not come. A replayed copy has no schedule, and would be handled at once. */
 static bool
 is_not_due(const OutboxRow *row)
 {
@@ -345,14 +345,21 @@ record_first_times(OutboxRun *run)
 }
 
 static void
-add_note(OutboxRun *run, int at, const char *text)
+add_note(OutboxRun *run, const char *text)
 {
-	char note[2 * BROKER_TEXT_SIZE];
 	size_t length = strlen(run->note);
 
-	snprintf(note, sizeof(note), "%sstream \"%s\" %s", length > 0 ? "; " : "", run->streams[at], text);
-	if (length + strlen(note) < sizeof(run->note))
-		memcpy(run->note + length, note, strlen(note) + 1);
+	if (length + strlen("; ") + strlen(text) < sizeof(run->note))
+		sprintf(run->note + length, "%s%s", length > 0 ? "; " : "", text);
+}
+
+static void
+note_stream(OutboxRun *run, int at, const char *text)
+{
+	char note[2 * BROKER_TEXT_SIZE];
+
+	snprintf(note, sizeof(note), "stream \"%s\" %s", run->streams[at], text);
+	add_note(run, note);
 }
 
 /* Ends the run if a stream lacks events, and notes what its counters leave open. */
@@ -365,9 +372,9 @@ audit_target(OutboxRun *run, int at, const OutboxStreamFacts *facts, const Outbo
 	if (audit == OUTBOX_TARGET_REMOVED)
 		stored->first_by_ns = OUTBOX_STORED_REMOVED;
 	if (audit == OUTBOX_TARGET_TRIMMED)
-		add_note(run, at, "has removed replayed events by its limits or its retention policy, so check that its consumers got them");
+		note_stream(run, at, "has removed replayed events by its limits or its retention policy, so check that its consumers got them");
 	else if (audit == OUTBOX_TARGET_HOLES)
-		add_note(run, at, "has removed messages by its limits or its retention policy, and replayed events may be among them");
+		note_stream(run, at, "has removed messages by its limits or its retention policy, and replayed events may be among them");
 	else if (audit != OUTBOX_TARGET_KEPT)
 		outbox_run_end(run, OUTBOX_RUN_REFUSED,
 					   "stream \"%s\" no longer has all of the %lld events that it took, and holds %lld messages: its limits, its retention policy "
@@ -403,11 +410,15 @@ confirm_target(OutboxRun *run, int at, int64_t now_us)
 static void
 conclude(OutboxRun *run, int64_t now_us)
 {
-	int64_t done = run->done_before + run->player.done + run->player.not_due;
+	int64_t not_due = run->not_due_before + run->player.not_due;
+	int64_t done = run->done_before + run->player.done + not_due;
 
 	if (done < run->expected && run->player.lenient == NULL)
 		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "the source has changed: it has yielded only %lld of the %lld events that it had at first",
 					   (long long) done, (long long) run->expected);
+	/* This note comes first, and only once. */
+	if (not_due > 0 && run->note[0] == '\0')
+		add_note(run, "events that are not due were left out, so replay them after their not_before if NATS has lost their schedules");
 	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
 	{
 		if (run->player.stored[i].events > 0 && !run->checks[i].is_confirmed && !confirm_target(run, i, now_us))

@@ -78,7 +78,8 @@ struct OutboxRun
 	const OutboxEnvelope *envelope;
 	const char *target_stream; /* NULL: each event goes where its route leads */
 	bool (*leaves_out)(const OutboxRunMessage *message); /* optional; it is called with signals blocked, and must not fail */
-	int64_t done_before; /* events that earlier runs have sent, or have found not due */
+	int64_t done_before; /* events that earlier runs have sent */
+	int64_t not_due_before; /* events that they have found not due */
 	int64_t ahead; /* stored messages that are sent again, also those of earlier runs */
 
 	/* The owner may change these between two steps. */

@@ -323,7 +323,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->envelope = &replay.envelope;
 	run->target_stream = job->target_stream;
 	run->leaves_out = leaves_out;
-	run->done_before = job->done + job->not_due;
+	run->done_before = job->done;
+	run->not_due_before = job->not_due;
 	/* The log itself raises an error for events that retention removes meanwhile. */
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;
 	/* A pause must be known before the first connection, which may create the stream. */

@@ -147,9 +147,9 @@ COMMENT ON COLUMN outbox.replays.started_at IS 'when the current run began';
 COMMENT ON COLUMN outbox.replays.updated_at IS 'when these figures were recorded';
 COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 COMMENT ON COLUMN outbox.replays.not_due IS
-'events that were left out because they wait in NATS for their not_before; total includes them';
+'events that were left out because they were scheduled in NATS and are not due; total includes them';
 COMMENT ON COLUMN outbox.replays.note IS
-'for a replay that is done: that the limits of its target have removed events, or may have';
+'for a replay that is done: that events were not due, or that the limits of its target have removed events, or may have';
 
 CREATE VIEW outbox.replay_progress AS
 SELECT p.batch_id, p.state, p.done, p.total, p.rate,

@@ -97,7 +97,7 @@ report(const OutboxRun *run, int64_t since_us)
 	if (!options->quiet && repeated > 0)
 		printf("%lld of them were sent twice\n", (long long) repeated);
 	if (!options->quiet && player->not_due > 0)
-		printf("%lld events were left out, because they wait in NATS for their not_before\n", (long long) player->not_due);
+		printf("%lld events were left out, because they are not due\n", (long long) player->not_due);
 	if (run->state == OUTBOX_RUN_DONE && run->note[0] != '\0')
 		fprintf(stderr, "outbox-replay: note: %s\n", run->note);
 	if (run->state == OUTBOX_RUN_DONE)

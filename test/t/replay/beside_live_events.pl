@@ -8,6 +8,7 @@ use IPC::Run;
 use OutboxArchive;
 use OutboxClickhouse;
 use OutboxReplay;
+use OutboxRunbook qw(steps);
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -116,6 +117,7 @@ sub leaves_out
 	my ($name, $job) = @_;
 
 	is(outcome($job, qw(total done not_due)), 'done|4|2|2', "$name: events that are not due are counted");
+	like(outcome($job, 'note'), qr/not due .*lost their schedules/, "$name: and noted");
 	return is(join(' ', map { attribute($_, 'subject') } $nats->dump($name)), '1 3', "$name: and left out");
 }
 
@@ -134,6 +136,11 @@ wait_until(60, sub { sql(q{SELECT outbox.purge(older_than => '0')}); !sql('SELEC
   or die 'not purged';
 leaves_out('files', replay_into('files', $reminders, "archive => '$directory'"));
 leaves_out('table', replay_into('table', $reminders, "clickhouse => '" . $clickhouse->url . "'")) if $clickhouse;
+
+$nats->tool('purge', 'OUTBOX');
+my $recipe = (steps('Events that the log no longer has'))[0] =~ s{/var/lib/outbox-archive}{$directory}r;
+like(($node->psql('postgres', $recipe, on_error_die => 1))[2], qr/WARNING: .*not due/,
+	'the recovery from an archive says that it has not restored them');
 
 check_no_crash($node);
 done_testing();
