@@ -16,7 +16,14 @@ BEGIN
     -- Serializable writers that read the newest event would make each other fail. They check only an unused sequence.
     IF current_setting('transaction_isolation') <> 'serializable'
         OR NOT (SELECT s.is_called FROM outbox.source_number s) THEN
-        highest := outbox.source_highest_number();
+        -- The rollback of this block releases the lock on the receipts. A rewrite of them would otherwise wait for
+        -- the writer's transaction, and the sidecar would wait behind it.
+        BEGIN
+            highest := outbox.source_highest_number();
+            RAISE raise_exception USING MESSAGE = 'the number has been read';
+        EXCEPTION WHEN raise_exception THEN
+            NULL;
+        END;
     END IF;
     -- The sequence is read last, because other sessions go on drawing.
     drawn := (SELECT CASE WHEN s.is_called THEN s.last_value ELSE s.last_value - 1 END FROM outbox.source_number s);
