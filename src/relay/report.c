@@ -287,12 +287,12 @@ show_unchecked(OutboxRelay *relay)
 		/* Retention waits for the first attempt to connect too, but that is no reason for a warning. */
 		if (broker.state != BROKER_ONLINE && broker.text[0] == '\0')
 		{
-			outbox_stream_checks_forget(relay->database);
+			outbox_stream_checks_forget(relay->database, relay->member.place);
 			return;
 		}
 		unchecked[count++] = destination->stream;
 	}
-	outbox_stream_checks_report(relay->database, unchecked, count);
+	outbox_stream_checks_report(relay->database, relay->member.place, unchecked, count);
 }
 
 void

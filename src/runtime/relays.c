@@ -22,7 +22,8 @@ outbox_relays_shmem_reset(OutboxDatabase *database)
 	pg_atomic_write_u64(&database->relays->watermark, 0);
 	pg_atomic_write_u64(&database->relays->due_at, 0);
 	pg_atomic_write_u64(&database->relays->barred, 0);
-	database->relays->checks.valid_until = OUTBOX_LONG_AGO;
+	for (int i = 0; i < OUTBOX_SERVER_RELAYS; i++)
+		database->relays->checks[i].valid_until = OUTBOX_LONG_AGO;
 	database->relays->exit_error[0] = '\0';
 	outbox_slots_reset(&database->relays->slots);
 	for (int i = 0; i < OUTBOX_MAX_RELAYS; i++)

@@ -107,7 +107,7 @@ typedef struct OutboxRelays
 	pg_atomic_uint64 barred;	/* 1 + OutboxDatabase.leave_calls when a relay found that it may not publish; 0: none did */
 	pg_atomic_uint64 reread_up_to; /* a relay reads the log again up to this position, */
 	pg_atomic_uint64 reread_done;	/* though this many positions are known not to be pending */
-	OutboxStreamChecks checks; /* guarded by status_lock */
+	OutboxStreamChecks checks[OUTBOX_SERVER_RELAYS]; /* by place; guarded by status_lock */
 	char exit_error[OUTBOX_TEXT_SIZE]; /* what has ended a relay, until the next one starts; guarded by status_lock */
 	OutboxPlace	places[OUTBOX_MAX_RELAYS];
 	pg_atomic_uint64 claimed[OUTBOX_CLAIMS]; /* handed to the broker and not settled: outbox_claim_entry(), 0: free */

@@ -7,10 +7,10 @@
 
 #include "runtime/relays.h"
 
-/* Replaces the list. A relay calls this in each round. */
-extern void outbox_stream_checks_report(OutboxDatabase *database, const char *const *unchecked, int count);
+/* Replaces the list of the relay in this place, which calls this in each round. */
+extern void outbox_stream_checks_report(OutboxDatabase *database, int place, const char *const *unchecked, int count);
 
-/* Makes the state of all streams unknown, until the next report. */
-extern void outbox_stream_checks_forget(OutboxDatabase *database);
+/* Withdraws the last report of this place. */
+extern void outbox_stream_checks_forget(OutboxDatabase *database, int place);
 
 #endif /* OUTBOX_STREAM_CHECKS_H */
