@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The rows of a page are a multiple of this, so that most pages end with a block. */
+/* A gap is placed to within so many positions. */
 #define BLOCK_POSITIONS "1000"
 
 #define ROW_BEGIN "{\"position\":"
@@ -225,6 +225,15 @@ current_block(const OutboxTally *tally)
 	return tally->next_block < tally->blocks.length / sizeof(Block) ? (const Block *) tally->blocks.data + tally->next_block : NULL;
 }
 
+static bool
+fail_for_gap(const OutboxTally *tally, const Block *block)
+{
+	return outbox_clickhouse_fail(tally->server,
+								  "it has sent only %" PRId64 " of the %" PRId64 " events that it had at positions %" PRId64 " to %" PRId64
+								  ", perhaps from a replica that lags",
+								  tally->read, block->events, block->first, block->last);
+}
+
 /* Notes that the pages have reached a position. Fails if they have left out rows of a block before it. */
 static bool
 reach(OutboxTally *tally, int64_t position)
@@ -234,10 +243,7 @@ reach(OutboxTally *tally, int64_t position)
 	while ((block = current_block(tally)) != NULL && block->last < position)
 	{
 		if (tally->read < block->events)
-			return outbox_clickhouse_fail(tally->server,
-										  "it has sent only %" PRId64 " of the %" PRId64 " events that it had at positions %" PRId64 " to %" PRId64
-										  ", perhaps from a replica that lags",
-										  tally->read, block->events, block->first, block->last);
+			return fail_for_gap(tally, block);
 		tally->next_block++;
 		tally->read = 0;
 	}
@@ -247,12 +253,33 @@ reach(OutboxTally *tally, int64_t position)
 	return true;
 }
 
+/* If a page ends within a block, the rest of its rows must be still to come. Otherwise a resumed replay would begin after a gap. */
+static bool
+check_rest_of_block(const OutboxTally *tally)
+{
+	const Block *block = current_block(tally);
+	OutboxClickhouse *server = tally->server;
+	OutboxBuffer page = server->answer;
+	const char *rest;
+	bool good;
+
+	if (tally->read == 0 || tally->read >= block->events)
+		return true;
+	server->answer = (OutboxBuffer) {0};
+	rest = outbox_clickhouse_select(server,
+									"uniqExact(position) FROM %s WHERE (%s) AND state = 'published'"
+									" AND position > %" PRId64 " AND position <= %" PRId64 " AND %s",
+									server->table, tally->whose, tally->read_up_to, least(block->last, tally->wish->filter->to_position), tally->wanted);
+	good = rest != NULL && (tally->read + strtoll(rest, NULL, 10) >= block->events || fail_for_gap(tally, block));
+	free(server->answer.data);
+	server->answer = page;
+	return good;
+}
+
 bool
 outbox_tally_page(OutboxTally *tally)
 {
-	OutboxBuffer *page = &tally->server->answer;
-	OutboxTally at_last_block = *tally;
-	size_t checked = 0;
+	const OutboxBuffer *page = &tally->server->answer;
 
 	if (page->length == 0)
 		return reach(tally, INT64_MAX);
@@ -262,21 +289,10 @@ outbox_tally_page(OutboxTally *tally)
 
 		/* The reader of the rows fails at this line. */
 		if (strncmp(line, ROW_BEGIN, strlen(ROW_BEGIN)) != 0)
-			return true;
+			break;
 		if (!reach(tally, strtoll(line + strcspn(line, "0123456789"), NULL, 10)))
 			return false;
 		at += (size_t) (strchrnul(line, '\n') - line) + 1;
-		if (tally->read == 0 || tally->read >= current_block(tally)->events)
-		{
-			at_last_block = *tally;
-			checked = at;
-		}
 	}
-	/* An unfinished block is left to the next page. So a replay stops before a gap, and can be resumed there. */
-	if (checked > 0 && checked < page->length)
-	{
-		*tally = at_last_block;
-		page->length = checked;
-	}
-	return true;
+	return check_rest_of_block(tally);
 }

@@ -29,7 +29,7 @@ typedef struct OutboxTally
 extern bool outbox_tally_count(OutboxTally *tally);
 
 /*
- * Checks the page in the server's answer before any of its rows is used, and may shorten it.
+ * Checks the page in the server's answer before any of its rows is used.
  * Returns false, with the server's error set, if it lacks rows that were counted.
  */
 extern bool outbox_tally_page(OutboxTally *tally);

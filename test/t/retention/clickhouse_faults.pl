@@ -34,11 +34,14 @@ sub answer
 	read($client, my $query, ($head =~ /^Content-Length: (\d+)/m)[0]);
 
 	append_to_file("$notes/inserts", "$path\n") if $query =~ /^INSERT/;
-	$query =~ s/WHERE/WHERE NOT (position BETWEEN 5010 AND 5059) AND/ if -e "$notes/lag" && $query =~ /JSONEachRow/;
+	$query =~ s/WHERE/WHERE NOT (position BETWEEN 5110 AND 5159) AND/ if -e "$notes/lag" && $query =~ /JSONEachRow/;
+	$query =~ s/LIMIT 5000/LIMIT 700/ if -e "$notes/short" && $query =~ /JSONEachRow/;
 	my $response = HTTP::Tiny->new->post("http://127.0.0.1:$clickhouse->{port}$path",
 		{ content => $query, headers => { Authorization => $login } });
 	my ($status, $body) = ($response->{status}, $response->{content} // '');
 
+	# A job reads all pages once for its total, before it sends any event.
+	append_to_file("$notes/lag", '') if -e "$notes/late" && $query =~ /JSONEachRow/ && $body eq '';
 	($status, $body) = (500, 'Code: 497. Not enough privileges.') if -e "$notes/denial" && $query =~ /uniqExact/;
 	($status, $body) = (500, 'Code: 452. Setting should not be changed.') if -e "$notes/fixed" && $path =~ /quorum/;
 	($body, $unsent) = ("$body\r\n__exception__\r\ntag\r\nCode: 241. Memory limit exceeded\n", 1)
@@ -69,6 +72,23 @@ sub url { return $clickhouse->url(port => $listener->sockport, @_) }
 sub archive_into { return sql("ALTER DATABASE $db SET outbox.archive_url = '" . url(@_) . "'") }
 sub definition { return $clickhouse->definition =~ s/outbox_events/$_[0]/r }
 sub replayed { return dry_run($node, $db, join(', ', "clickhouse => '" . url() . "'", @_)) }
+
+sub start_job
+{
+	my ($name, @more) = @_;
+	my $arguments = join(', ', "target_prefix => '$name'", "target_stream => '\U$name'", @more);
+
+	return sql("SELECT batch_id FROM outbox.replay(clickhouse => '@{[ url() ]}', $arguments)");
+}
+
+# Waits for the end of a job, and returns its state and its note.
+sub outcome
+{
+	my ($job) = @_;
+
+	wait_until(60, sub { replay_field($node, $db, $job, 'state') =~ /^(done|stopped)$/ });
+	return replay_field($node, $db, $job, q{concat_ws(': ', state, note)});
+}
 
 sub keep_only
 {
@@ -105,13 +125,18 @@ like(replayed(), qr/ERROR: .*Code: 241. Memory limit exceeded/, "a broken answer
 faults('lag');
 like(replayed(), qr/ERROR: .*has sent only/, 'pages from a replica that lags stop a replay');
 like(replayed($filter), qr/ERROR: .*has sent only/, 'also one with a filter');
-my $job = sql("SELECT batch_id FROM outbox.replay(clickhouse => '@{[ url() ]}', target_prefix => 'again',
-	target_stream => 'AGAIN')");
-ok(wait_until(60, sub { replay_field($node, $db, $job, 'state') eq 'stopped' }), 'a job stops');
+foreach my $pages (qw(long short))
+{
+	faults('late', $pages);
+	my $job = start_job($pages);
+	is(outcome($job), 'stopped', "a job with $pages pages stops");
+	cmp_ok(replay_field($node, $db, $job, 'done'), '>', 0, 'after it has sent events');
+	faults($pages);
+	sql("SELECT outbox.replay_resume('$job')");
+	is(outcome($job), 'done', 'it can be resumed');
+	is($nats->info(uc $pages)->{messages}, 6160, 'and leaves no gap');
+}
 faults();
-sql("SELECT outbox.replay_resume('$job')");
-ok(wait_until(60, sub { replay_field($node, $db, $job, 'state') eq 'done' }), 'it can be resumed');
-is($nats->info('AGAIN')->{messages}, 6160, 'and leaves no gap');
 
 keep_only('NOT (position BETWEEN 131 AND 140)');
 like(replayed(), qr/ERROR: .*only 6150 of the 6160 events/, 'the rows of an earlier range do not hide a loss');
