@@ -1101,7 +1101,7 @@ COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 COMMENT ON COLUMN outbox.replays.not_due IS
 'events that were left out because they wait in NATS for their not_before; total includes them';
 COMMENT ON COLUMN outbox.replays.note IS
-'for a replay that is done: that the limits of its target have removed events, or may have';
+'for a replay that is done: that its target''s limits may have removed events, or that ClickHouse may lack some';
 CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
 COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
 COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';

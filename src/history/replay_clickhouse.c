@@ -193,7 +193,7 @@ begin_tally(ClickhouseSource *source, int64_t behind)
 		.newest = source->base.last_position,
 	};
 	return fetch_number(source, "min(position)", 0, INT64_MAX, &source->tally.oldest) &&
-		(outbox_tally_count(&source->tally) || complain(source));
+		(outbox_tally_count(&source->tally, source->base.note) || complain(source));
 }
 
 static bool

@@ -147,6 +147,8 @@ open_source(OutboxRun *run)
 	run->source_ended = false;
 	run->source = run->owner->open(run, run->player.reached);
 	run->player.lenient = run->source != NULL && run->source->refused != NULL ? run->source : NULL;
+	if (run->source != NULL && run->note[0] == '\0')
+		snprintf(run->note, sizeof(run->note), "%s", run->source->note);
 }
 
 /* Whether the event still waits in NATS for its time. A replayed copy has no schedule, and would be handled at once. */

@@ -15,6 +15,7 @@
 #include "wire/envelope.h"
 
 #define OUTBOX_SOURCE_TEXT_SIZE 1200
+#define OUTBOX_SOURCE_NOTE_SIZE 256
 
 typedef enum OutboxSourceResult
 {
@@ -38,6 +39,7 @@ typedef struct OutboxReplaySource
 	 */
 	void (*refused)(struct OutboxReplaySource *source, int64_t position, const char *text);
 	char		error[OUTBOX_SOURCE_TEXT_SIZE];
+	char note[OUTBOX_SOURCE_NOTE_SIZE]; /* why it may lack events although it does not fail, or "" */
 	int64_t		first_position; /* in ClickHouse, if nothing is known of the ranges before it */
 	int64_t		last_position;	/* of all that an archive has of the database, wanted or not */
 	int64_t		last_time;

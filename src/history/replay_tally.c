@@ -121,6 +121,12 @@ add_unwanted(const OutboxTally *tally, const OutboxSpan *span, Block *all)
 	return row != NULL;
 }
 
+static bool
+has_events_within(const OutboxSpan *span, const Block *block)
+{
+	return span->events > 0 && span->last_position >= block->first && span->first_position <= block->last;
+}
+
 /* Sets how many events the table must at least have at these positions. */
 static bool
 count_recorded(const OutboxTally *tally, Block *all)
@@ -131,7 +137,7 @@ count_recorded(const OutboxTally *tally, Block *all)
 	{
 		const OutboxSpan *span = &known->spans[i];
 
-		if (span->events == 0 || span->last_position < all->first || span->first_position > all->last)
+		if (!has_events_within(span, all))
 			continue;
 		if (is_wanted(tally, span))
 			all->events += span->events - most_below(known, span, all->first);
@@ -139,6 +145,30 @@ count_recorded(const OutboxTally *tally, Block *all)
 			return false;
 	}
 	return true;
+}
+
+/*
+ * Writes a note if the records give only a lower bound, because they do not say on which side of a position
+ * a range has its events. It is about the whole replay, also if that was resumed.
+ */
+static void
+note_overlap(const OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE])
+{
+	OutboxTally whole = {.wish = tally->wish, .oldest = tally->oldest, .newest = tally->newest};
+	Block all;
+
+	whole.read_up_to = greatest(0, tally->wish->filter->from_position - 1);
+	all = wanted_positions(&whole);
+	for (int i = 0; i < tally->wish->known.count && all.first <= all.last; i++)
+	{
+		const OutboxSpan *span = &tally->wish->known.spans[i];
+
+		if (has_events_within(span, &all) && (span->first_position < all.first || !is_wanted(&whole, span)))
+			snprintf(note, OUTBOX_SOURCE_NOTE_SIZE,
+					 "rows that ClickHouse has lost at positions %" PRId64 " to %" PRId64
+					 " could go unnoticed, because their ranges overlap one that has expired or was left out",
+					 all.first, all.last);
+	}
 }
 
 /* ---------------------------------------------------------------- the table */
@@ -193,12 +223,13 @@ count_stored(OutboxTally *tally, Block *counted, int64_t last)
 }
 
 bool
-outbox_tally_count(OutboxTally *tally)
+outbox_tally_count(OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE])
 {
 	Block recorded;
 	Block counted;
 
 	tally->read_up_to = greatest(tally->behind, tally->wish->filter->from_position - 1);
+	note_overlap(tally, note);
 	recorded = wanted_positions(tally);
 	if (recorded.first > recorded.last)
 		return true;
@@ -211,6 +242,9 @@ outbox_tally_count(OutboxTally *tally)
 		if (!count_stored(tally, &counted, least(tally->wish->known.spans[i].last_position, recorded.last)))
 			return false;
 	}
+	/* Nothing can be missing where each position has a row. */
+	if (tally->behind == 0 && counted.events == recorded.last - recorded.first + 1)
+		note[0] = '\0';
 	return counted.events >= recorded.events ||
 		outbox_clickhouse_fail(tally->server, "it has only %" PRId64 " of the %" PRId64 " events at positions %" PRId64 " to %" PRId64,
 							   counted.events, recorded.events, recorded.first, recorded.last);

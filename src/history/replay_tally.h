@@ -25,8 +25,11 @@ typedef struct OutboxTally
 	int64_t read_up_to;
 } OutboxTally;
 
-/* Counts the rows of the wanted ranges. Returns false, with the server's error set, if some are missing. */
-extern bool outbox_tally_count(OutboxTally *tally);
+/*
+ * Counts the rows of the wanted ranges. Returns false, with the server's error set, if some are missing.
+ * Writes a note if the count cannot tell.
+ */
+extern bool outbox_tally_count(OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE]);
 
 /*
  * Checks the page in the server's answer before any of its rows is used.

@@ -148,8 +148,15 @@ is(replayed('from_position => 181'), 6000, 'later ranges can be replayed');
 keep_only('position > 60');
 is(replayed(), 6120, 'the oldest rows may expire, with the carried one');
 is(replayed('from_position => 122'), 6059, 'which does not hinder a later start');
+is(outcome(start_job('expired', $filter)), 'done', 'a job has no note if every position has its row');
+keep_only('position > 60 AND NOT (position BETWEEN 131 AND 140)');
+like(outcome(start_job('hidden', $filter)), qr/^done: .*122 to 6180/, 'it has one if a loss may pass for a rollback');
+is(outcome(start_job('later', $filter, 'from_position => 181')), 'done', 'but not if it leaves those ranges out');
+keep_only('position NOT IN (50, 51) AND NOT (position BETWEEN 131 AND 140)');
+like(outcome(start_job('beside', $filter, 'from_position => 125')),
+	qr/^done: .*31 to 6180/, 'it also has one if the rows of a range that it leaves out may hide a loss');
 keep_only('position > 60 AND NOT (position BETWEEN 131 AND 151)');
-like(replayed(), qr/ERROR: .*has only/, 'and hides no more lost rows than positions were rolled back');
+like(replayed(), qr/ERROR: .*has only/, 'more lost rows than rolled-back positions stop a replay');
 
 # --- Tables that would merge different events
 publish_events($node, $db, 'fourth', 20);
