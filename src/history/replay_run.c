@@ -147,6 +147,8 @@ open_source(OutboxRun *run)
 	run->source_ended = false;
 	run->source = run->owner->open(run, run->player.reached);
 	run->player.lenient = run->source != NULL && run->source->refused != NULL ? run->source : NULL;
+	if (run->source != NULL && run->note[0] == '\0')
+		snprintf(run->note, sizeof(run->note), "%s", run->source->note);
 }
 
 /* Whether the event was given to NATS for a time that has not come. A replayed copy has no schedule, and would be handled at once. */
@@ -349,7 +351,7 @@ add_note(OutboxRun *run, const char *text)
 {
 	size_t length = strlen(run->note);
 
-	if (length + strlen("; ") + strlen(text) < sizeof(run->note))
+	if (strstr(run->note, text) == NULL && length + strlen("; ") + strlen(text) < sizeof(run->note))
 		sprintf(run->note + length, "%s%s", length > 0 ? "; " : "", text);
 }
 
@@ -416,8 +418,7 @@ conclude(OutboxRun *run, int64_t now_us)
 	if (done < run->expected && run->player.lenient == NULL)
 		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "the source has changed: it has yielded only %lld of the %lld events that it had at first",
 					   (long long) done, (long long) run->expected);
-	/* This note comes first, and only once. */
-	if (not_due > 0 && run->note[0] == '\0')
+	if (not_due > 0)
 		add_note(run, "events that are not due were left out, so replay them after their not_before if NATS has lost their schedules");
 	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
 	{

@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The rows of a page are a multiple of this, so that most pages end with a block. */
+/* A gap is placed to within so many positions. */
 #define BLOCK_POSITIONS "1000"
 
 #define ROW_BEGIN "{\"position\":"
@@ -121,6 +121,12 @@ add_unwanted(const OutboxTally *tally, const OutboxSpan *span, Block *all)
 	return row != NULL;
 }
 
+static bool
+has_events_within(const OutboxSpan *span, const Block *block)
+{
+	return span->events > 0 && span->last_position >= block->first && span->first_position <= block->last;
+}
+
 /* Sets how many events the table must at least have at these positions. */
 static bool
 count_recorded(const OutboxTally *tally, Block *all)
@@ -131,7 +137,7 @@ count_recorded(const OutboxTally *tally, Block *all)
 	{
 		const OutboxSpan *span = &known->spans[i];
 
-		if (span->events == 0 || span->last_position < all->first || span->first_position > all->last)
+		if (!has_events_within(span, all))
 			continue;
 		if (is_wanted(tally, span))
 			all->events += span->events - most_below(known, span, all->first);
@@ -139,6 +145,30 @@ count_recorded(const OutboxTally *tally, Block *all)
 			return false;
 	}
 	return true;
+}
+
+/*
+ * Writes a note if the records give only a lower bound, because they do not say on which side of a position
+ * a range has its events. It is about the whole replay, also if that was resumed.
+ */
+static void
+note_overlap(const OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE])
+{
+	OutboxTally whole = {.wish = tally->wish, .oldest = tally->oldest, .newest = tally->newest};
+	Block all;
+
+	whole.read_up_to = greatest(0, tally->wish->filter->from_position - 1);
+	all = wanted_positions(&whole);
+	for (int i = 0; i < tally->wish->known.count && all.first <= all.last; i++)
+	{
+		const OutboxSpan *span = &tally->wish->known.spans[i];
+
+		if (has_events_within(span, &all) && (span->first_position < all.first || !is_wanted(&whole, span)))
+			snprintf(note, OUTBOX_SOURCE_NOTE_SIZE,
+					 "rows that ClickHouse has lost at positions %" PRId64 " to %" PRId64
+					 " could go unnoticed, because their ranges overlap one that has expired or was left out",
+					 all.first, all.last);
+	}
 }
 
 /* ---------------------------------------------------------------- the table */
@@ -193,12 +223,13 @@ count_stored(OutboxTally *tally, Block *counted, int64_t last)
 }
 
 bool
-outbox_tally_count(OutboxTally *tally)
+outbox_tally_count(OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE])
 {
 	Block recorded;
 	Block counted;
 
 	tally->read_up_to = greatest(tally->behind, tally->wish->filter->from_position - 1);
+	note_overlap(tally, note);
 	recorded = wanted_positions(tally);
 	if (recorded.first > recorded.last)
 		return true;
@@ -211,6 +242,9 @@ outbox_tally_count(OutboxTally *tally)
 		if (!count_stored(tally, &counted, least(tally->wish->known.spans[i].last_position, recorded.last)))
 			return false;
 	}
+	/* Nothing can be missing where each position has a row. */
+	if (tally->behind == 0 && counted.events == recorded.last - recorded.first + 1)
+		note[0] = '\0';
 	return counted.events >= recorded.events ||
 		outbox_clickhouse_fail(tally->server, "it has only %" PRId64 " of the %" PRId64 " events at positions %" PRId64 " to %" PRId64,
 							   counted.events, recorded.events, recorded.first, recorded.last);
@@ -225,6 +259,15 @@ current_block(const OutboxTally *tally)
 	return tally->next_block < tally->blocks.length / sizeof(Block) ? (const Block *) tally->blocks.data + tally->next_block : NULL;
 }
 
+static bool
+fail_for_gap(const OutboxTally *tally, const Block *block)
+{
+	return outbox_clickhouse_fail(tally->server,
+								  "it has sent only %" PRId64 " of the %" PRId64 " events that it had at positions %" PRId64 " to %" PRId64
+								  ", perhaps from a replica that lags",
+								  tally->read, block->events, block->first, block->last);
+}
+
 /* Notes that the pages have reached a position. Fails if they have left out rows of a block before it. */
 static bool
 reach(OutboxTally *tally, int64_t position)
@@ -234,10 +277,7 @@ reach(OutboxTally *tally, int64_t position)
 	while ((block = current_block(tally)) != NULL && block->last < position)
 	{
 		if (tally->read < block->events)
-			return outbox_clickhouse_fail(tally->server,
-										  "it has sent only %" PRId64 " of the %" PRId64 " events that it had at positions %" PRId64 " to %" PRId64
-										  ", perhaps from a replica that lags",
-										  tally->read, block->events, block->first, block->last);
+			return fail_for_gap(tally, block);
 		tally->next_block++;
 		tally->read = 0;
 	}
@@ -247,12 +287,33 @@ reach(OutboxTally *tally, int64_t position)
 	return true;
 }
 
+/* If a page ends within a block, the rest of its rows must be still to come. Otherwise a resumed replay would begin after a gap. */
+static bool
+check_rest_of_block(const OutboxTally *tally)
+{
+	const Block *block = current_block(tally);
+	OutboxClickhouse *server = tally->server;
+	OutboxBuffer page = server->answer;
+	const char *rest;
+	bool good;
+
+	if (tally->read == 0 || tally->read >= block->events)
+		return true;
+	server->answer = (OutboxBuffer) {0};
+	rest = outbox_clickhouse_select(server,
+									"uniqExact(position) FROM %s WHERE (%s) AND state = 'published'"
+									" AND position > %" PRId64 " AND position <= %" PRId64 " AND %s",
+									server->table, tally->whose, tally->read_up_to, least(block->last, tally->wish->filter->to_position), tally->wanted);
+	good = rest != NULL && (tally->read + strtoll(rest, NULL, 10) >= block->events || fail_for_gap(tally, block));
+	free(server->answer.data);
+	server->answer = page;
+	return good;
+}
+
 bool
 outbox_tally_page(OutboxTally *tally)
 {
-	OutboxBuffer *page = &tally->server->answer;
-	OutboxTally at_last_block = *tally;
-	size_t checked = 0;
+	const OutboxBuffer *page = &tally->server->answer;
 
 	if (page->length == 0)
 		return reach(tally, INT64_MAX);
@@ -262,21 +323,10 @@ outbox_tally_page(OutboxTally *tally)
 
 		/* The reader of the rows fails at this line. */
 		if (strncmp(line, ROW_BEGIN, strlen(ROW_BEGIN)) != 0)
-			return true;
+			break;
 		if (!reach(tally, strtoll(line + strcspn(line, "0123456789"), NULL, 10)))
 			return false;
 		at += (size_t) (strchrnul(line, '\n') - line) + 1;
-		if (tally->read == 0 || tally->read >= current_block(tally)->events)
-		{
-			at_last_block = *tally;
-			checked = at;
-		}
 	}
-	/* An unfinished block is left to the next page. So a replay stops before a gap, and can be resumed there. */
-	if (checked > 0 && checked < page->length)
-	{
-		*tally = at_last_block;
-		page->length = checked;
-	}
-	return true;
+	return check_rest_of_block(tally);
 }

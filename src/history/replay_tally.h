@@ -25,11 +25,14 @@ typedef struct OutboxTally
 	int64_t read_up_to;
 } OutboxTally;
 
-/* Counts the rows of the wanted ranges. Returns false, with the server's error set, if some are missing. */
-extern bool outbox_tally_count(OutboxTally *tally);
+/*
+ * Counts the rows of the wanted ranges. Returns false, with the server's error set, if some are missing.
+ * Writes a note if the count cannot tell.
+ */
+extern bool outbox_tally_count(OutboxTally *tally, char note[OUTBOX_SOURCE_NOTE_SIZE]);
 
 /*
- * Checks the page in the server's answer before any of its rows is used, and may shorten it.
+ * Checks the page in the server's answer before any of its rows is used.
  * Returns false, with the server's error set, if it lacks rows that were counted.
  */
 extern bool outbox_tally_page(OutboxTally *tally);
