@@ -260,7 +260,12 @@ BEGIN
         UPDATE outbox.source_state s SET finding = NULL, id = coalesce((request->>'source')::uuid, s.id);
         said := jsonb_build_object(
             'more', true, 'marks', (SELECT s.marks FROM outbox.source_state s),
-            'succeeds', latest.top > 0 AND (shown IS NULL OR known < latest.id OR NOT is_own AND shown <> latest.at),
+            -- GAP: "held" is the sidecar's last receipt, which it keeps while it waits. Any takeover reserves more.
+            'succeeds', latest.top > 0 AND CASE
+                WHEN coalesce(shown, (request#>>'{held, receipt}')::timestamptz) IN (latest.at, latest.follows)
+                    THEN false
+                WHEN shown IS NULL OR known < latest.id THEN true
+                ELSE NOT is_own AND latest.reserved > coalesce((request#>>'{held, reserved}')::bigint, above) END,
             'rewound', is_rewound);
         -- RESERVE: a restore of the files takes reserved positions back, and leaves no sign of that.
         IF (NOT is_own OR shown IS NULL) AND latest.claim IS NOT NULL THEN

@@ -126,7 +126,8 @@ BEGIN
             'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
             'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
             'held', CASE WHEN answer ? 'reserved'
-                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at')
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at',
+                                                 'receipt', answer#>'{receipt, at}')
                          ELSE b.progress->'held' END,
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN answer->'events' <> '[]'
