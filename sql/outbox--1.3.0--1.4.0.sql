@@ -3108,6 +3108,7 @@ SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, brid
 CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lease text := outbox.lease_state();
+    unpublished bigint;
 BEGIN
     PERFORM outbox.tell_relays();
     -- This comes first, because the worker stores no further page once the row is locked.
@@ -3116,7 +3117,13 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     ELSIF lease = 'held' THEN
+        unpublished := (SELECT count(*) FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished');
         PERFORM outbox.bridge_drop();
+        IF unpublished > 0 THEN
+            RAISE WARNING USING MESSAGE = format('unpublished events left to the next sidecar: %s', unpublished),
+                DETAIL = 'They were removed from this log, so only the source has them.',
+                HINT = 'Keep the source until outbox.source_waiting(1) counts no event there.';
+        END IF;
     ELSE
         PERFORM outbox.bridge_withhold();
     END IF;

@@ -110,7 +110,8 @@ wait_logged($holder, 'postgres', 'read') && wait_bridge($holder, 'postgres', 'sa
 on($holder, q{SELECT outbox.enqueue('order', '2', 'own', '{}')});
 on($holder, 'BEGIN; SELECT outbox.unbridge(); ROLLBACK');
 is(logged($holder, 'postgres'), 'read own', 'an unbridge() that is rolled back removes nothing');
-on($holder, 'SELECT outbox.unbridge(), outbox.resume()');
+like(($holder->psql('postgres', 'SELECT outbox.unbridge(), outbox.resume()'))[2],
+	qr/WARNING.*next sidecar: 1/, 'unbridge() says what it leaves unpublished');
 is(on($holder, 'SELECT outbox.flush()'), 't', 'after unbridge(), nothing stays pending');
 is(stream('OUTBOX'), 'own', 'and only the events of the sidecar itself are published');
 
