@@ -200,6 +200,7 @@ foreach my $update (@updates)
 	}
 
 	is(sidecar(q{SELECT count(*) FROM outbox.events WHERE event_type = 'own'}), 1, "$db: the sidecar's event stays");
+	is(sidecar('SELECT count(*) FROM outbox.bridge_gap'), 0, "$db: the update is no takeover");
 	ok(sidecar_says('SELECT saved FROM outbox.bridge_status', 't'), "$db: the volume hands over what it knows");
 	is(owner("SELECT count(*) FROM outbox.source_event WHERE event_id = '$erased' AND payload <> ''"), 0,
 		"$db: the source is erased");
