@@ -113,12 +113,22 @@ check_engine(Table *table)
 	return true;
 }
 
+/* A user who may not change these settings can still archive if the rows can be looked up afterwards. */
+static bool
+turn_skipping_off(OutboxClickhouse *server)
+{
+	const char *names = "name IN ('input_format_allow_errors_num', 'input_format_allow_errors_ratio')";
+	bool may_look_up = outbox_clickhouse_select(server, "uniqExact(database, position, event_id, created_at) FROM %s WHERE 0", server->table) != NULL;
+
+	return may_look_up ? outbox_clickhouse_prefer(server, names, "0") : outbox_clickhouse_set(server, names, "0");
+}
+
 /* Makes the answer to an INSERT mean that all of its rows are stored. */
 static bool
 set_up_inserts(OutboxClickhouse *server)
 {
 	/* The quorum "auto" is a majority of the replicas, and came with version 22.9. A table's own async_insert overrides ours. */
-	return outbox_clickhouse_set(server, "name IN ('async_insert', 'input_format_allow_errors_num', 'input_format_allow_errors_ratio')", "0") &&
+	return outbox_clickhouse_set(server, "name = 'async_insert'", "0") && turn_skipping_off(server) &&
 		outbox_clickhouse_set(server, "name IN ('insert_distributed_sync', 'distributed_foreground_insert', 'wait_for_async_insert')", "1") &&
 		outbox_clickhouse_set(server, "name = 'insert_quorum' AND value = '0' AND version() > '23'", "auto") &&
 		outbox_clickhouse_prefer(server, "name = 'insert_quorum_timeout' AND toUInt64OrZero(value) > " QUORUM_TIMEOUT_MS, QUORUM_TIMEOUT_MS);

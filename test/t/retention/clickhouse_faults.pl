@@ -43,7 +43,8 @@ sub answer
 	# A job reads all pages once for its total, before it sends any event.
 	append_to_file("$notes/lag", '') if -e "$notes/late" && $query =~ /JSONEachRow/ && $body eq '';
 	($status, $body) = (500, 'Code: 497. Not enough privileges.') if -e "$notes/denial" && $query =~ /uniqExact/;
-	($status, $body) = (500, 'Code: 452. Setting should not be changed.') if -e "$notes/fixed" && $path =~ /quorum/;
+	($status, $body) = (500, 'Code: 452. Setting should not be changed.')
+	  if -e "$notes/fixed" && $path =~ /quorum|allow_errors/;
 	($body, $unsent) = ("$body\r\n__exception__\r\ntag\r\nCode: 241. Memory limit exceeded\n", 1)
 	  if -e "$notes/break" && $query =~ /JSONEachRow/;
 	$header = "X-ClickHouse-Exception-Code: 209\r\n" if -e "$notes/header" && $query =~ /^INSERT/;
@@ -178,13 +179,17 @@ publish_events($node, $db, $_, 10) foreach qw(2026-01-01 none);
 $clickhouse->query(definition('narrow') =~ s/(event_type +)String/$1Date/r);
 archive_into(table => 'narrow', user => 'skipping');
 like(purge_all($node, $db), qr/^kept\|20\|/, 'a range stays if some of its rows would be skipped');
+faults('denial', 'fixed');
+like(purge_all($node, $db), qr/^kept\|20\|/, 'also if the user may not turn skipping off');
+faults('fixed');
+like(purge_all($node, $db), qr/^kept\|20\|.*has only/, 'with SELECT, the look-up decides for such a user');
 archive_into(user => 'skipping');
 faults('denial', 'header');
 like(purge_all($node, $db), qr/^kept\|20\|.*error 209/, 'or if only a header tells of an error');
 faults('denial');
 is(purge_all($node, $db), 'removed|20|0|', 'that user can archive into a sound table');
 is(sql($lint), 1, 'and lint() asks for SELECT');
-faults();
+faults('fixed');
 publish_events($node, $db, 'last', 1);
 purge_all($node, $db);
 is(sql($lint), 0, 'until a range was looked up');
