@@ -1,10 +1,13 @@
 -- --------------------------------------------------------------- numbers
 -- Logical replication copies the rows, but not the sequence. A number that is too low would break TURN.
 
-CREATE OR REPLACE FUNCTION outbox.source_highest_number() RETURNS bigint LANGUAGE sql STABLE AS $$
-    SELECT greatest((SELECT max(e.n) FROM outbox.source_event e),
-                    (SELECT r.top FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1))
-$$;
+-- A pool that resets its sessions repeats the check, so the plan is kept. It must also suit the tables when they grow.
+CREATE OR REPLACE FUNCTION outbox.source_highest_number() RETURNS bigint
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_sort = off AS $$
+BEGIN
+    RETURN greatest((SELECT e.n FROM outbox.source_event e ORDER BY e.n DESC LIMIT 1),
+                    (SELECT r.top FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1));
+END $$;
 COMMENT ON FUNCTION outbox.source_highest_number IS 'the highest number of an event that is kept or was read';
 
 -- A session calls this before it draws its first number, so a refusal leaves the sequence as it is.
