@@ -362,7 +362,7 @@ CREATE FUNCTION outbox.branch_lineage() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF EXISTS (SELECT FROM outbox.identity i
-               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1\.[0-3]\.') THEN
+               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1[.][0-3][.]') THEN
         PERFORM outbox.record_earlier_lineage();
     END IF;
     -- By disarming and arming a new outbox, the operator says that it continues an earlier one: see docs/ha.md.
@@ -1628,7 +1628,8 @@ BEGIN
     job.not_due := 0;
     PERFORM outbox.check_replay(job, caller);
     PERFORM outbox.check_filter(subject);
-    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
+    -- Only the holder has recorded all takeovers, which are the gaps of its log.
+    PERFORM outbox.require_lease(is_deferrable => job.source <> 'log') WHERE has_target AND dry_run IS NOT TRUE;
     -- Midnight is on a quarter of an hour in every time zone.
     IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
         RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',

@@ -119,7 +119,7 @@ CREATE FUNCTION outbox.branch_lineage() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF EXISTS (SELECT FROM outbox.identity i
-               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1\.[0-3]\.') THEN
+               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1[.][0-3][.]') THEN
         PERFORM outbox.record_earlier_lineage();
     END IF;
     -- By disarming and arming a new outbox, the operator says that it continues an earlier one: see docs/ha.md.

@@ -12,8 +12,8 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 # Each public function must be in one of these lists.
-my @NEED_THE_LEASE = qw(discard redrive verify);
-my @REFUSED_ON_A_SPARE = qw(erase flush forget_loss pause replay replay_resume resume);
+my @NEED_THE_LEASE = qw(discard redrive replay verify);
+my @REFUSED_ON_A_SPARE = qw(erase flush forget_loss pause replay_resume resume);
 my @NOTICE_ON_A_SPARE = qw(route unroute);
 my @LOCAL = (
 	qw(arm disarm not_armed_because history position_of reset use_citus),
