@@ -67,8 +67,8 @@ BEGIN
     END IF;
     -- A database that takes its original's place has all that the original has published until then.
     RETURN QUERY
-        SELECT l.id, l.database, greatest(parted, CASE WHEN l.database = outbox.own_name() THEN armed END),
-               armed, l.named_at
+        SELECT l.id, l.database,
+               greatest(parted, CASE WHEN l.database = outbox.own_name() THEN clock_timestamp() END), armed, l.named_at
         FROM outbox.lineage l
         WHERE l.inherited_until IS NULL;
 END $$;

@@ -74,6 +74,13 @@ like(replay_command(@restored, '--routes-from', $node->connstr('restored')), qr/
 	'the command, which does not know these moments, refuses');
 like(replay_command(@restored), qr/warning: .*begins at position 3/, 'without a database, it says where a name begins');
 
+sql('CREATE DATABASE snapshot TEMPLATE restored');
+archive('restored', 5);
+sql($_) foreach 'DROP DATABASE restored', 'ALTER DATABASE snapshot RENAME TO restored';
+sql_in('restored', 'SELECT outbox.arm()');
+archive('restored', 1);
+check('restored', '', qr/\A16\z/, 'a copy that takes the place of its template has all of its events');
+
 sql('ALTER DATABASE shop RENAME TO store');
 archive('store', 1);
 like(replay_command('--from-clickhouse', $url, qw(--database store --routes-from), $node->connstr('store')),
