@@ -347,7 +347,8 @@ ask_lineage(ArchiveSource *source, const char *path, bool *is_own)
 	if (kinship == OUTBOX_FILE_UNRELATED && has_name)
 		return complain_of_file(source, path,
 								"two servers or databases have had this name, and the other one wrote the file; "
-								"leave its events out by position or time, move its files away, or replay them with outbox-replay");
+								"leave its events out by position or time, move its files away, or replay them with outbox-replay; "
+								"a new outbox continues this archive if you call outbox.disarm() and outbox.arm() before its first event");
 	return true;
 }
 

@@ -95,7 +95,7 @@ like(dry_run($node, 'store', "archive => '$directory'"), qr/WARNING: .*data_base
 # A new database takes the name that the rename has freed.
 sql('CREATE DATABASE shop');
 sql_in('shop', 'CREATE EXTENSION outbox');
-like(dry_run($node, 'shop', "archive => '$directory'"), qr/ERROR: .*have had this name/,
+like(dry_run($node, 'shop', "archive => '$directory'"), qr/ERROR: .*have had this name.*outbox\.arm/,
 	'a new database refuses the files of an earlier one of its name');
 is(dry_run($node, 'shop', $_), 20, 'an archive that has only the name still opens: ' . s/ .*//r)
   foreach "archive => '$old'", "clickhouse => '$url'";
