@@ -355,18 +355,20 @@ sub draw_change
 	return "rename $name $new";
 }
 
-# Returns a history in which each kind of change comes once before any comes again.
+# Returns a history in which each kind of change comes once before any comes again. By default, none does.
+# pg_upgrade is slow, so it is drawn only if there is a later PostgreSQL.
 sub draw_life
 {
 	my ($seed, $changes) = @_;
 	my %living = (d0 => 1);
 	my @steps = ('create d0', 'write d0');
+	my @all_kinds = (qw(template dump replace rename arm promote recover), $ENV{NEW_BINDIR} ? 'upgrade' : ());
 	my (@kinds, @dropped);
 
 	srand($seed);
-	foreach my $number (1 .. $changes)
+	foreach my $number (1 .. ($changes // scalar(@all_kinds)))
 	{
-		@kinds = qw(template template dump replace rename arm promote recover upgrade) if !@kinds;
+		@kinds = @all_kinds if !@kinds;
 		push @steps, draw_change(splice(@kinds, rand(@kinds), 1), \%living, \@dropped, "d$number");
 		push @steps, map { work($_) } sort keys %living;
 		push @steps, map { "check $_" } sort keys %living;

@@ -14,13 +14,11 @@ if ($ENV{LIFE_HISTORY})
 	exit;
 }
 
-live('ce-sequence rises although a promoted standby is upgraded before its first event',
-	'create a; write a; backup; write a; promote; upgrade; write a');
-live('a range that was archived after the backup is removed again',
-	'create a; write a; backup; archive a; promote; archive a; write a');
+live('a lagging standby is promoted and upgraded: it removes an archived range again, and ce-sequence rises',
+	'create a; write a; backup; archive a; write a; promote; upgrade; archive a; write a');
 live('a tenant does not get the events of a sibling, or of an earlier tenant of its name',
 	'create base; write base; template base a; arm a; write a; archive a; archive base; template base b; arm b;
 	 check b; drop a; template base a; arm a; check a; write a');
-live("the life of seed $_", draw_life($_, $ENV{LIFE_CHANGES} // 9)) foreach split(' ', $ENV{LIFE_SEEDS} // 1);
+live("the life of seed $_", draw_life($_, $ENV{LIFE_CHANGES})) foreach split(' ', $ENV{LIFE_SEEDS} // 1);
 
 done_testing();
