@@ -94,6 +94,15 @@ int64_at(HeapTuple tuple, TupleDesc desc, const char *name, int64 if_null)
 	return isnull ? if_null : DatumGetInt64(value);
 }
 
+/* Returns a count to which others can be added, whatever the row holds. */
+static int64
+count_at(HeapTuple tuple, TupleDesc desc, const char *name)
+{
+	int64 count = int64_at(tuple, desc, name, 0);
+
+	return Max(0, Min(count, PG_INT64_MAX / 4));
+}
+
 static void
 read_tuple(HeapTuple tuple, TupleDesc desc, OutboxReplayJob *job)
 {
@@ -121,7 +130,7 @@ read_tuple(HeapTuple tuple, TupleDesc desc, OutboxReplayJob *job)
 	rate = datum_at(tuple, desc, "rate", &isnull);
 	job->rate = isnull ? 0 : DatumGetInt32(rate);
 	job->total = int64_at(tuple, desc, "total", -1);
-	job->done = int64_at(tuple, desc, "done", 0);
+	job->done = count_at(tuple, desc, "done");
 	job->repeated = int64_at(tuple, desc, "repeated", 0);
 	job->ahead = int64_at(tuple, desc, "ahead", 0);
 	job->reached = int64_at(tuple, desc, "position_reached", 0);
@@ -212,7 +221,7 @@ outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job)
 	spi = MemoryContextSwitchTo(TopMemoryContext);
 	read_tuple(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, job);
 	job->stored = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "stored");
-	job->not_due = int64_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "not_due", 0);
+	job->not_due = count_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "not_due");
 	job->query = text_at(SPI_tuptable->vals[0], SPI_tuptable->tupdesc, "query");
 	MemoryContextSwitchTo(spi);
 	return true;
