@@ -406,9 +406,25 @@ BEGIN
     RETURN NEXT present;
 END $$;
 COMMENT ON FUNCTION outbox.current_lineage() IS 'outbox.lineage as a replay reads it, with an end in each row';
+CREATE FUNCTION outbox.report_undated_copy(from_time timestamptz, to_time timestamptz) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    armed timestamptz := (SELECT max(l.inherited_until) FROM outbox.lineage l WHERE l.database IS NULL);
+    known timestamptz := (SELECT max(a.last_time) FROM outbox.archives a WHERE a.archived_at < armed);
+BEGIN
+    IF from_time <= armed AND to_time > known THEN
+        RAISE WARNING USING MESSAGE = 'if this database is a copy, the replay may include later events of its original',
+            DETAIL = format('Versions before 1.4.0 did not record the time of a copy. This concerns events up to %s.',
+                            armed),
+            HINT = 'Check the events with a dry run, or leave them out with from_time.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_undated_copy IS
+'part of outbox.replay(): warns of events that the original may have published after an earlier version made this copy';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lineage, own_name, archived_until, record_name, parted_lineage, database_of_file,
-                                record_earlier_lineage, branch_lineage, current_lineage}'::name[]), '1.4.0';
+                                record_earlier_lineage, branch_lineage, current_lineage,
+                                report_undated_copy}'::name[]), '1.4.0';
 
 -- ---- sql/update/1.4.0/lineage.sql
 
@@ -1648,6 +1664,7 @@ BEGIN
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
         -- The other sidecars may have written to this archive too.
         PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
     END IF;

@@ -278,7 +278,23 @@ sub check
 	return;
 }
 
+# Whether a replay warns that an earlier release has not recorded when the database was copied.
+sub check_warning
+{
+	my ($name, $expected) = @_;
+
+	foreach my $source (sort keys %sources)
+	{
+		my $messages = ($node->psql($name, "SELECT FROM outbox.replay($sources{$source})"))[2];
+		my $warns = $messages =~ /WARNING.*original/ ? 'yes' : 'no';
+
+		push @problems, "$name is warned for $source: $warns" if $warns ne $expected;
+	}
+	return;
+}
+
 my %STEPS = (
+	warned => \&check_warning,
 	create => \&create, drop => \&drop, write => \&write_events, archive => \&archive, check => \&check,
 	template => \&template, rename => \&rename_database, dump => \&dump_database, restore => \&restore,
 	arm => \&arm_database, disarm => sub { sql($_[0], 'SELECT outbox.disarm()') },

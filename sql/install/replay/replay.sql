@@ -282,6 +282,7 @@ BEGIN
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
         -- The other sidecars may have written to this archive too.
         PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
     END IF;

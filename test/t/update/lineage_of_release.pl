@@ -14,10 +14,10 @@ template base early; arm early; write early; archive early; archive base;
 template base sibling; arm sibling; template base unarmed;
 rename early tenant; write tenant; archive tenant;
 dump tenant; write tenant; archive tenant; restore tenant restored; arm restored; write tenant; archive tenant;
-update;
+update; warned sibling yes; warned base no;
 check sibling; check tenant; check restored; arm unarmed; check unarmed; drop unarmed;
-template base late; arm late; check late; write late; write base; archive base;
-write tenant; archive tenant; restore tenant again; arm again; write again; write tenant;
+template base late; arm late; check late; warned late no; write late; write base; archive base;
+write tenant; archive tenant; restore tenant again; arm again; warned again yes; write again; write tenant;
 dump late; drop late; restore late moved; arm moved
 HISTORY
 
