@@ -15,6 +15,7 @@
 #include "log/log.h"
 #include "log/log_scan.h"
 #include "relay/audit.h"
+#include "relay/exit_error.h"
 #include "relay/loss.h"
 #include "wire/encode.h"
 #include "message.h"
@@ -23,6 +24,8 @@
 #include "log/standing.h"
 #include "log/writer.h"
 #include "runtime/invalid_settings.h"
+#include "runtime/lock_waits.h"
+#include "runtime/stream_checks.h"
 #include "runtime/worker.h"
 
 /* ---------- src/log/log_scan.c ---------- */
@@ -328,6 +331,39 @@ outbox_loss_record(OutboxRelay *relay, bool with_sequences)
 void
 outbox_loss_save_marks(OutboxRelay *relay)
 {
+}
+
+bool
+broker_awaits_check(const Broker *broker)
+{
+	return false;
+}
+
+void
+outbox_stream_checks_report(OutboxDatabase *database, int place, const char *const *unchecked, int count)
+{
+}
+
+void
+outbox_stream_checks_forget(OutboxDatabase *database, int place)
+{
+}
+
+/* Nobody asks the simulation why a relay has ended. */
+void
+outbox_exit_error_keep(void)
+{
+}
+
+void
+outbox_exit_error_report(Oid dboid, bool has_failed)
+{
+}
+
+bool
+outbox_lock_waits_timed_out(void)
+{
+	return false;
 }
 
 /* The simulated database has no Citus. */
