@@ -1644,8 +1644,7 @@ BEGIN
     job.not_due := 0;
     PERFORM outbox.check_replay(job, caller);
     PERFORM outbox.check_filter(subject);
-    -- Only the holder has recorded all takeovers, which are the gaps of its log.
-    PERFORM outbox.require_lease(is_deferrable => job.source <> 'log') WHERE has_target AND dry_run IS NOT TRUE;
+    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
     -- Midnight is on a quarter of an hour in every time zone.
     IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
         RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
@@ -3411,13 +3410,25 @@ COMMENT ON FUNCTION outbox.bridge_record_gap IS 'for the bridge''s worker: recor
 CREATE FUNCTION outbox.check_takeovers(
     from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean,
     only_warn boolean DEFAULT false)
-RETURNS void LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     gap outbox.bridge_gap;
+    held jsonb := (SELECT b.progress->'held' FROM outbox.bridge_source b);
     lack text;
     facts text;
     remedy text;
 BEGIN
+    -- What has happened since this sidecar's last receipt is recorded only when it gets the lease again.
+    IF outbox.lease_state() <> 'held'
+        AND (to_position <= (held->>'reserved')::bigint OR to_time <= (held->>'at')::timestamptz) IS NOT TRUE THEN
+        IF only_warn THEN
+            RAISE WARNING USING MESSAGE = 'other sidecars may have published later events',
+                DETAIL = 'This sidecar does not hold the lease of its source.',
+                HINT = 'Use the sidecar whose state in outbox.bridge_status is active.';
+        ELSE
+            PERFORM outbox.require_lease();
+        END IF;
+    END IF;
     SELECT * INTO gap FROM outbox.bridge_gap g
     WHERE (g.up_to < from_position OR g.after >= to_position OR g.ended_at < from_time OR g.began_at > to_time)
           IS NOT TRUE
@@ -3436,7 +3447,7 @@ BEGIN
     RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
 END $$;
 COMMENT ON FUNCTION outbox.check_takeovers IS
-'fails if another sidecar has worked within these positions and times; a null is no bound';
+'fails if another sidecar may have worked within these positions and times; a null is no bound';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
     ('owner', 'ALL', 'bridge_gap', '1.4.0'),

@@ -32,13 +32,25 @@ COMMENT ON FUNCTION outbox.bridge_record_gap IS 'for the bridge''s worker: recor
 CREATE FUNCTION outbox.check_takeovers(
     from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean,
     only_warn boolean DEFAULT false)
-RETURNS void LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     gap outbox.bridge_gap;
+    held jsonb := (SELECT b.progress->'held' FROM outbox.bridge_source b);
     lack text;
     facts text;
     remedy text;
 BEGIN
+    -- What has happened since this sidecar's last receipt is recorded only when it gets the lease again.
+    IF outbox.lease_state() <> 'held'
+        AND (to_position <= (held->>'reserved')::bigint OR to_time <= (held->>'at')::timestamptz) IS NOT TRUE THEN
+        IF only_warn THEN
+            RAISE WARNING USING MESSAGE = 'other sidecars may have published later events',
+                DETAIL = 'This sidecar does not hold the lease of its source.',
+                HINT = 'Use the sidecar whose state in outbox.bridge_status is active.';
+        ELSE
+            PERFORM outbox.require_lease();
+        END IF;
+    END IF;
     SELECT * INTO gap FROM outbox.bridge_gap g
     WHERE (g.up_to < from_position OR g.after >= to_position OR g.ended_at < from_time OR g.began_at > to_time)
           IS NOT TRUE
@@ -57,7 +69,7 @@ BEGIN
     RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
 END $$;
 COMMENT ON FUNCTION outbox.check_takeovers IS
-'fails if another sidecar has worked within these positions and times; a null is no bound';
+'fails if another sidecar may have worked within these positions and times; a null is no bound';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),

@@ -262,8 +262,7 @@ BEGIN
     job.not_due := 0;
     PERFORM outbox.check_replay(job, caller);
     PERFORM outbox.check_filter(subject);
-    -- Only the holder has recorded all takeovers, which are the gaps of its log.
-    PERFORM outbox.require_lease(is_deferrable => job.source <> 'log') WHERE has_target AND dry_run IS NOT TRUE;
+    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
     -- Midnight is on a quarter of an hour in every time zone.
     IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
         RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',

@@ -36,6 +36,9 @@ is(state_of($second, "replay($target, from_time => 'yesterday')"), 'P0002', 'but
 
 $first->start;
 wait_bridge($first, 'postgres', q{state = 'waiting'}) or die 'no spare';
+command_fails_like(\@command, qr/is a spare/, "outbox-replay does not take a spare's log for complete");
+command_ok([ @command, '--to-position', 2 ], 'except for what it has published itself');
+like(messages($first, 'replay()'), qr/WARNING: .*other sidecars/, 'a dry run on a spare warns');
 on($first, q{SELECT outbox.enqueue('note', '1', 'own', '{}')});
 $second->stop;
 publish(qw(e f g));
@@ -51,6 +54,11 @@ is(on($first, 'SELECT checked, missing FROM outbox.verify(to_position => 2)'), '
 my $since = on($first, q{SELECT created_at FROM outbox.events WHERE event_type = 'e'});
 is(messages($first, "replay($target, from_time => '$since')"), '', 'and so is the time since the takeover');
 command_ok([ @command, '--from-position', $after ], 'also for outbox-replay');
+
+$source->stop;
+wait_bridge($first, 'postgres', q{state = 'unreachable'}) or die 'the source is still read';
+is(state_of($first, "replay($target, from_position => $after)"), '55000', 'without the source, an open end is refused');
+is(state_of($first, "replay($target, to_position => 2)"), '00000', 'but not an end within its own turn');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();

@@ -12,7 +12,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 # Each public function must be in one of these lists.
-my @NEED_THE_LEASE = qw(discard redrive replay verify);
+my @NEED_THE_LEASE = qw(check_takeovers discard redrive replay verify);
 my @REFUSED_ON_A_SPARE = qw(erase flush forget_loss pause replay_resume resume);
 my @NOTICE_ON_A_SPARE = qw(route unroute);
 my @LOCAL = (
@@ -25,7 +25,7 @@ my @LOCAL = (
 	qw(inbox_accept inbox_accept_many inbox_accept_version inbox_set_version inbox_forget inbox_configure inbox_sweep),
 	qw(subscribe subscribe_partitions alter_subscription unsubscribe pause_subscription resume_subscription),
 	qw(forget_missed rewind_subscription take_over_consumer retry_parked discard_parked handled_by),
-	qw(bridge unbridge forget_bridge_alarm event_source check_takeovers),
+	qw(bridge unbridge forget_bridge_alarm event_source),
 	qw(health status lint report_html trace stream_consumers reset_stats),
 	qw(latency_buckets removed_between report_backlog report_blocked report_dead_letters report_subjects),
 	map { ("grant_$_", "revoke_$_") } qw(producer consumer relay reader tenant monitor operator));
@@ -120,7 +120,11 @@ bridge_to($spare, 'postgres', $holder);
 ok(wait_for_query($spare, 'postgres', q{SELECT count(*) = 1 FROM outbox.events WHERE event_type = 'read'}),
 	'the successor gets the others');
 cut_off($spare);
-is_deeply(sweep($spare, @guarded), { ERROR => \@NEED_THE_LEASE }, 'a holder that has lost its source judges no event');
+# The sweep asks check_takeovers() for a position from before the end of the lease.
+is_deeply(
+	sweep($spare, @guarded),
+	{ ERROR => [ grep { !/check_takeovers/ } @NEED_THE_LEASE ] },
+	'a holder that has lost its source judges no event');
 my $SEARCHES = q{SELECT remaining IS NOT NULL FROM outbox.erase('order', '3', true) WHERE place = 'stream ORDERS'};
 is(on($spare, $SEARCHES), 't', 'an erasure still searches its streams');
 source_sql($holder, 'owner', 'UPDATE outbox.source_state SET id = gen_random_uuid()');
