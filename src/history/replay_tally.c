@@ -297,7 +297,7 @@ check_rest_of_block(const OutboxTally *tally)
 	const char *rest;
 	bool good;
 
-	if (tally->read == 0 || tally->read >= block->events)
+	if (block == NULL || tally->read == 0 || tally->read >= block->events)
 		return true;
 	server->answer = (OutboxBuffer) {0};
 	rest = outbox_clickhouse_select(server,
