@@ -1693,6 +1693,18 @@ ALTER TABLE outbox.stream_mark ADD COLUMN had_consumers boolean;
 
 -- ---- sql/install/verify/stream_losses.sql
 
+CREATE TABLE outbox.stream_first_look (
+    stream        text   NOT NULL,
+    created_ns    bigint NOT NULL,
+    had_consumers boolean
+);
+ALTER TABLE outbox.stream_first_look REPLICA IDENTITY FULL;
+COMMENT ON TABLE outbox.stream_first_look IS 'what relays have seen of the interest streams that have no mark yet';
+CREATE FUNCTION outbox.log_is_in_use() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_sequence_last_value('outbox.position') IS NOT NULL AND outbox.not_armed_because() IS NULL
+$$;
+COMMENT ON FUNCTION outbox.log_is_in_use() IS 'whether this database is armed and has had an event';
 COMMENT ON COLUMN outbox.former_marks.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.former_marks.to_position IS
 'the highest position to replay; events that were enqueued after the call are left out';
@@ -1714,6 +1726,70 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.load_mark(
+    stream text, with_ledger boolean, OUT life bigint, OUT sequence bigint, OUT named_sequence bigint, OUT named_id text,
+    OUT witness_sequence bigint, OUT witness_ns bigint, OUT created_ns bigint, OUT refilled bigint, OUT highest bigint, OUT absent bigint)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    SELECT coalesce(m.life, 0), coalesce(m.sequence, 0), coalesce(m.named_sequence, 0), coalesce(m.named_id, ''), coalesce(m.witness_sequence, 0),
+           coalesce(m.witness_ns, 0), coalesce(m.created_ns, 0), (m.refilled IS TRUE)::integer, (m.absent IS TRUE)::integer
+    INTO life, sequence, named_sequence, named_id, witness_sequence, witness_ns, created_ns, refilled, absent
+    FROM (SELECT) one LEFT JOIN outbox.stream_mark m ON m.stream = stream;
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        SELECT coalesce(max(f.created_ns), 0) INTO created_ns FROM outbox.stream_first_look f WHERE f.stream = stream;
+    END IF;
+    highest := sequence;
+    -- A restore brings the ledger before the marks.
+    IF with_ledger AND outbox.log_is_in_use() THEN
+        EXECUTE 'SELECT greatest($1, max(g.stream_sequence)) FROM outbox.ledger g WHERE g.bucket >= $2 AND g.stream = $3 AND g.stream_life = $4'
+        INTO highest USING sequence, (SELECT coalesce(max(w.position), 0) / 1024 FROM outbox.watermark w), stream, life;
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.save_mark(
+    stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
+    followed_refill boolean, loss text, was_absent boolean, absent boolean)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        -- A sidecar hands its marks on to its successor, also before the first event.
+        IF sequence = 0 AND loss = '' AND NOT outbox.log_is_in_use() AND NOT EXISTS (TABLE outbox.bridge_source) THEN
+            UPDATE outbox.stream_first_look f SET created_ns = created_ns WHERE f.stream = stream;
+            IF NOT FOUND THEN
+                INSERT INTO outbox.stream_first_look VALUES (stream, created_ns);
+            END IF;
+            RETURN true;
+        END IF;
+        WITH seen AS (DELETE FROM outbox.stream_first_look f WHERE f.stream = stream RETURNING f.had_consumers)
+        INSERT INTO outbox.stream_mark (stream, life, had_consumers)
+        SELECT stream, life, bool_or(s.had_consumers) FROM seen s
+        ON CONFLICT DO NOTHING;
+    END IF;
+    IF loss <> '' THEN
+        UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        -- The log itself could be locked, and a relay must not wait for that.
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(pg_sequence_last_value('outbox.position'), 0))
+        -- A sidecar may have taken over a loss with this number.
+        ON CONFLICT ON CONSTRAINT stream_loss_pkey DO UPDATE SET to_position = excluded.to_position, runs = '{}';
+        life := life + 1;
+    END IF;
+    -- Another relay may know more.
+    UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
+        absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN pg_sequence_last_value('outbox.position') ELSE m.to_position END,
+        named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
+        witness_sequence = greatest(m.witness_sequence, witness_sequence),
+        witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
+        created_ns = CASE WHEN witness_sequence >= m.witness_sequence THEN created_ns ELSE m.created_ns END
+    WHERE m.stream = stream AND m.life = life;
+    RETURN FOUND;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.forget_loss(stream text) RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
@@ -1741,6 +1817,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.4.0';
 
 -- ---- sql/install/verify/verify.sql
 
@@ -3783,7 +3861,7 @@ BEGIN
     WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
       AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
                    verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
-                   bridge_gap,
+                   bridge_gap, stream_first_look,
                    inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
     IF emptied IS NOT NULL THEN
         EXECUTE 'TRUNCATE ' || emptied;

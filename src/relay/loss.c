@@ -40,7 +40,8 @@ load_mark(OutboxDestination *destination, bool with_ledger)
 	BrokerMark stored;
 
 	outbox_spi_run("SELECT *, outbox.stream_is_paused($1)::integer::bigint, EXISTS (SELECT FROM outbox.stream_loss l WHERE l.stream = $1)::integer::bigint,"
-				   " EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = $1 AND m.had_consumers)::integer::bigint"
+				   " coalesce((SELECT m.had_consumers IS TRUE FROM outbox.stream_mark m WHERE m.stream = $1),"
+				   "          EXISTS (SELECT FROM outbox.stream_first_look f WHERE f.stream = $1 AND f.had_consumers))::integer::bigint"
 				   " FROM outbox.load_mark($1, $2)",
 				   lengthof(types), types, values);
 	stored = (BrokerMark) {.sequence = column(2), .named.sequence = column(3), .witness = {column(5), column(6), column(7), column(13) != 0}, .refilled = column(8) != 0, .absent = column(10) != 0};
@@ -123,6 +124,8 @@ write_consumers(const OutboxDestination *destination)
 	Datum values[] = {CStringGetTextDatum(destination->stream), BoolGetDatum(destination->mark.witness.had_consumers)};
 
 	outbox_spi_run("UPDATE outbox.stream_mark SET had_consumers = $2 WHERE stream = $1", lengthof(types), types, values);
+	if (SPI_processed == 0)
+		outbox_spi_run("UPDATE outbox.stream_first_look SET had_consumers = $2 WHERE stream = $1", lengthof(types), types, values);
 }
 
 static void

@@ -19,6 +19,23 @@ CREATE TABLE outbox.stream_mark (
 COMMENT ON TABLE outbox.stream_mark IS 'how far each stream has acknowledged events; relays notice by it that a stream has lost some';
 SELECT pg_catalog.pg_extension_config_dump('outbox.stream_mark', '');
 
+-- A relay runs as soon as a restore has created the extension, and a mark that it made then would collide with the
+-- dump's. So what it sees before the database's first event is kept here. Dumps leave this table out. It has no key,
+-- because logical replication does bring its rows.
+CREATE TABLE outbox.stream_first_look (
+    stream        text   NOT NULL,
+    created_ns    bigint NOT NULL,
+    had_consumers boolean
+);
+ALTER TABLE outbox.stream_first_look REPLICA IDENTITY FULL;
+COMMENT ON TABLE outbox.stream_first_look IS 'what relays have seen of the interest streams that have no mark yet';
+
+CREATE FUNCTION outbox.log_is_in_use() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_sequence_last_value('outbox.position') IS NOT NULL AND outbox.not_armed_because() IS NULL
+$$;
+COMMENT ON FUNCTION outbox.log_is_in_use() IS 'whether this database is armed and has had an event';
+
 -- Relays only insert, so they never wait for an operator's transaction.
 CREATE TABLE outbox.stream_loss (
     stream       text        NOT NULL,
@@ -88,8 +105,12 @@ BEGIN
            coalesce(m.witness_ns, 0), coalesce(m.created_ns, 0), (m.refilled IS TRUE)::integer, (m.absent IS TRUE)::integer
     INTO life, sequence, named_sequence, named_id, witness_sequence, witness_ns, created_ns, refilled, absent
     FROM (SELECT) one LEFT JOIN outbox.stream_mark m ON m.stream = stream;
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        SELECT coalesce(max(f.created_ns), 0) INTO created_ns FROM outbox.stream_first_look f WHERE f.stream = stream;
+    END IF;
     highest := sequence;
-    IF with_ledger THEN
+    -- A restore brings the ledger before the marks.
+    IF with_ledger AND outbox.log_is_in_use() THEN
         EXECUTE 'SELECT greatest($1, max(g.stream_sequence)) FROM outbox.ledger g WHERE g.bucket >= $2 AND g.stream = $3 AND g.stream_life = $4'
         INTO highest USING sequence, (SELECT coalesce(max(w.position), 0) / 1024 FROM outbox.watermark w), stream, life;
     END IF;
@@ -125,7 +146,20 @@ CREATE FUNCTION outbox.save_mark(
 RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
-    INSERT INTO outbox.stream_mark VALUES (stream, life) ON CONFLICT DO NOTHING;
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        -- A sidecar hands its marks on to its successor, also before the first event.
+        IF sequence = 0 AND loss = '' AND NOT outbox.log_is_in_use() AND NOT EXISTS (TABLE outbox.bridge_source) THEN
+            UPDATE outbox.stream_first_look f SET created_ns = created_ns WHERE f.stream = stream;
+            IF NOT FOUND THEN
+                INSERT INTO outbox.stream_first_look VALUES (stream, created_ns);
+            END IF;
+            RETURN true;
+        END IF;
+        WITH seen AS (DELETE FROM outbox.stream_first_look f WHERE f.stream = stream RETURNING f.had_consumers)
+        INSERT INTO outbox.stream_mark (stream, life, had_consumers)
+        SELECT stream, life, bool_or(s.had_consumers) FROM seen s
+        ON CONFLICT DO NOTHING;
+    END IF;
     IF loss <> '' THEN
         UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
         IF NOT FOUND THEN
@@ -316,3 +350,5 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.4.0';

@@ -47,7 +47,7 @@ sub add_database
 
 	sql("CREATE DATABASE $db");
 	$node->safe_psql($db, 'CREATE EXTENSION outbox');
-	return ok(wait_for_query($node, $db, 'SELECT created_ns > 0 FROM outbox.stream_mark'), "$db knows the stream");
+	return ok(wait_for_query($node, $db, 'SELECT created_ns > 0 FROM outbox.stream_first_look'), "$db knows the stream");
 }
 
 # A second database has published nothing yet, and its relay does not run at the time of the loss.
