@@ -1,4 +1,4 @@
-# The reference publisher, the two latency probes, and the simulation. For a libnats elsewhere:
+# The reference publisher and the two latency probes. For a libnats elsewhere:
 # make NATS_CFLAGS=-I... NATS_LIBS='-L... -lnats'; for a libpq elsewhere:
 # make PQ_CFLAGS=-I... PQ_LIBS='-L... -lpq'.
 
@@ -11,7 +11,7 @@ PQ_LIBS ?= $(or $(shell pkg-config --libs libpq 2>/dev/null),-lpq)
 
 COMPILE = $(CC) -std=c11 -Wall -Wextra -Werror $(CFLAGS) $(NATS_CFLAGS)
 
-all: build/limit build/latency build/paced build/capacity
+all: build/limit build/latency build/paced
 
 build/limit: limit.c bench.h Makefile
 	mkdir -p build
@@ -20,10 +20,6 @@ build/limit: limit.c bench.h Makefile
 build/latency build/paced: build/%: %.c bench.h Makefile
 	mkdir -p build
 	$(COMPILE) $(PQ_CFLAGS) $< -o $@ $(LDFLAGS) $(NATS_LIBS) $(PQ_LIBS) -lpthread
-
-build/capacity: capacity.c Makefile
-	mkdir -p build
-	$(COMPILE) $< -o $@ -lm
 
 clean:
 	rm -rf build
