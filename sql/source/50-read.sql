@@ -16,7 +16,8 @@ COMMENT ON FUNCTION outbox.source_unseen(pg_snapshot) IS
 
 CREATE OR REPLACE FUNCTION outbox.source_waiting(
     most integer, OUT events bigint, OUT unread bigint, OUT oldest timestamptz)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+LANGUAGE plpgsql STABLE SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     c outbox.source_receipt := (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1);
 BEGIN
@@ -32,6 +33,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_waiting(integer) IS
 'counts the unfinished events up to a limit, and the unread ones among them, with the time of the oldest of those';
+INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'source_waiting');
 
 -- RESTORE: a cursor of this cluster always passes these tests, and one that passes them skips nothing here.
 -- They share one statement, so that pg_current_snapshot() is the snapshot in which they see the events.
