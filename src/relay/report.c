@@ -266,7 +266,7 @@ outbox_report_start(OutboxRelay *relay)
 				(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
 				 errmsg("outbox relay has no shared memory to show the state of %d of its streams", missing),
 				 errdetail("It still publishes to them, but outbox.health() and outbox.lint() may miss their problems."),
-				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/routes.md.")));
+				 errhint("Raise \"outbox.max_databases\" and restart the server. See docs/reference/routes.md.")));
 }
 
 /* Tells retention which streams it must wait for. A loss holds it up by itself only once it is recorded. */
