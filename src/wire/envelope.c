@@ -221,8 +221,7 @@ add_schedule(Builder *builder, const OutboxRow *row)
 
 /*
  * A header of the user's. "ce-name" is an extension attribute, which in bare
- * mode is a header like all others. The trace context is an attribute as well as
- * a header: receivers look for one or the other. The time to live is up to the
+ * mode is a header like all others. The time to live is up to the
  * stream, and counts from when an event is stored first; so is the schedule.
  */
 static void
@@ -254,10 +253,6 @@ add_user_header(Builder *builder, const OutboxRow *row, const char *key, const c
 		return;
 	}
 	add_header(builder, key, value);
-	if (outbox_encode_same_header_key(key, "traceparent"))
-		add_plain_attribute(builder, "ce-traceparent", value);
-	else if (outbox_encode_same_header_key(key, "tracestate"))
-		add_attribute(builder, "ce-tracestate", value);
 }
 
 /* They were checked when they were enqueued: an object of strings. */
@@ -267,6 +262,8 @@ add_user_headers(Builder *builder, OutboxRow *row)
 	OutboxJson	json;
 	char	   *key;
 	char	   *value;
+	const char *traceparent = NULL;
+	const char *tracestate = NULL;
 
 	if (row->headers == NULL)
 		return;
@@ -274,10 +271,23 @@ add_user_headers(Builder *builder, OutboxRow *row)
 	if (outbox_json_enter(&json))
 	{
 		while (outbox_json_key(&json, &key) && outbox_json_string(&json, &value, NULL))
+		{
 			add_user_header(builder, row, key, value);
+			if (outbox_encode_same_header_key(key, "traceparent"))
+				traceparent = value;
+			else if (outbox_encode_same_header_key(key, "tracestate"))
+				tracestate = value;
+		}
 	}
 	if (!outbox_json_ended(&json))
 		builder->error = "headers are not a JSON object of strings";
+
+	/* Receivers look for the trace context in headers or in attributes. CloudEvents forbids a tracestate alone. */
+	if (traceparent == NULL)
+		return;
+	add_plain_attribute(builder, "ce-traceparent", traceparent);
+	if (tracestate != NULL)
+		add_attribute(builder, "ce-tracestate", tracestate);
 }
 
 /*

@@ -271,6 +271,17 @@ is_deeply([ @{ $extended->{$_} }{qw(ce-9 ce-tenant)} ],
 	[ '100%25', 'M%C3%BCller%20%2250%25%22%20%E2%9C%93%20%F0%9F%98%80%20a%2520b%20&%20=%20\'%20\\%20/%20~' ], "$_: an extension attribute is encoded once")
   foreach qw(binary bare);
 
+foreach my $envelope (qw(binary structured))
+{
+	my $id = $node->safe_psql($envelope, q{SELECT outbox.enqueue('t', '1', 'e', '{}', '{"tracestate": "a=1"}')});
+
+	ok(wait_published($node, $envelope, undef), "$envelope: a tracestate without a traceparent is published");
+	my ($message) = grep { $_->{msg_id} eq $id } $nats->dump($envelope);
+	is($message->{headers}{tracestate}, 'a=1', '... as the header that was given');
+	is($message->{headers}{'ce-tracestate'} // $json->decode($message->{payload})->{tracestate},
+		undef, '... but not as an attribute');
+}
+
 # --------------------------------------------------- batches, dead letters, redrive
 
 foreach my $envelope (@envelopes)
