@@ -543,10 +543,320 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, eve
 
 -- ---- sql/install/enqueue/adopt_presets.sql
 
+CREATE FUNCTION outbox.adoption_spring_listener("table" regclass)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.adoption_column($1, 'listenerid')
+           || ' LIKE ''org.springframework.modulith.events.support.%Externalizer%.externalize(%''';
+$$;
+COMMENT ON FUNCTION outbox.adoption_spring_listener(regclass) IS
+'part of outbox.adopt(): the condition for the rows that Spring Modulith externalizes';
+CREATE OR REPLACE FUNCTION outbox.adoption_preset(
+    "table" regclass, preset text,
+    OUT aggregate_type text, OUT aggregate_id text, OUT event_type text, OUT payload text, OUT event_id text, OUT occurred_at text,
+    OUT not_before text, OUT content_type text, OUT condition text, OUT sort text, OUT mark text, OUT required text[], OUT sure boolean)
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    processed text;
+    completion text;
+    locked text;
+    name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
+BEGIN
+    IF preset IS NULL THEN
+        RETURN;
+    END IF;
+    -- whether a row that is there tells by itself that nobody has published it
+    sure := true;
+    event_id := outbox.adoption_column("table", 'id');
+    -- Where a row tells no aggregate, each is its own: writers of one aggregate wait for each other until they commit,
+    -- which an application that never had that doesn't expect.
+    CASE preset
+    WHEN 'debezium' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'timestamp', 'createdat');
+        sort := occurred_at;
+        sure := false;
+        required := ARRAY['aggregatetype', 'aggregateid', 'type', 'payload'];
+    WHEN 'ef-core' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'content', 'payload', 'data', 'eventdata');
+        occurred_at := outbox.adoption_column("table", 'occurredonutc', 'occurredon', 'occurredatutc', 'occurredat', 'createdonutc', 'createdatutc',
+                                              'createdutc', 'createdat', 'creationdate');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'processedonutc', 'processedon', 'processedatutc', 'processedat', 'processeddate', 'sentutc', 'sentat');
+        required := ARRAY['id', 'type', 'content', 'processed_on_utc'];
+    WHEN 'masstransit' THEN
+        aggregate_type := name;
+        -- the unit in which MassTransit keeps the order
+        aggregate_id := 'coalesce(' || outbox.adoption_column("table", 'outboxid') || ', ' || outbox.adoption_column("table", 'inboxmessageid') || ')';
+        event_type := 'left(split_part(' || outbox.adoption_column("table", 'messagetype') || ', '';'', 1), 255)';
+        payload := outbox.adoption_column("table", 'body');
+        content_type := outbox.adoption_column("table", 'contenttype');
+        event_id := outbox.adoption_column("table", 'messageid');
+        occurred_at := outbox.adoption_column("table", 'senttime');
+        not_before := outbox.adoption_column("table", 'enqueuetime');
+        sort := outbox.adoption_column("table", 'sequencenumber');
+        mark := 'delete';
+        required := ARRAY['outbox_id', 'inbox_message_id', 'message_type', 'body'];
+    WHEN 'wolverine' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'body');
+        mark := 'delete';
+        required := ARRAY['id', 'message_type', 'body'];
+    WHEN 'spring-modulith' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'eventtype');
+        payload := outbox.adoption_column("table", 'serializedevent');
+        occurred_at := outbox.adoption_column("table", 'publicationdate');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'completiondate');
+        condition := outbox.adoption_spring_listener("table");
+        -- From 2.0 on, a row counts as incomplete until its status says otherwise.
+        SELECT quote_ident(a.attname) || ' = ''COMPLETED''' INTO completion
+        FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+        WHERE a.attrelid = "table" AND lower(a.attname) = 'status' AND t.typcategory IN ('S', 'E');
+        required := ARRAY['id', 'listener_id', 'event_type', 'serialized_event', 'completion_date'];
+    WHEN 'pg-transactional-outbox' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'createdat');
+        sort := occurred_at;
+        processed := outbox.adoption_column("table", 'processedat');
+        condition := outbox.adoption_column("table", 'abandonedat') || ' IS NULL';
+        -- A row that is not scheduled has a time in 1970.
+        locked := outbox.adoption_column("table", 'lockeduntil');
+        not_before := 'CASE WHEN ' || locked || ' > clock_timestamp() THEN ' || locked || ' END';
+        required := ARRAY['aggregate_type', 'aggregate_id', 'message_type', 'payload', 'processed_at'];
+    ELSE
+        RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
+            HINT = 'Presets are debezium, ef-core, masstransit, wolverine, spring-modulith and pg-transactional-outbox; or map the columns yourself.';
+    END CASE;
+    IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
+        condition := concat_ws(' AND ', processed || ' IS NULL', condition);
+        mark := processed || ' = pg_catalog.clock_timestamp()' || coalesce(', ' || completion, '');
+        sure := processed IS NOT NULL;
+    END IF;
+END $$;
+CREATE FUNCTION outbox.adoption_advise("table" regclass, preset text, has_preset_condition boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    has_only_others boolean;
+BEGIN
+    IF preset = 'masstransit' THEN
+        RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
+            USING HINT = 'Schedule the clean-up in docs/migrating.md, "MassTransit".';
+    ELSIF preset = 'spring-modulith' AND has_preset_condition THEN
+        EXECUTE format('SELECT EXISTS (SELECT FROM %1$s) AND NOT EXISTS (SELECT FROM %1$s WHERE %2$s)',
+                       "table", coalesce(outbox.adoption_spring_listener("table"), 'true')) INTO has_only_others;
+        IF has_only_others THEN
+            RAISE WARNING 'no row of table % belongs to a listener that the preset forwards', "table" USING
+                DETAIL = 'It forwards the rows of EventExternalizerModuleListener and DelegatingEventExternalizer.',
+                HINT = 'Enable event externalization, or pass a condition that selects your listener''s open rows.';
+        END IF;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_advise IS 'part of outbox.adopt(): tells the caller what a preset leaves undone';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
+
+-- ---- sql/install/enqueue/adopt_row.sql
+
+CREATE FUNCTION outbox.adoption_check(
+    headers jsonb, subject text, content_type text, occurred_at timestamptz, not_before timestamptz,
+    payload_size integer)
+RETURNS void LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_adoption_check'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'adoption_check' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.adoption_check IS 'part of outbox.adopt(): fails if enqueue() would refuse this metadata';
+CREATE FUNCTION outbox.adoption_complaint(
+    headers text DEFAULT NULL, subject text DEFAULT NULL, content_type text DEFAULT NULL, occurred_at text DEFAULT NULL,
+    not_before timestamptz DEFAULT NULL, payload_size integer DEFAULT NULL)
+RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    detail text;
+BEGIN
+    PERFORM outbox.adoption_check(headers::jsonb, subject, content_type, occurred_at::timestamptz, not_before,
+                                  payload_size);
+    RETURN NULL;
+EXCEPTION
+    WHEN data_exception OR program_limit_exceeded THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        RETURN rtrim(format('%s. %s', SQLERRM, detail));
+    WHEN undefined_function THEN
+        -- Until the restart after an update, the library may lack the check. Then enqueue() decides.
+        IF outbox.library_fits() THEN
+            RAISE;
+        END IF;
+        RETURN NULL;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_complaint IS
+'part of outbox.adopt(): why enqueue() would refuse this metadata; null if it would not';
+CREATE FUNCTION outbox.adoption_valid_headers(
+    headers text, not_before timestamptz, payload_size integer, OUT kept jsonb, OUT complaints jsonb)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    header record;
+    candidate jsonb;
+    complaint text;
+    refused text[] := '{}';
+    reasons text[] := '{}';
+BEGIN
+    kept := '{}';
+    FOR header IN SELECT * FROM jsonb_each_text(headers::jsonb) h WHERE h.value <> '' LOOP
+        -- Some rules concern the headers together, so each is tried with those that are already kept.
+        candidate := kept || jsonb_build_object(header.key, header.value);
+        complaint := outbox.adoption_complaint(candidate::text, not_before => not_before, payload_size => payload_size);
+        IF complaint IS NULL THEN
+            kept := candidate;
+        ELSE
+            refused := refused || header.key;
+            reasons := reasons || complaint;
+        END IF;
+    END LOOP;
+    complaints := jsonb_object(refused, reasons);
+EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
+    -- The value is not a JSON object. There is no complaint if it is one of the values that mean "no headers".
+    complaints := jsonb_strip_nulls(jsonb_build_object('headers', outbox.adoption_complaint(headers)));
+END $$;
+COMMENT ON FUNCTION outbox.adoption_valid_headers IS
+'part of outbox.adopt(): the headers that can be sent, and a complaint for each of the others';
+CREATE FUNCTION outbox.adoption_valid_metadata(
+    aggregate_type text, INOUT headers text, INOUT subject text, INOUT content_type text, INOUT occurred_at text,
+    not_before timestamptz, payload_size integer)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    valid record := outbox.adoption_valid_headers(headers, not_before, payload_size);
+    complaints jsonb := jsonb_strip_nulls(jsonb_build_object(
+        'subject', outbox.adoption_complaint(subject => subject),
+        'content_type', outbox.adoption_complaint(content_type => content_type),
+        'occurred_at', outbox.adoption_complaint(occurred_at => occurred_at)));
+    complaint record;
+    drift text;
+BEGIN
+    subject := CASE WHEN NOT complaints ? 'subject' THEN subject END;
+    content_type := CASE WHEN NOT complaints ? 'content_type' THEN content_type END;
+    occurred_at := CASE WHEN NOT complaints ? 'occurred_at' THEN occurred_at END;
+    FOR complaint IN SELECT to_json(c.key) AS name, c.value FROM jsonb_each_text(complaints || valid.complaints) c LOOP
+        RAISE WARNING invalid_parameter_value USING
+            MESSAGE = format('adopted event of "%s" is enqueued without its %s', aggregate_type, complaint.name),
+            DETAIL = format('It was refused: %s', complaint.value),
+            HINT = 'Correct the application, or adopt the table again with an expression that omits this value.';
+        drift := concat_ws(', ', drift, format('%s is not valid', complaint.name));
+    END LOOP;
+    headers := valid.kept || jsonb_strip_nulls(jsonb_build_object('outbox-drift', drift));
+    -- Our own header must not fail the row either.
+    IF outbox.adoption_complaint(headers, not_before => not_before, payload_size => payload_size) IS NOT NULL THEN
+        headers := valid.kept;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_valid_metadata IS
+'part of outbox.adopt(): returns the metadata that can be sent, and warns of the rest';
+CREATE FUNCTION outbox.adoption_enqueue(
+    aggregate_type text, aggregate_id text, event_type text,
+    payload jsonb DEFAULT NULL, payload_text text DEFAULT NULL, payload_bytes bytea DEFAULT NULL,
+    event_id uuid DEFAULT NULL, occurred_at text DEFAULT NULL, not_before timestamptz DEFAULT NULL,
+    headers text DEFAULT NULL, content_type text DEFAULT NULL, subject text DEFAULT NULL)
+RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    size integer;
+BEGIN
+    IF headers IS NOT NULL THEN
+        size := length(coalesce(payload_bytes, convert_to(coalesce(payload_text, payload::text), 'UTF8')));
+    END IF;
+    IF num_nonnulls(headers, subject, content_type, occurred_at) > 0 THEN
+        IF outbox.adoption_complaint(headers, subject, content_type, occurred_at, not_before, size) IS NOT NULL THEN
+            SELECT * INTO headers, subject, content_type, occurred_at
+            FROM outbox.adoption_valid_metadata(aggregate_type, headers, subject, content_type, occurred_at,
+                                                not_before, size);
+        END IF;
+    END IF;
+    IF payload_bytes IS NOT NULL THEN
+        RETURN outbox.enqueue_bytes(aggregate_type, aggregate_id, event_type, payload_bytes, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+    ELSIF payload_text IS NOT NULL THEN
+        RETURN outbox.enqueue_text(aggregate_type, aggregate_id, event_type, payload_text, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+    END IF;
+    RETURN outbox.enqueue(aggregate_type, aggregate_id, event_type, payload, headers::jsonb, subject,
+        event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+END $$;
+COMMENT ON FUNCTION outbox.adoption_enqueue IS
+'part of outbox.adopt(): enqueues a row with one of the three payloads, and leaves out metadata that cannot be sent';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoption_valid_headers,
+                                     adoption_valid_metadata, adoption_enqueue}'::name[]), '1.4.0';
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_call(
+    "table" regclass, aggregate_type text, aggregate_id text, event_type text, payload text, event_id text, occurred_at text, not_before text,
+    headers text, content_type text, subject text)
+RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    type regtype;
+    call text;
+    part record;
+    conversion text;
+BEGIN
+    EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
+    call := CASE type
+        WHEN 'jsonb'::regtype THEN format('payload => coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('payload_text => coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('payload_bytes => coalesce(%s, '''')', payload)
+    END;
+    IF call IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
+            HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
+    END IF;
+    -- A missing privilege must fail this call, and not the application's first INSERT.
+    CASE type
+        WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
+        WHEN 'bytea'::regtype THEN PERFORM outbox.enqueue_bytes('', '', '', NULL::bytea) LIMIT 0;
+        ELSE PERFORM outbox.enqueue_text('', '', '', NULL::text) LIMIT 0;
+    END CASE;
+    FOR part IN
+        SELECT * FROM (VALUES ('aggregate_type', aggregate_type, 'text'), ('aggregate_id', aggregate_id, 'text'), ('event_type', event_type, 'text'),
+            ('event_id', event_id, 'uuid'), ('occurred_at', occurred_at, 'timestamptz'), ('not_before', not_before, 'timestamptz'),
+            ('headers', headers, 'jsonb'), ('content_type', content_type, 'text'), ('subject', subject, 'text')) p(name, expression, wanted)
+        WHERE expression IS NOT NULL
+    LOOP
+        EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', part.expression, "table") INTO type;
+        IF part.name = 'event_id' AND type <> 'uuid'::regtype AND upper(part.expression) <> 'NULL' THEN
+            RAISE WARNING datatype_mismatch USING
+                MESSAGE = format('event_id is not used, because %s is of type %s', part.expression, type),
+                DETAIL = 'Each event gets a new id.',
+                HINT = format('If all values are UUIDs, adopt the table with event_id => %L.',
+                              format('(%s)::uuid', part.expression));
+            CONTINUE;
+        END IF;
+        conversion := CASE
+            WHEN part.wanted = 'text' THEN '(%s)::text'
+            -- A time without a zone is UTC.
+            WHEN part.wanted = 'timestamptz' AND type = 'timestamp'::regtype THEN '((%s) AT TIME ZONE ''UTC'')'
+            WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
+                  FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
+            ELSE '(%s)::' || part.wanted END;
+        -- adoption_enqueue() parses the optional values itself, so that a malformed one fails no INSERT.
+        call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
+                               CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
+                                    WHEN part.name = 'not_before' THEN '::timestamptz' END);
+    END LOOP;
+    RETURN format('outbox.adoption_enqueue(%s)', call);
+END $$;
 CALL outbox.fix_settings('outbox.adoption_marking');
 CALL outbox.fix_settings('outbox.adoption_install');
 CREATE OR REPLACE FUNCTION outbox.adopt(
@@ -567,6 +877,7 @@ DECLARE
     deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
     is_known boolean;
+    expiry text;
 BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -617,6 +928,12 @@ BEGIN
             HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
+    expiry := CASE preset WHEN 'wolverine' THEN outbox.adoption_column("table", 'deliverby') END;
+    IF expiry IS NOT NULL THEN
+        call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
+    END IF;
+    PERFORM outbox.adoption_advise("table", preset, condition = known.condition);
     condition := coalesce(condition, 'true');
     is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
@@ -676,6 +993,41 @@ COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that 
 COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
 COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
 COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
+CREATE OR REPLACE FUNCTION outbox.lint_adoptions(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a."table"::text, 'was adopted by version 1.0.0', 'Its events depend on settings of the writer, such as extra_float_digits and bytea_output.',
+           format('ALTER FUNCTION %s %s;', a.function, translate(outbox.fixed_settings(), E'\n', ' ')), 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE ('bytea_output=hex' = ANY (p.proconfig)) IS NOT TRUE
+    UNION ALL
+    SELECT a."table"::text, 'shares the function of an adoption that marks the rows of one table only',
+           'Rows of the other table are forwarded but not marked.',
+           'Call outbox.unadopt() for both tables, and then outbox.adopt() for each.', 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
+      AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
+      AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
+    UNION ALL
+    -- The arguments of adopt() are not recorded, so only the user can repeat the call.
+    SELECT a."table"::text, 'was adopted before version 1.4.0', string_agg(f.reason, ' ' ORDER BY f.reason),
+           format('As role %s, in one transaction, run SELECT outbox.unadopt(%L); and repeat your call of '
+                  'outbox.adopt() with backlog => %L.', a.adopted_by, a."table",
+                  -- Only Spring Modulith can have missed rows, and only a mark tells them from forwarded ones.
+                  bool_or(a.preset IS NOT DISTINCT FROM 'spring-modulith' AND p.prosrc ~ 'IF FOUND')::text),
+           CASE WHEN bool_or(f.is_likely) THEN 'warning' ELSE 'info' END
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function, LATERAL (VALUES
+        (a.preset = 'spring-modulith', true, 'The preset forwards no rows of Spring Modulith 2.1, and sets no status.'),
+        (a.preset = 'wolverine', true, 'Rows are forwarded after their deliver_by.'),
+        (a.preset = 'pg-transactional-outbox' AND p.prosrc !~ ', not_before => ', true,
+         'Rows are published before their locked_until.'),
+        (a.preset = 'masstransit', true, 'OutboxState grows unless you schedule the clean-up in docs/migrating.md.'),
+        (p.prosrc ~ ', (headers|subject|content_type) => ', true,
+         'An invalid header, subject or content type fails the INSERT.'),
+        (p.prosrc ~ ', occurred_at => ', false, 'An invalid occurred_at fails the INSERT.')
+    ) f (applies, is_likely, reason)
+    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_enqueue'
+    GROUP BY a."table", a.adopted_by
+$$;
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
     remedy => 'Enable the trigger outbox_adopted.');
@@ -4005,6 +4357,37 @@ SELECT 'owner', 'ALL',
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
+CREATE OR REPLACE FUNCTION outbox.lint_attributes(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
+    token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    -- In other encodings, the codes from 0x80 to 0x9f can be letters.
+    control CONSTANT text := CASE getdatabaseencoding() WHEN 'UTF8' THEN E'[\\x01-\\x1f\\x7f-\\x9f]'
+                             ELSE E'[\\x01-\\x1f\\x7f]' END;
+    harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
+BEGIN
+    RETURN QUERY
+    SELECT 'setting outbox.cloudevents_source', 'is not a URI reference', harm,
+           'Use a value such as ''/shop'', and percent-encode spaces and special characters.', 'warning'
+    WHERE current_setting('outbox.cloudevents_source', true) !~ ('^' || uri)
+    UNION
+    SELECT format('events of type "%s"', e.event_type), format('have a %s that is not %s', a.name, a.form), harm,
+           format('Pass a value such as %s => %L.', a.name, a.example), 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
+        ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
+    ) a (name, form, example, is_valid)
+    WHERE NOT a.is_valid
+    UNION
+    SELECT format('events of type %s', to_json(e.event_type)), 'have a control character in their ' || a.name, harm,
+           'Remove or encode line breaks, tabs and other control characters before you enqueue.', 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('aggregate_type', e.aggregate_type), ('aggregate_id', e.aggregate_id), ('event_type', e.event_type)
+    ) a (name, value)
+    WHERE a.value ~ control;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.lint_for(
     caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$

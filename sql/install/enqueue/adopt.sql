@@ -10,19 +10,26 @@ DECLARE
     type regtype;
     call text;
     part record;
+    conversion text;
 BEGIN
     EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
     call := CASE type
-        WHEN 'jsonb'::regtype THEN format('outbox.enqueue(payload => coalesce(%s, ''null'')', payload)
-        WHEN 'json'::regtype THEN format('outbox.enqueue_text(payload => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'text'::regtype THEN format('outbox.enqueue_text(payload => coalesce(%s, ''null'')', payload)
-        WHEN 'varchar'::regtype THEN format('outbox.enqueue_text(payload => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'bytea'::regtype THEN format('outbox.enqueue_bytes(payload => coalesce(%s, '''')', payload)
+        WHEN 'jsonb'::regtype THEN format('payload => coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('payload_text => coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('payload_bytes => coalesce(%s, '''')', payload)
     END;
     IF call IS NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
             HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
     END IF;
+    -- A missing privilege must fail this call, and not the application's first INSERT.
+    CASE type
+        WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
+        WHEN 'bytea'::regtype THEN PERFORM outbox.enqueue_bytes('', '', '', NULL::bytea) LIMIT 0;
+        ELSE PERFORM outbox.enqueue_text('', '', '', NULL::text) LIMIT 0;
+    END CASE;
     FOR part IN
         SELECT * FROM (VALUES ('aggregate_type', aggregate_type, 'text'), ('aggregate_id', aggregate_id, 'text'), ('event_type', event_type, 'text'),
             ('event_id', event_id, 'uuid'), ('occurred_at', occurred_at, 'timestamptz'), ('not_before', not_before, 'timestamptz'),
@@ -30,15 +37,27 @@ BEGIN
         WHERE expression IS NOT NULL
     LOOP
         EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', part.expression, "table") INTO type;
-        -- an id that is no uuid can't be kept
-        CONTINUE WHEN part.name = 'event_id' AND type <> 'uuid'::regtype;
-        -- times without a zone are UTC here, not the session's; a column that is NULL is no header
-        call := call || format(CASE WHEN part.wanted = 'timestamptz' AND type = 'timestamp'::regtype THEN ', %s => (%s) AT TIME ZONE ''UTC'''
-                                    WHEN part.wanted <> 'text' AND type IN ('text'::regtype, 'varchar'::regtype) THEN ', %s => nullif(%s, '''')::' || part.wanted
-                                    WHEN part.wanted = 'jsonb' THEN ', %s => jsonb_strip_nulls((%s)::jsonb)'
-                                    ELSE ', %s => (%s)::' || part.wanted END, part.name, part.expression);
+        IF part.name = 'event_id' AND type <> 'uuid'::regtype AND upper(part.expression) <> 'NULL' THEN
+            RAISE WARNING datatype_mismatch USING
+                MESSAGE = format('event_id is not used, because %s is of type %s', part.expression, type),
+                DETAIL = 'Each event gets a new id.',
+                HINT = format('If all values are UUIDs, adopt the table with event_id => %L.',
+                              format('(%s)::uuid', part.expression));
+            CONTINUE;
+        END IF;
+        conversion := CASE
+            WHEN part.wanted = 'text' THEN '(%s)::text'
+            -- A time without a zone is UTC.
+            WHEN part.wanted = 'timestamptz' AND type = 'timestamp'::regtype THEN '((%s) AT TIME ZONE ''UTC'')'
+            WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
+                  FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
+            ELSE '(%s)::' || part.wanted END;
+        -- adoption_enqueue() parses the optional values itself, so that a malformed one fails no INSERT.
+        call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
+                               CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
+                                    WHEN part.name = 'not_before' THEN '::timestamptz' END);
     END LOOP;
-    RETURN call || ', on_conflict => ''return'')';
+    RETURN format('outbox.adoption_enqueue(%s)', call);
 END $$;
 COMMENT ON FUNCTION outbox.adoption_call IS 'the call that enqueues a row of an adopted table, as text';
 
@@ -160,6 +179,7 @@ DECLARE
     deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
     is_known boolean;
+    expiry text;
 BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -210,6 +230,12 @@ BEGIN
             HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
+    expiry := CASE preset WHEN 'wolverine' THEN outbox.adoption_column("table", 'deliverby') END;
+    IF expiry IS NOT NULL THEN
+        call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
+    END IF;
+    PERFORM outbox.adoption_advise("table", preset, condition = known.condition);
     condition := coalesce(condition, 'true');
     is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
@@ -323,6 +349,26 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
     WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
       AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
       AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
+    UNION ALL
+    -- The arguments of adopt() are not recorded, so only the user can repeat the call.
+    SELECT a."table"::text, 'was adopted before version 1.4.0', string_agg(f.reason, ' ' ORDER BY f.reason),
+           format('As role %s, in one transaction, run SELECT outbox.unadopt(%L); and repeat your call of '
+                  'outbox.adopt() with backlog => %L.', a.adopted_by, a."table",
+                  -- Only Spring Modulith can have missed rows, and only a mark tells them from forwarded ones.
+                  bool_or(a.preset IS NOT DISTINCT FROM 'spring-modulith' AND p.prosrc ~ 'IF FOUND')::text),
+           CASE WHEN bool_or(f.is_likely) THEN 'warning' ELSE 'info' END
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function, LATERAL (VALUES
+        (a.preset = 'spring-modulith', true, 'The preset forwards no rows of Spring Modulith 2.1, and sets no status.'),
+        (a.preset = 'wolverine', true, 'Rows are forwarded after their deliver_by.'),
+        (a.preset = 'pg-transactional-outbox' AND p.prosrc !~ ', not_before => ', true,
+         'Rows are published before their locked_until.'),
+        (a.preset = 'masstransit', true, 'OutboxState grows unless you schedule the clean-up in docs/migrating.md.'),
+        (p.prosrc ~ ', (headers|subject|content_type) => ', true,
+         'An invalid header, subject or content type fails the INSERT.'),
+        (p.prosrc ~ ', occurred_at => ', false, 'An invalid occurred_at fails the INSERT.')
+    ) f (applies, is_likely, reason)
+    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_enqueue'
+    GROUP BY a."table", a.adopted_by
 $$;
 COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';
 

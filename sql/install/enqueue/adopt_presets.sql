@@ -12,6 +12,16 @@ $$;
 COMMENT ON FUNCTION outbox.adoption_column(regclass, text[]) IS
 'the table''s first column with one of these names, which are in lower case without underscores, quoted; NULL if there is none';
 
+-- Spring Modulith writes a row for each listener of an event. The one that externalizes is DelegatingEventExternalizer,
+-- or EventExternalizerModuleListener from 2.1 on.
+CREATE FUNCTION outbox.adoption_spring_listener("table" regclass)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.adoption_column($1, 'listenerid')
+           || ' LIKE ''org.springframework.modulith.events.support.%Externalizer%.externalize(%''';
+$$;
+COMMENT ON FUNCTION outbox.adoption_spring_listener(regclass) IS
+'part of outbox.adopt(): the condition for the rows that Spring Modulith externalizes';
+
 -- What each project's rows mean, as expressions over the columns; NULL: not known from the row.
 CREATE FUNCTION outbox.adoption_preset(
     "table" regclass, preset text,
@@ -21,6 +31,8 @@ LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $
 #variable_conflict use_variable
 DECLARE
     processed text;
+    completion text;
+    locked text;
     name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
 BEGIN
     IF preset IS NULL THEN
@@ -79,8 +91,11 @@ BEGIN
         occurred_at := outbox.adoption_column("table", 'publicationdate');
         sort := occurred_at;
         processed := outbox.adoption_column("table", 'completiondate');
-        -- a row for each listener of an event: those of others are none of our business
-        condition := outbox.adoption_column("table", 'listenerid') || ' LIKE ''org.springframework.modulith.events.support.%Externalizer.externalize(%''';
+        condition := outbox.adoption_spring_listener("table");
+        -- From 2.0 on, a row counts as incomplete until its status says otherwise.
+        SELECT quote_ident(a.attname) || ' = ''COMPLETED''' INTO completion
+        FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+        WHERE a.attrelid = "table" AND lower(a.attname) = 'status' AND t.typcategory IN ('S', 'E');
         required := ARRAY['id', 'listener_id', 'event_type', 'serialized_event', 'completion_date'];
     WHEN 'pg-transactional-outbox' THEN
         aggregate_type := outbox.adoption_column("table", 'aggregatetype');
@@ -91,6 +106,9 @@ BEGIN
         sort := occurred_at;
         processed := outbox.adoption_column("table", 'processedat');
         condition := outbox.adoption_column("table", 'abandonedat') || ' IS NULL';
+        -- A row that is not scheduled has a time in 1970.
+        locked := outbox.adoption_column("table", 'lockeduntil');
+        not_before := 'CASE WHEN ' || locked || ' > clock_timestamp() THEN ' || locked || ' END';
         required := ARRAY['aggregate_type', 'aggregate_id', 'message_type', 'payload', 'processed_at'];
     ELSE
         RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
@@ -98,12 +116,35 @@ BEGIN
     END CASE;
     IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
         condition := concat_ws(' AND ', processed || ' IS NULL', condition);
-        mark := processed || ' = pg_catalog.clock_timestamp()';
+        mark := processed || ' = pg_catalog.clock_timestamp()' || coalesce(', ' || completion, '');
         sure := processed IS NOT NULL;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_preset(regclass, text) IS
 'what outbox.adopt() takes a preset''s columns for: expressions over a row; required: columns that such a table has';
 
+CREATE FUNCTION outbox.adoption_advise("table" regclass, preset text, has_preset_condition boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    has_only_others boolean;
+BEGIN
+    IF preset = 'masstransit' THEN
+        RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
+            USING HINT = 'Schedule the clean-up in docs/migrating.md, "MassTransit".';
+    ELSIF preset = 'spring-modulith' AND has_preset_condition THEN
+        EXECUTE format('SELECT EXISTS (SELECT FROM %1$s) AND NOT EXISTS (SELECT FROM %1$s WHERE %2$s)',
+                       "table", coalesce(outbox.adoption_spring_listener("table"), 'true')) INTO has_only_others;
+        IF has_only_others THEN
+            RAISE WARNING 'no row of table % belongs to a listener that the preset forwards', "table" USING
+                DETAIL = 'It forwards the rows of EventExternalizerModuleListener and DelegatingEventExternalizer.',
+                HINT = 'Enable event externalization, or pass a condition that selects your listener''s open rows.';
+        END IF;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_advise IS 'part of outbox.adopt(): tells the caller what a preset leaves undone';
+
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
+-- These are public, because a role may have got its privileges by hand under an earlier release.
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';

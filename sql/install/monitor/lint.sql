@@ -125,6 +125,9 @@ RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_te
 DECLARE
     uri CONSTANT text := '([][A-Za-z0-9._~:/?#@!$&''()*+,;=-]|%[0-9A-Fa-f]{2})*$';
     token CONSTANT text := '[A-Za-z0-9!#$&^_.+-]+';
+    -- In other encodings, the codes from 0x80 to 0x9f can be letters.
+    control CONSTANT text := CASE getdatabaseencoding() WHEN 'UTF8' THEN E'[\\x01-\\x1f\\x7f-\\x9f]'
+                             ELSE E'[\\x01-\\x1f\\x7f]' END;
     harm CONSTANT text := 'CloudEvents forbids that, so a consumer''s SDK may reject the events.';
 BEGIN
     RETURN QUERY
@@ -138,7 +141,14 @@ BEGIN
         ('dataschema', 'an absolute URI', 'urn:shop:order:2', e.dataschema ~ ('^[A-Za-z][A-Za-z0-9+.-]*:' || uri)),
         ('content_type', 'a media type', 'application/json', e.content_type ~ format('^%s/%1$s *(;|$)', token))
     ) a (name, form, example, is_valid)
-    WHERE NOT a.is_valid;
+    WHERE NOT a.is_valid
+    UNION
+    SELECT format('events of type %s', to_json(e.event_type)), 'have a control character in their ' || a.name, harm,
+           'Remove or encode line breaks, tabs and other control characters before you enqueue.', 'warning'
+    FROM (SELECT * FROM outbox.log l ORDER BY l.position DESC LIMIT 10000) e, LATERAL (VALUES
+        ('aggregate_type', e.aggregate_type), ('aggregate_id', e.aggregate_id), ('event_type', e.event_type)
+    ) a (name, value)
+    WHERE a.value ~ control;
 END $$;
 COMMENT ON FUNCTION outbox.lint_attributes() IS 'part of outbox.lint(): attributes that CloudEvents forbids';
 

@@ -166,11 +166,11 @@ is(sql(q{SELECT outbox.adopt('"OutboxMessages"', 'ef-core')}), 0, 'adopted again
 
 my ($ddl, $documented) = map { slurp_file(checkout() . "/$_") } qw(sql/adopt.sql docs/migrating.md);
 my @tables = $ddl =~ /^(CREATE TABLE .*?;)$/msg;
-my @statements = map { s/^(?:BEGIN|COMMIT);.*$//mgr } $documented =~ /^```sql\n(.*?)^```/msg;
+my @statements = map { s/^(?:BEGIN|COMMIT);.*$//mgr } grep { /adopt\(/ } $documented =~ /^```sql\n(.*?)^```/msg;
 $node->safe_psql($db, 'CREATE DATABASE documented');
 $node->safe_psql('documented', join("\n", 'CREATE EXTENSION outbox; CREATE SCHEMA shop;', @tables,
 	'ALTER TABLE outbox_pto RENAME TO outbox;',
-	'CREATE TABLE shop.events (id bigint PRIMARY KEY, order_id text, kind text, body bytea, created_at timestamptz, sent_at timestamptz);'));
+	'CREATE TABLE shop.events (id uuid PRIMARY KEY, order_id text, kind text, body bytea, created_at timestamptz, sent_at timestamptz);'));
 cmp_ok(scalar(@statements), '>=', 8, 'statements in the document');
 foreach my $statement (@statements)
 {

@@ -49,4 +49,19 @@ foreach my $name (sort keys %values)
 		}
 	}
 }
+
+my %is_control = ('a\nb' => 1, 'a\u007f' => 1, 'a\u0085' => 1, 'a b\u00e4\u20ac' => 0);
+foreach my $name (qw(aggregate_type aggregate_id event_type))
+{
+	foreach my $value (sort keys %is_control)
+	{
+		my $names = join(', ', map { $_ eq $name ? "E'$value'" : "'x'" } qw(aggregate_type aggregate_id event_type));
+
+		is( sql(qq{
+				BEGIN; DO \$\$BEGIN PERFORM outbox.enqueue($names, '{}'); END\$\$;
+				SELECT count(*) FROM outbox.lint() WHERE problem ~ 'control character.*$name'; ROLLBACK}),
+			$is_control{$value},
+			"$name '$value' is reported only for a control character");
+	}
+}
 done_testing();

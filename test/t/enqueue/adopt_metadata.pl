@@ -1,0 +1,103 @@
+# Optional metadata never fails an INSERT into an adopted table, and adopt() warns of an argument that it cannot use.
+
+use strict;
+use warnings;
+
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $node = new_cluster('main', extra => "outbox.workers = 0\noutbox.max_payload = 4096\n");
+
+use_node($node);
+sql(q{CREATE ROLE app; CREATE ROLE writer; GRANT ALL ON SCHEMA public TO app; SELECT outbox.grant_producer('app')});
+
+my $names = q{aggregate_type => '''order''', aggregate_id => 'n', event_type => '''placed''', payload => 'body'};
+
+sub adopt { my ($more) = @_; return error_of("SET ROLE app; SELECT outbox.adopt('messages', $names, $more)") }
+
+sub new_table
+{
+	my ($columns) = @_;
+
+	return sql(qq{
+		SET client_min_messages = error; SET ROLE app; DROP TABLE IF EXISTS messages;
+		CREATE TABLE messages (n int GENERATED ALWAYS AS IDENTITY, $columns); GRANT INSERT ON messages TO writer});
+}
+
+# Inserts a row, and returns the levels of the messages and an expression over the row's event.
+sub outcome
+{
+	my ($column, $value, $expression) = @_;
+	my (undef, $out, $err) = $node->psql('postgres', qq{
+		BEGIN; SET LOCAL ROLE writer; INSERT INTO messages ($column) VALUES ($value); RESET ROLE;
+		SELECT $expression FROM outbox.events; ROLLBACK});
+
+	return join(' ', $err =~ /(WARNING|ERROR):/g, $out || ());
+}
+
+my %bad = (
+	'a reserved key' => '"content-type": "text/plain"',
+	'a line break' => '"note": "one\ntwo"',
+	'a line break in a key' => '"one\ntwo": "x"',
+	'an empty key' => '"": "x"',
+	'a key in two cases' => '"tenant": "b"',
+	'a key of NATS' => '"Nats-Msg-Id": "1"',
+	'an attribute of ours' => '"ce-id": "1"',
+	'a wrong traceparent' => '"traceparent": "1"',
+	'a schedule without a time' => '"Nats-Schedule": "@not_before"',
+	'a value that leaves no room for the payload' => '"big": "' . 'x' x 3500 . '"');
+my $headers = q{headers - 'outbox-drift', headers ? 'outbox-drift'};
+
+foreach my $types ([qw(json json)], [qw(jsonb jsonb)], [qw(bytea text)])
+{
+	my ($body, $type) = @$types;
+
+	new_table("body $body DEFAULT '" . '1' x 1000 . "', metadata $type");
+	is(adopt(q{headers => 'metadata'}), '', "$type: adopted without a warning");
+	is(outcome('metadata', qq{'{"Tenant": "a", $bad{$_}}'}, $headers), 'WARNING {"Tenant": "a"}|t', "$type: $_")
+	  foreach sort keys %bad;
+}
+is(outcome('metadata', "'$_'", $headers), 'WARNING {}|t', "headers $_ are left out")
+  foreach '[1]', '"x"', '{broken', '{"a": "\u0000"}';
+is(outcome('metadata', $_, 'headers IS NULL'), 't', "$_ means no headers") foreach qw(NULL '' 'null' '[]' '{}');
+is( outcome('metadata', q{'{"a": 1, "b": true, "c": [2], "d": null}'}, 'headers'),
+	'{"a": "1", "b": "true", "c": "[2]"}', 'other values than strings are sent as text');
+is( outcome(
+		'metadata',
+		q{(SELECT json_object_agg(i, 'v') FROM generate_series(1, 101) i)},
+		'(SELECT count(*) FROM jsonb_each(headers))'),
+	'WARNING 100',
+	'headers beyond the limit are left out');
+is(outcome('body', q{repeat('x', 5000)::bytea}, '1'), 'ERROR', 'a payload that is too large still fails');
+
+new_table('body text, topic text, format text, made timestamp, due text');
+adopt(q{subject => 'topic', content_type => 'format', occurred_at => 'made', not_before => 'due'});
+my $options = q{subject, content_type, occurred_at < '2021-01-01', headers ->> 'outbox-drift'};
+foreach my $case (
+	[ q{'a.b', 'a/b', '2020-01-01'}, 'a.b|a/b|t|' ],
+	[ q{'a b', 'a/b', '2020-01-01'}, 'WARNING |a/b|t|"subject" is not valid' ],
+	[ q{'a.b', E'a\nb', '2020-01-01'}, 'WARNING a.b||t|"content_type" is not valid' ],
+	[ q{'a.b', 'a/b', '-infinity'}, 'WARNING a.b|a/b|f|"occurred_at" is not valid' ])
+{
+	is(outcome('topic, format, made', $case->[0], $options), $case->[1], "what is valid of $case->[0] is kept");
+}
+is(outcome('due', q{'soon'}, '1'), 'ERROR', 'a row with an unreadable not_before is not sent early');
+
+new_table('body text, uuid varchar(36)');
+like(adopt(q{event_id => 'uuid'}), qr/WARNING:.*event_id.*HINT:.*::uuid/s, 'an event_id that is not used warns');
+new_table('body text, uuid varchar(36)');
+is(adopt(q{event_id => 'uuid::uuid'}), '', '... but not with the cast');
+is(outcome('uuid', 'gen_random_uuid()', 'event_id::text = (SELECT uuid FROM messages)'), 't', '... which keeps the id');
+
+new_table('body text, metadata json');
+sql(qq{INSERT INTO messages (metadata) VALUES ('{"Tenant": "a", $bad{'a reserved key'}}')});
+like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/WARNING:.*content-type/, 'a row of the backlog warns');
+is(sql("SELECT $headers FROM outbox.events"), '{"Tenant": "a"}|t', '... and is forwarded');
+
+new_table('body bytea');
+sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
+	timestamptz, text, text, bigint, text) FROM app');
+like(adopt(q{backlog => 'false'}), qr/permission denied/, 'a role that may not enqueue cannot adopt an empty table');
+
+done_testing();

@@ -1,0 +1,123 @@
+# The presets of adopt() treat rows as their frameworks do. A table that release 1.3.0 has adopted goes on after the
+# update, and lint() says how it gets the same treatment.
+
+use strict;
+use warnings;
+
+use OutboxDocs;
+use OutboxRelease;
+use OutboxSql;
+use OutboxTest;
+use Test::More;
+
+my $install = release_install('1.3.0');
+my $node = new_cluster('main', install_path => $install->{path}, extra => "outbox.workers = 0\n");
+my $id = 'id uuid PRIMARY KEY DEFAULT gen_random_uuid()';
+my ($old_listener, $listener) = map { "org.springframework.modulith.events.support.$_.externalize(java.lang.Object)" }
+  qw(DelegatingEventExternalizer EventExternalizerModuleListener);
+my %adopt = (
+	spring => q{'spring-modulith'},
+	wolverine => q{'wolverine'},
+	polled => q{'pg-transactional-outbox'},
+	'"OutboxMessage"' => q{'masstransit'},
+	with_headers => q{'debezium', headers => 'metadata'},
+	plain => q{'debezium'});
+
+use_node($node);
+sql(<<"SQL");
+CREATE TABLE spring (event_type text, listener_id text, status text, completion_date timestamptz,
+	serialized_event text, publication_date timestamptz DEFAULT clock_timestamp(), $id);
+CREATE TABLE wolverine (message_type varchar, deliver_by timestamptz, body bytea, $id);
+CREATE TABLE polled (message_type text, locked_until timestamptz DEFAULT 'epoch', aggregate_type text DEFAULT 'a',
+	aggregate_id text DEFAULT '1', payload jsonb, processed_at timestamptz, abandoned_at timestamptz, $id);
+CREATE TABLE "OutboxState" ("Created" timestamptz, "OutboxId" uuid PRIMARY KEY DEFAULT gen_random_uuid());
+CREATE TABLE "OutboxMessage" ("MessageType" text, "OutboxId" uuid REFERENCES "OutboxState", "InboxMessageId" uuid,
+	"Body" text, "SequenceNumber" bigserial PRIMARY KEY);
+CREATE TABLE plain (type text, metadata json, aggregatetype text DEFAULT 'a', aggregateid text DEFAULT '1',
+	payload text, $id);
+CREATE TABLE with_headers (LIKE plain INCLUDING ALL);
+CREATE TABLE early (LIKE plain INCLUDING ALL);
+SQL
+
+my $seen = 0;
+
+# Runs statements, and returns the types of the events that are new since the last call.
+sub forwarded
+{
+	my ($statements) = @_;
+
+	sql("SET client_min_messages = error; $statements");
+	my @types = split(/\n/, sql("SELECT event_type FROM outbox.events ORDER BY position OFFSET $seen"));
+	$seen += @types;
+	return "@types";
+}
+
+sub adopt { my ($table, @more) = @_; return "SELECT outbox.adopt('$table', " . join(', ', $adopt{$table}, @more) . ')' }
+
+# --- adoptions of the release
+
+sql(adopt($_)) foreach sort keys %adopt;
+install_current($install);
+sql('ALTER EXTENSION outbox UPDATE');
+is( forwarded(q{
+		SELECT outbox.adopt('early', 'debezium', headers => 'metadata'); INSERT INTO early VALUES ('a', '{"k": "v"}')}),
+	'a', 'a table can be adopted before the restart');
+$node->restart;
+is(forwarded(q{INSERT INTO early VALUES ('a', '{"k k": "v"}')}), 'a', '... and takes any header after it');
+is( forwarded(qq{
+		INSERT INTO spring VALUES ('a', '$old_listener'), ('missed', '$listener'); INSERT INTO wolverine VALUES ('b');
+		INSERT INTO polled VALUES ('c'); INSERT INTO with_headers VALUES ('d', '{"k": "v"}')}),
+	'a b c d', 'the adoptions of the release go on');
+
+my $findings = q{SELECT substr(object, 8), remedy FROM outbox.lint() WHERE remedy ~ 'unadopt'};
+my %remedies = split(/[|\n]/, sql($findings));
+is_deeply([ sort keys %remedies ], [ grep { $_ ne 'plain' } sort keys %adopt ], 'lint() names those that lack a fix');
+my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =~ /(backlog => '\w+')/)) }
+  sort keys %remedies;
+is(forwarded(join('; ', 'BEGIN', @repairs, 'COMMIT')), 'missed', 'its remedies forward only the missed row');
+is(sql($findings), '', '... and end the findings');
+is(forwarded(q{INSERT INTO with_headers VALUES ('a', '{"k k": "v"}')}), 'a', '... and a header fails no INSERT');
+sql('SELECT outbox.unadopt("table") FROM outbox.adoptions; TRUNCATE spring, polled');
+
+# --- Spring Modulith
+
+sql(q{INSERT INTO spring VALUES ('foreign', 'shop.Mail.on(shop.Placed)', 'PUBLISHED')});
+like(error_of('BEGIN; ' . adopt('spring')), qr/WARNING:.*listener/, 'a table with only unknown listeners warns');
+my $publications = qq{
+	INSERT INTO spring VALUES ('old', '$old_listener', NULL, NULL), ('new', '$listener', 'PUBLISHED', NULL),
+		('failed', '$listener', 'FAILED', NULL), ('done', '$listener', 'COMPLETED', now())};
+is(error_of("$publications; " . adopt('spring')), '', '... and one with a known listener does not');
+is(forwarded($publications), 'old new failed old new failed', 'each open row of either listener is forwarded once');
+is(sql(q{SELECT event_type FROM spring WHERE completion_date IS NULL OR status IS DISTINCT FROM 'COMPLETED'}),
+	'foreign', '... and completed');
+
+# --- Wolverine
+
+my $envelopes = q{INSERT INTO wolverine VALUES ('late', '2020-01-01'), ('timely', '2999-01-01'), ('lasting', NULL)};
+is(sql("$envelopes; " . adopt('wolverine')), 2, 'adopt() does not count an expired row');
+is(forwarded($envelopes), 'timely lasting timely lasting', 'expired rows are not forwarded');
+is(sql('SELECT count(*) FROM wolverine'), 0, '... but deleted like the others');
+
+# --- pg-transactional-outbox
+
+my $messages = q{INSERT INTO polled VALUES ('due', DEFAULT), ('later', '2999-01-01')};
+is(forwarded("$messages; " . adopt('polled') . "; $messages"), 'due later due later', 'locked rows are forwarded');
+forwarded(q{SELECT outbox.unadopt('polled'); } . adopt('polled', q{not_before => 'NULL'}) . "; $messages");
+is( sql('SELECT event_type, not_before::date FROM outbox.events WHERE not_before IS NOT NULL'),
+	"later|2999-01-01\nlater|2999-01-01", '... and wait for locked_until, unless not_before is given');
+
+# --- MassTransit
+
+my ($clean_up) = grep { /^DELETE/ } map { $_->{text} } blocks('docs/migrating.md');
+like(error_of(adopt('"OutboxMessage"', q{condition => '"MessageType" <> ''kept'''})),
+	qr/NOTICE:.*OutboxState/, 'adopt() asks for the clean-up');
+my @saves = map {
+	qq{WITH state AS (INSERT INTO "OutboxState" VALUES (now() - interval '$_->[1] days') RETURNING *)
+	   INSERT INTO "OutboxMessage" SELECT '$_->[0]', "OutboxId" FROM state, generate_series(1, 2)}
+} [ 'old', 3 ], [ 'kept', 2 ], [ 'recent', 0 ];
+is(forwarded(join('; ', @saves)), 'old old recent recent', 'the messages of a transaction are forwarded');
+sql($clean_up // '');
+is(sql(q{SELECT round(extract(epoch FROM now() - "Created") / 86400) FROM "OutboxState" ORDER BY 1}),
+	"0\n2", 'the documented clean-up leaves only recent states and those with messages');
+
+done_testing();
