@@ -2557,6 +2557,10 @@ COMMENT ON COLUMN outbox.message.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.message.stream_sequence IS 'the message''s sequence number in its stream';
 COMMENT ON COLUMN outbox.message.published_at IS 'when the stream stored the message';
 COMMENT ON COLUMN outbox.message.attempt IS 'the number of this attempt, from 1';
+CREATE TRIGGER outbox_loaded AFTER INSERT ON outbox.subscription FOR EACH ROW
+WHEN (pg_catalog.current_query() OPERATOR(pg_catalog.~) '^COPY "?outbox"?[.]"?subscription')
+EXECUTE FUNCTION outbox.log_loaded();
+ALTER TABLE outbox.subscription ENABLE ALWAYS TRIGGER outbox_loaded;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -3200,6 +3204,10 @@ SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, brid
 
 -- ---- sql/install/bridge/bridge.sql
 
+CREATE TRIGGER outbox_loaded AFTER INSERT ON outbox.bridge_source FOR EACH ROW
+WHEN (pg_catalog.current_query() OPERATOR(pg_catalog.~) '^COPY "?outbox"?[.]"?bridge_source')
+EXECUTE FUNCTION outbox.log_loaded();
+ALTER TABLE outbox.bridge_source ENABLE ALWAYS TRIGGER outbox_loaded;
 CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lease text := outbox.lease_state();

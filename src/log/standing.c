@@ -11,6 +11,7 @@
  *	- whatever else fills the log, and doesn't go through enqueue (a restore,
  *	  COPY, a subscription), fires a trigger that adds a row of no database in
  *	  the same transaction, so that no snapshot shows the one without the other;
+ *	- so does the COPY of a bridge or a subscription, which may come first;
  *	- a copy by CREATE DATABASE ... TEMPLATE has another oid;
  *	- physical replication and base backups keep oid and cluster: nothing to do;
  *	- pg_upgrade keeps the oid; its new cluster is known by the higher version.

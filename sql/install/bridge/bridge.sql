@@ -45,6 +45,12 @@ CREATE TRIGGER outbox_changed AFTER INSERT OR DELETE OR UPDATE OF conninfo, keep
 FOR EACH ROW EXECUTE FUNCTION outbox.subscription_changed();
 ALTER TABLE outbox.bridge_source ENABLE ALWAYS TRIGGER outbox_changed;
 
+-- A restore brings this row before outbox.identity and the log. The copy must not take the lease in between.
+CREATE TRIGGER outbox_loaded AFTER INSERT ON outbox.bridge_source FOR EACH ROW
+WHEN (pg_catalog.current_query() OPERATOR(pg_catalog.~) '^COPY "?outbox"?[.]"?bridge_source')
+EXECUTE FUNCTION outbox.log_loaded();
+ALTER TABLE outbox.bridge_source ENABLE ALWAYS TRIGGER outbox_loaded;
+
 CREATE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable

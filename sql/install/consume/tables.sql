@@ -145,6 +145,13 @@ COMMENT ON FUNCTION outbox.subscription_changed() IS
 CREATE TRIGGER outbox_changed AFTER INSERT OR UPDATE OR DELETE ON outbox.subscription FOR EACH ROW EXECUTE FUNCTION outbox.subscription_changed();
 ALTER TABLE outbox.subscription ENABLE ALWAYS TRIGGER outbox_changed;
 
+-- A restore may bring these rows before outbox.identity and the log. No worker must start for them, so they mark the
+-- database as a copy too. The extension itself never uses COPY here.
+CREATE TRIGGER outbox_loaded AFTER INSERT ON outbox.subscription FOR EACH ROW
+WHEN (pg_catalog.current_query() OPERATOR(pg_catalog.~) '^COPY "?outbox"?[.]"?subscription')
+EXECUTE FUNCTION outbox.log_loaded();
+ALTER TABLE outbox.subscription ENABLE ALWAYS TRIGGER outbox_loaded;
+
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
