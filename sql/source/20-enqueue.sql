@@ -1,12 +1,15 @@
 -- ------------------------------------------------------------ enqueueing
 
--- The three functions are made from one text. A common function behind them would cost each event another call.
+-- These functions are made from one text. A common function behind them would cost each event another call.
 DO $do$
 DECLARE
     f record;
 BEGIN
     FOR f IN SELECT * FROM (VALUES
         ('enqueue', 'jsonb', 'j', $$convert_to(payload::text, 'UTF8')$$),
+        -- A captured row keeps its text, as in the extension. The cast refuses what the sidecar could not show as jsonb.
+        ('source_enqueue_json', 'json', 'j',
+         $$CASE WHEN payload::jsonb IS NOT NULL THEN convert_to(payload::text, 'UTF8') END$$),
         ('enqueue_text', 'text', 't', 'convert_to(payload, getdatabaseencoding())'),
         ('enqueue_bytes', 'bytea', 'x', 'payload')) f (name, type, kind, bytes)
     LOOP

@@ -1,5 +1,16 @@
 -- ---------------------------------------------------------------- health
 
+CREATE OR REPLACE FUNCTION outbox.source_capture_problems() RETURNS text LANGUAGE sql STABLE SET jit = off AS $$
+    SELECT string_agg(format('capture "%s" of table %s: %s', c.name, c.captured,
+                             CASE WHEN c.state LIKE 'enabled%' THEN 'changes were missed' ELSE c.state END),
+                      '; ' ORDER BY c.captured::text, c.name)
+    FROM outbox.source_capture c
+    WHERE c.state NOT LIKE 'enabled%'
+       OR (c.captured, c.name) IN (SELECT g.captured, g.name FROM outbox.source_gap g)
+       OR (c.captured, c.name) IN (SELECT j.target, j.name FROM outbox.backfill_job j WHERE j.closes_gap)
+$$;
+COMMENT ON FUNCTION outbox.source_capture_problems IS 'names the captures that miss changes or have missed some';
+
 -- A working sidecar leaves a receipt at least every 10 seconds, and another one takes over after 30.
 CREATE OR REPLACE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER
@@ -11,6 +22,7 @@ DECLARE
     waiting record;
     backlog text;
     finding jsonb;
+    captures text;
 BEGIN
     IF pg_is_in_recovery() THEN
         RETURN QUERY VALUES ('warning', 'standby', 'no sidecar reads this server', 'Connect to the primary.');
@@ -19,6 +31,7 @@ BEGIN
     SELECT r.at, r.name, r.claim INTO latest FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1;
     SELECT * INTO waiting FROM outbox.source_waiting(most);
     SELECT s.finding INTO finding FROM outbox.source_state s;
+    captures := outbox.source_capture_problems();
     backlog := format('unpublished events: %s%s; unread events: %s%s', waiting.events,
                       CASE WHEN waiting.events = most THEN ' or more' END,
                       waiting.unread, ', since ' || waiting.oldest);
@@ -42,8 +55,12 @@ BEGIN
     ELSIF waiting.oldest < clock_timestamp() - patience THEN
         RETURN QUERY VALUES ('warning', 'source_late', format('the sidecar (%s) is behind; %s', latest.name, backlog),
             'Call outbox.health() on the sidecar. See docs/managed.md.');
-    ELSE
+    ELSIF captures IS NULL THEN
         RETURN QUERY VALUES ('ok', NULL, CASE WHEN waiting.events > 0 THEN backlog END, NULL);
+    END IF;
+    IF captures IS NOT NULL THEN
+        RETURN QUERY VALUES ('warning', 'capture_incomplete', captures,
+            'Call outbox.capture() again, empty the consumer''s copy, and call outbox.backfill(). See docs/managed.md.');
     END IF;
 EXCEPTION WHEN lock_not_available THEN
     RETURN QUERY VALUES ('critical', 'tables_locked', 'a table of the kit is locked, so no sidecar can read',
@@ -51,6 +68,7 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 COMMENT ON FUNCTION outbox.health() IS
 'reports whether this database''s events are published, in one row with the verdict ok, warning or critical.
+If a capture has a problem as well, that is a second row.
 It passes on the worst finding of the sidecar''s outbox.health(), and names it by its `pg_control_system()` identifier';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');

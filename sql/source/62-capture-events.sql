@@ -1,0 +1,145 @@
+-- ------------------------------------------------ the events of a capture
+-- The generated trigger functions call these as the table's owner, under the fixed settings.
+-- An update of the kit does not generate those functions again, so these must keep their arguments.
+
+CREATE OR REPLACE FUNCTION outbox.source_capture_send(
+    aggregate_type text, aggregate_id text, event_type text, payload json,
+    headers jsonb DEFAULT NULL, priority integer DEFAULT 0)
+RETURNS uuid LANGUAGE plpgsql AS $$
+DECLARE
+    parsed jsonb;
+BEGIN
+    -- A json column can hold what jsonb cannot, such as U+0000. The message is the same, but it is stored as bytes.
+    BEGIN
+        parsed := payload;
+    EXCEPTION WHEN data_exception OR feature_not_supported THEN
+        RETURN outbox.enqueue_bytes(aggregate_type, aggregate_id, event_type, convert_to(payload::text, 'UTF8'),
+                                    headers, priority => priority, content_type => 'application/json');
+    END;
+    RETURN outbox.source_enqueue_json(aggregate_type, aggregate_id, event_type, payload, headers, priority => priority);
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_send IS 'enqueues the event of a row';
+
+-- A row that is older than its capture can be too large for an event. It must be possible to delete it.
+CREATE OR REPLACE FUNCTION outbox.source_capture_send_deleted(definition jsonb, id text, payload json, headers jsonb)
+RETURNS uuid LANGUAGE plpgsql AS $$
+DECLARE
+    aggregate_type text := definition->>'aggregate_type';
+    event_type text := definition->>'delete_event';
+BEGIN
+    -- Anything smaller fits in every encoding, and is spared the subtransaction.
+    IF octet_length(payload::text) > 250000 THEN
+        BEGIN
+            RETURN outbox.source_capture_send(aggregate_type, id, event_type, payload, headers);
+        EXCEPTION WHEN program_limit_exceeded THEN
+            headers := coalesce(headers, '{}') || '{"outbox-key-only": "true"}';
+            SELECT concat('{', string_agg(concat(to_json(c.key), ':', c.value), ','), '}') INTO payload
+            FROM json_each(payload) c
+            WHERE definition->'row_key' @> to_jsonb(c.key);
+        END;
+    END IF;
+    RETURN outbox.source_capture_send(aggregate_type, id, event_type, payload, headers);
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_send_deleted IS 'enqueues the event of a deleted row';
+
+CREATE OR REPLACE FUNCTION outbox.source_capture_truncate(definition jsonb, schema_name text, table_name text)
+RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF definition->>'truncate_event' IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = format('cannot truncate table "%s" because its changes are captured', table_name),
+            DETAIL = 'No event would tell which rows have gone.',
+            HINT = 'Use DELETE, or call outbox.capture() with on_truncate => ''event'' for one event of the whole '
+                   'table. Keep the other arguments, which outbox.captures shows.';
+    END IF;
+    PERFORM outbox.source_capture_send(definition->>'aggregate_type', '*', definition->>'truncate_event',
+        format('{"schema": %s, "table": %s}', to_json(schema_name), to_json(table_name))::json);
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_truncate IS 'refuses a TRUNCATE, or enqueues its event';
+
+-- The record outlasts its cause, such as a column that gets its name back.
+CREATE OR REPLACE FUNCTION outbox.source_capture_miss(definition jsonb, target regclass, cause text)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    setting text := format('outbox_source.warned_%s', definition->>'id');
+    occasion text := concat_ws(' ', target::oid, statement_timestamp());
+BEGIN
+    IF current_setting(setting, true) IS DISTINCT FROM occasion THEN
+        PERFORM set_config(setting, occasion, true);
+        RAISE WARNING object_not_in_prerequisite_state USING
+            MESSAGE = format('capture "%s" of table %s has missed a change', definition->>'name', target),
+            DETAIL = format('The cause is: %s.', cause),
+            HINT = 'Call outbox.capture() again, and then outbox.backfill(). See docs/managed.md.';
+    END IF;
+    INSERT INTO outbox.source_own_gap
+    SELECT target, definition->>'name'
+    WHERE NOT EXISTS (SELECT FROM outbox.source_own_gap g WHERE g.captured = target AND g.name = definition->>'name');
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_miss IS 'warns of a change without an event, and records that for health()';
+
+CREATE OR REPLACE FUNCTION outbox.source_capture_read(
+    definition jsonb, target regclass, changed anyelement, OUT id text, OUT payload json)
+LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE format('SELECT %s, %s FROM (SELECT ($1).*) t',
+                   outbox.source_id_sql(definition, 't'), outbox.source_payload_sql(definition, target, 't'))
+    INTO id, payload USING changed;
+EXCEPTION WHEN OTHERS THEN
+    -- Other messages could show a value to a writer who may not read it.
+    PERFORM outbox.source_capture_miss(definition, target,
+        CASE SQLSTATE WHEN '42703' THEN 'a column of the key was renamed or dropped'
+                      ELSE 'the conversion of a row to JSON failed with SQLSTATE ' || SQLSTATE END);
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_read IS
+'reads a row whose columns have changed since outbox.capture(); returns nulls if it can make no event';
+
+-- Above READ COMMITTED, the snapshot can show a row that somebody has deleted since. FOR SHARE refuses that one.
+CREATE OR REPLACE FUNCTION outbox.source_capture_find(
+    definition jsonb, target regclass, match text, changed anyelement, id text, OUT payload json)
+LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE format('SELECT %s FROM %s t WHERE %s AND %s = $2 LIMIT 1 %s',
+                   outbox.source_payload_sql(definition, target, 't'),
+                   concat(CASE WHEN pg_partition_root(target) IS NULL THEN 'ONLY ' END, target),
+                   match, outbox.source_id_sql(definition, 't'),
+                   CASE WHEN current_setting('transaction_isolation') NOT LIKE 'read %' THEN 'FOR SHARE OF t' END)
+    INTO payload USING changed, id;
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_find IS 'the present payload of the row with a key; null if there is none';
+
+-- AFTER triggers don't always fire in the order of the changes, so the event just sent may be out of date.
+-- "sent" is its payload, or null if it said "deleted". outbox.source_capture_keys() explains the two matches.
+CREATE OR REPLACE FUNCTION outbox.source_capture_correct(
+    definition jsonb, target regclass, row_match text, copy_match text, changed anyelement, id text, sent json)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    mark CONSTANT jsonb := '{"outbox-correction": "true"}';
+    present json;
+    successor json;
+BEGIN
+    BEGIN
+        present := outbox.source_capture_find(definition, target, row_match, changed, id);
+        IF present IS NULL AND copy_match <> row_match THEN
+            successor := outbox.source_capture_find(definition, target, copy_match, changed, id);
+        END IF;
+    EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+        PERFORM outbox.source_capture_miss(definition, target, SQLERRM);
+        RETURN;
+    END;
+
+    IF sent IS NOT NULL AND present IS NULL THEN
+        PERFORM outbox.source_capture_send_deleted(definition, id, sent, mark);
+        sent := NULL;
+    END IF;
+    present := coalesce(present, successor);
+    IF present::text IS DISTINCT FROM sent::text THEN
+        PERFORM outbox.source_capture_send(definition->>'aggregate_type', id,
+            definition->>CASE WHEN sent IS NULL THEN 'insert_event' ELSE 'update_event' END, present, mark);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_correct IS 'adds an event if a row is not as its last event says';
+
+INSERT INTO outbox.privileges
+SELECT 'producer', 'EXECUTE',
+    unnest('{source_enqueue_json, source_capture_send, source_capture_send_deleted, source_capture_truncate,
+             source_capture_miss, source_capture_read, source_capture_find, source_capture_correct}'::name[]);

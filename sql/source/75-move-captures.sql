@@ -1,0 +1,42 @@
+-- ------------------------------------------------ the move to the extension
+
+-- When this runs, the kit's schema is outbox_kit, and outbox is the extension's.
+CREATE OR REPLACE FUNCTION outbox.source_move_captures() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    c record;
+BEGIN
+    IF to_regnamespace('outbox_kit') IS NULL OR NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'outbox') THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the extension has not replaced the kit',
+            HINT = 'See docs/upgrading.md, "From the kit to the extension".';
+    END IF;
+    FOR c IN SELECT * FROM outbox_kit.source_capture s ORDER BY s.captured, s.id LOOP
+        IF c.state NOT IN ('enabled', 'enabled always') THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('capture "%s" of table %s is not enabled', c.name, c.captured),
+                DETAIL = format('Its state is "%s".', c.state),
+                HINT = 'Call outbox.capture() again or outbox.uncapture(), and repeat the move.';
+        ELSIF (c.captured, c.name) IN (
+            SELECT g.captured, g.name FROM outbox_kit.source_gap g
+            UNION ALL
+            SELECT j.target, j.name FROM outbox_kit.backfill_job j WHERE j.state <> 'done')
+        THEN
+            RAISE WARNING 'capture "%" of table % still needs a backfill', c.name, c.captured
+                USING HINT = 'Call outbox.backfill() after the move.';
+        END IF;
+        -- The extension refuses a listed column that was renamed or dropped.
+        IF c.columns IS NOT NULL THEN
+            c.columns := ARRAY(
+                SELECT l.name FROM unnest(c.columns) WITH ORDINALITY l (name, place)
+                JOIN pg_attribute a ON a.attrelid = c.captured AND a.attname = l.name
+                ORDER BY l.place);
+        END IF;
+        PERFORM outbox_kit.source_capture_drop_triggers(c.triggers);
+        PERFORM outbox_kit.source_capture_drop_function(c.function);
+        PERFORM outbox.capture(
+            c.captured, c.aggregate_type, c.aggregate_id, c.insert_event, c.update_event, c.delete_event,
+            columns => c.columns, on_truncate => CASE WHEN c.truncate_event IS NULL THEN 'error' ELSE 'event' END,
+            replicated => c.state = 'enabled always', name => c.name);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.source_move_captures IS 'replaces each capture of the kit with one of the extension';
