@@ -16,20 +16,47 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_id_sql IS 'the expression for the aggregate id of a row';
 
-CREATE OR REPLACE FUNCTION outbox.source_payload_sql(definition jsonb, target regclass, item text) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
+-- A type's cast to json can refuse a value, such as a curve of PostGIS.
+CREATE OR REPLACE FUNCTION outbox.source_value_json(value anyelement) RETURNS json LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN to_json(value);
+EXCEPTION
+    WHEN insufficient_resources OR transaction_rollback OR lock_not_available THEN
+        RAISE;
+    WHEN OTHERS THEN
+        RETURN to_json(concat(value));
+END $$;
+COMMENT ON FUNCTION outbox.source_value_json IS 'a value as JSON, or its text if its cast refuses it';
+
+CREATE OR REPLACE FUNCTION outbox.source_row_json(whole anyelement, OUT payload json) LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    payload := row_to_json(whole);
+EXCEPTION WHEN OTHERS THEN
+    EXECUTE format('SELECT row_to_json(r.*) FROM (SELECT %s) r', (
+        SELECT string_agg(format('outbox.source_value_json(($1).%I) AS %1$I', a.attname), ', ' ORDER BY a.attnum)
+        FROM pg_type y JOIN pg_attribute a ON a.attrelid = y.typrelid
+        WHERE y.oid = pg_typeof(whole) AND a.attnum > 0 AND NOT a.attisdropped))
+    INTO payload USING whole;
+END $$;
+COMMENT ON FUNCTION outbox.source_row_json IS 'a row as JSON, with the text of each value that its cast refuses';
+
+-- Without "catches", the expression is faster, and fails if a cast does.
+CREATE OR REPLACE FUNCTION outbox.source_payload_sql(
+    definition jsonb, target regclass, item text, catches boolean DEFAULT true)
+RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
+    value text := CASE WHEN catches THEN 'outbox.source_value_json(%s.%I) AS %2$I' ELSE '%s.%I' END;
     listed text;
     present text[] := '{}';
 BEGIN
     IF definition->>'columns' IS NULL THEN
-        RETURN format('row_to_json(%s.*)', item);
+        RETURN format('%s(%s.*)', CASE WHEN catches THEN 'outbox.source_row_json' ELSE 'row_to_json' END, item);
     END IF;
     FOR listed IN SELECT jsonb_array_elements_text(definition->'payload_columns') LOOP
         -- Above READ COMMITTED, pg_attribute would show the columns as they were when the transaction began.
         BEGIN
             PERFORM has_column_privilege(target, listed, 'SELECT');
-            present := present || format('%s.%I', item, listed);
+            present := present || format(value, item, listed);
         EXCEPTION WHEN undefined_column THEN
             CONTINUE;
         END;
@@ -67,7 +94,8 @@ RETURNS text LANGUAGE sql STABLE AS $$
         JOIN pg_operator p ON p.oid = s.amopopr
         ORDER BY c.attnum, i.indisunique DESC
     )
-    SELECT string_agg(CASE WHEN nulls_match THEN format('(%s OR t.%I IS NULL AND %s.%2$I IS NULL)', equal, attname, item)
+    SELECT string_agg(CASE WHEN nulls_match
+                           THEN format('(%s OR t.%I IS NULL AND %s.%2$I IS NULL)', equal, attname, item)
                            ELSE equal END, ' AND ')
     FROM compared
 $$;
@@ -76,4 +104,5 @@ COMMENT ON FUNCTION outbox.source_match_sql IS 'the condition that the row "t" h
 -- @from capture/backfill_read.sql backfill_source
 
 INSERT INTO outbox.privileges
-SELECT 'producer', 'EXECUTE', unnest('{source_id_sql, source_payload_sql, source_match_sql, backfill_source}'::name[]);
+SELECT 'producer', 'EXECUTE', unnest('{source_id_sql, source_value_json, source_row_json, source_payload_sql,
+                                       source_match_sql, backfill_source}'::name[]);

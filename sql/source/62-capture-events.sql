@@ -74,6 +74,10 @@ BEGIN
     INSERT INTO outbox.source_own_gap
     SELECT target, definition->>'name'
     WHERE NOT EXISTS (SELECT FROM outbox.source_own_gap g WHERE g.captured = target AND g.name = definition->>'name');
+EXCEPTION WHEN with_check_option_violation THEN
+    -- The transaction's snapshot shows neither the table's present owner nor the trigger.
+    RAISE serialization_failure USING MESSAGE = format('table %s was captured after this transaction began', target),
+        HINT = 'Retry the transaction.';
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_miss IS 'warns of a change without an event, and records that for health()';
 
@@ -81,17 +85,14 @@ CREATE OR REPLACE FUNCTION outbox.source_capture_read(
     definition jsonb, target regclass, changed anyelement, OUT id text, OUT payload json)
 LANGUAGE plpgsql AS $$
 BEGIN
-    EXECUTE format('SELECT %s, %s FROM (SELECT ($1).*) t',
+    EXECUTE format('SELECT %s, %s FROM unnest(ARRAY[$1]) t',
                    outbox.source_id_sql(definition, 't'), outbox.source_payload_sql(definition, target, 't'))
     INTO id, payload USING changed;
-EXCEPTION WHEN OTHERS THEN
-    -- Other messages could show a value to a writer who may not read it.
-    PERFORM outbox.source_capture_miss(definition, target,
-        CASE SQLSTATE WHEN '42703' THEN 'a column of the key was renamed or dropped'
-                      ELSE 'the conversion of a row to JSON failed with SQLSTATE ' || SQLSTATE END);
+EXCEPTION WHEN undefined_column THEN
+    PERFORM outbox.source_capture_miss(definition, target, 'a column of the key was renamed or dropped');
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_read IS
-'reads a row whose columns have changed since outbox.capture(); returns nulls if it can make no event';
+'reads a row that the trigger function could not read; returns nulls if it can make no event';
 
 -- Above READ COMMITTED, the snapshot can show a row that somebody has deleted since. FOR SHARE refuses that one.
 CREATE OR REPLACE FUNCTION outbox.source_capture_find(

@@ -63,7 +63,8 @@ BEGIN
     END IF;
 
     SELECT a.attname INTO wrong FROM pg_attribute a
-    WHERE a.attrelid = target AND a.attgenerated = 'v' AND (columns IS NULL OR a.attname = ANY (aggregate_id || columns));
+    WHERE a.attrelid = target AND a.attgenerated = 'v'
+      AND (columns IS NULL OR a.attname = ANY (aggregate_id || columns));
     IF FOUND THEN
         RAISE feature_not_supported USING MESSAGE = format('a capture cannot use the virtual column "%s"', wrong),
             DETAIL = 'Triggers do not get the values of virtual generated columns.',

@@ -71,6 +71,8 @@ DECLARE
 BEGIN
     EXECUTE format('SELECT jsonb_object_agg(id, true) FROM (SELECT id FROM %s) r', query) INTO locked;
     added := outbox.source_backfill_lock(aggregate_type, ARRAY(SELECT jsonb_object_keys(locked)));
+    -- From here on, the batch waits for no transaction, but it may queue for a new page of the table of events.
+    SET LOCAL lock_timeout = '100ms';
     deadline := clock_timestamp() + interval '100 ms';
 
     job.state := 'done';

@@ -94,6 +94,10 @@ BEGIN
         RAISE NOTICE 'backfill of % starts over', job.target
             USING DETAIL = 'The capture has missed a change, or it or the table''s key was replaced.';
     END IF;
+    -- This pass also closes a gap that an unfinished backfill of another event type has taken over.
+    UPDATE outbox.source_own_job j SET closes_gap = false
+    WHERE j.target = job.target AND j.name = job.name AND j.closes_gap;
+    job.closes_gap := job.closes_gap OR FOUND;
     job.basis := basis;
     job.last_key := NULL;
     job.events := 0;
@@ -103,7 +107,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_backfill_position IS 'moves a backfill to the first row, unless it can continue';
 
 -- The row of the job is locked, so two calls at once take turns. Any other wait ends long before deadlock_timeout, so
--- that the batch gives way to the application. A batch of one row holds no other aggregate, and can wait for a busy one.
+-- that the batch gives way to the application. A batch of one row holds no other aggregate, so it can wait longer.
 -- With wrong statistics, the planner might sort the rest of the table. A parallel plan would mix the rows.
 CREATE OR REPLACE FUNCTION outbox.source_backfill_batch(
     INOUT job outbox.backfill_job, source text, size integer, OUT events bigint)
@@ -231,5 +235,6 @@ COMMENT ON PROCEDURE outbox.backfill IS
 - `rate` is the largest number of events per second';
 
 INSERT INTO outbox.privileges
-SELECT 'producer', 'EXECUTE', unnest('{backfill, source_backfill_backlog, source_backfill_capture, source_backfill_start,
-                                       source_backfill_position, source_backfill_batch}'::name[]);
+SELECT 'producer', 'EXECUTE', unnest('{backfill, source_backfill_backlog, source_backfill_capture,
+                                       source_backfill_start, source_backfill_position,
+                                       source_backfill_batch}'::name[]);

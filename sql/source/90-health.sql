@@ -60,7 +60,8 @@ BEGIN
     END IF;
     IF captures IS NOT NULL THEN
         RETURN QUERY VALUES ('warning', 'capture_incomplete', captures,
-            'Call outbox.capture() again, empty the consumer''s copy, and call outbox.backfill(). See docs/managed.md.');
+            'Call outbox.capture() again, empty the consumer''s copy, and call outbox.backfill(). '
+            'See docs/managed.md.');
     END IF;
 EXCEPTION WHEN lock_not_available THEN
     RETURN QUERY VALUES ('critical', 'tables_locked', 'a table of the kit is locked, so no sidecar can read',

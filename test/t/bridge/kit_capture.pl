@@ -87,7 +87,14 @@ like(outcome('shop', 'UPDATE shifted SET id = id + 1'), qr/2\|shifted.deleted.*\
 same('an old row that is too large', q{CREATE TABLE large (id int PRIMARY KEY, v text);
 	INSERT INTO large VALUES (1, repeat('x', 1100000)); SELECT outbox.capture('large'); DELETE FROM large},
 	qr/outbox-key-only/);
-same('partitions', q{CREATE TABLE parts (id int, region int, v int, PRIMARY KEY (id, region)) PARTITION BY LIST (region);
+same('a cast that refuses a value', q{
+	CREATE TYPE shape AS ENUM ('line', 'curve');
+	CREATE FUNCTION shape_json(shape) RETURNS json LANGUAGE sql RETURN to_json(1 / ($1 = 'line')::int);
+	CREATE CAST (shape AS json) WITH FUNCTION shape_json; CREATE TABLE shapes (id int PRIMARY KEY, s shape);
+	SELECT outbox.capture('shapes'), outbox.capture('shapes', 's', name => 'listed', columns => '{s}');
+	INSERT INTO shapes VALUES (1, 'line'), (2, 'curve'); CALL outbox.backfill('shapes'); DELETE FROM shapes});
+same('partitions', q{
+	CREATE TABLE parts (id int, region int, v int, PRIMARY KEY (id, region)) PARTITION BY LIST (region);
 	SELECT outbox.capture('parts', 'part', '{id}');
 	CREATE TABLE part1 PARTITION OF parts FOR VALUES IN (1); CREATE TABLE part2 PARTITION OF parts DEFAULT;
 	INSERT INTO parts VALUES (1, 1), (2, 2); UPDATE parts SET v = 1; CALL outbox.backfill('parts');

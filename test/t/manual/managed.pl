@@ -59,12 +59,14 @@ foreach my $block (blocks('docs/managed.md'))
 like($shown, qr/^outbox-top /m, 'the operator reaches the sidecar');
 
 source_sql($source, 'owner', 'GRANT ALL ON orders TO app');
-source_sql($source, 'app', 'INSERT INTO orders VALUES (7, 1); UPDATE orders SET total = 2; DELETE FROM orders');
-ok(stream_has(4), 'the events arrive');
+source_sql($source, 'app', 'INSERT INTO orders VALUES (7, 1); UPDATE orders SET total = 2 WHERE id = 7;
+	DELETE FROM orders WHERE id = 7');
+ok(stream_has(5), 'the events arrive');
 is_deeply(
 	[ map { "$_->{subject} $_->{payload}" } $nats->dump('OUTBOX', 'outbox.order.7.>') ],
-	[ map { qq{outbox.order.7.$_->[0] {"id": 7, "total": $_->[1]}} } [ insert => 1 ], [ update => 2 ], [ delete => 2 ] ],
-	'the trigger reports each change');
+	[ map { qq{outbox.order.7.$_->[0] {"id":7,"total":$_->[1]}} }
+		  [ created => 1 ], [ updated => 2 ], [ deleted => 2 ] ],
+	'the capture reports each change');
 
 # The manifest's two commands get their options from the environment, as in the image.
 my ($command, $probe) = map { [ split(/, /) ] } $manifest =~ /command: \[outbox-sidecar(?:, )?(.*)\]/g;
@@ -73,16 +75,16 @@ my $next = OutboxSidecar->start(@$command);
 ok(wait_until(60, sub { run_log([ 'outbox-sidecar', @$probe ]) }), 'a second container becomes ready');
 is($sidecar->finish('TERM'), 0, 'the first one stops');
 source_sql($source, 'app', 'INSERT INTO orders VALUES (8, 1)');
-ok(stream_has(5), 'and the second goes on');
+ok(stream_has(6), 'and the second goes on');
 $next->finish('TERM');
 
 $nats->tool('delete', 'OUTBOX');
 source_sql($source, 'owner', $resend);
 $next = OutboxSidecar->start('--data', "$data.3");
-ok(stream_has(5), 'the source fills a lost stream through a new sidecar');
+ok(stream_has(6), 'the source fills a lost stream through a new sidecar');
 $next->finish('TERM');
 
-foreach my $case ([ detach => 6, '/outbox/detach' ], [ confirm => 7, '/outbox/shop' ])
+foreach my $case ([ detach => 7, '/outbox/detach' ], [ confirm => 8, '/outbox/shop' ])
 {
 	my ($db, $messages, $ce_source) = @$case;
 

@@ -1,0 +1,85 @@
+# The kit's backfill gives way to the application, waits for the sidecar, and continues where it stopped.
+use strict;
+use warnings;
+
+use IPC::Run;
+use OutboxSidecar;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $source = new_source('source');
+my $conninfo = source_conninfo($source, 'app');
+my $said;
+
+sub sql { return $source->safe_psql('shop', $_[0]) }
+sub app { return source_sql($source, 'app', $_[0]) }
+sub error_of { return ($source->psql('shop', $_[0], extra_params => [qw(-U app)]))[2] }
+
+sub start_backfill
+{
+	$said = '';
+	return IPC::Run::start([ 'psql', '-Xq', '-c', "CALL outbox.backfill('$_[0]')", $conninfo ], '2>', \$said);
+}
+
+sub reaches
+{
+	return wait_for_query($source, 'shop', "SELECT $_[1] FROM outbox.backfills WHERE captured = '$_[0]'::regclass");
+}
+
+sql(q{GRANT CREATE ON SCHEMA public TO app; CREATE EXTENSION dblink;
+	ALTER ROLE app SET default_transaction_isolation = serializable});
+app(q{CREATE TABLE small (id int PRIMARY KEY, v int); INSERT INTO small SELECT generate_series(1, 10), 0;
+	CREATE TABLE big (a text, f float8, l int[], id uuid DEFAULT gen_random_uuid(), PRIMARY KEY (a, f, l));
+	INSERT INTO big SELECT 'it''s ' || g % 3, g % 11 / 7.0, ARRAY[g] FROM generate_series(1, 7000) g;
+	SELECT outbox.capture('small'), outbox.capture('big', 'big', '{id}')});
+
+like(error_of(q{BEGIN; CALL outbox.backfill('small')}), qr/transaction block/, 'it needs its own transactions');
+like(error_of("CALL outbox.backfill('small', $_->[0])"), $_->[1], "refused: $_->[0]")
+  foreach [ 'rate => 0', qr/rate must/ ], [ 'batch_size => 0', qr/batch_size must/ ], [ q{'x'}, qr/no capture/ ],
+  [ q{condition => 'true'}, qr/does not support/ ];
+
+is( sql(qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
+		SELECT dblink_exec('$conninfo', 'CALL outbox.backfill(''small'', rate => 10)');
+		UPDATE small SET v = 1 WHERE id = 1 RETURNING v; COMMIT}),
+	"CALL\n1", 'a transaction that is older than a backfill can write its rows');
+is(sql(q{SELECT updated_at - called_at >= '0.9 s' FROM outbox.backfill_job}), 't', 'the rate is kept');
+
+app(q{BEGIN; UPDATE small SET v = 2 WHERE id = 6; PREPARE TRANSACTION 'open'});
+my $call = start_backfill('small');
+ok(reaches('small', q{state = 'waiting for locks' AND events = 5}), 'it waits before a row that is being changed');
+is(sql('UPDATE small SET v = 3 WHERE id IN (5, 7) RETURNING v'), "3\n3", 'and holds no other row meanwhile');
+app(q{COMMIT PREPARED 'open'});
+ok($call->finish, 'it ends after the commit') or diag($said);
+is( sql(q{SELECT DISTINCT ON (aggregate_id::int) convert_from(payload, 'UTF8') FROM outbox.source_event
+		ORDER BY aggregate_id::int, n DESC}),
+	sql('SELECT row_to_json(small) FROM small ORDER BY id'), "each row's last event is up to date");
+
+$call = start_backfill('big');
+ok(reaches('big', q{state = 'waiting for backlog' AND events BETWEEN 4000 AND 6000 AND percent BETWEEN 1 AND 99}),
+	'without a sidecar, it stops enqueuing');
+sql('SELECT pg_terminate_backend(pid) FROM outbox.backfills');
+$call->finish;
+ok(reaches('big', q{state = 'interrupted'}), 'an interruption is shown');
+run_kit($source);
+
+my $nats = OutboxNats->start;
+my $sidecar = OutboxSidecar->start('--source', source_conninfo($source), '--nats', $nats->url,
+	'--data', PostgreSQL::Test::Utils::tempdir_short() . '/sidecar');
+like(error_of(q{CALL outbox.backfill('big')}), qr/continues after.*is done: 7000 events/s, 'the same call continues');
+is(sql(q{SELECT count(*), count(DISTINCT aggregate_id) FROM outbox.source_event WHERE aggregate_type = 'big'}),
+	'7000|7000', 'and each row has one event');
+my $events = sql('SELECT count(*) FROM outbox.source_event');
+ok(wait_until(120, sub { (($nats->info('OUTBOX') // {})->{messages} // 0) == $events }), 'all are published');
+
+$nats->stop;
+$call = start_backfill('big');
+ok(wait_for_query($source, 'shop', 'SELECT events > 5000 AND unread = 0 FROM outbox.source_waiting(9000)'),
+	'the sidecar reads on while NATS is down');
+ok(reaches('big', q{state = 'waiting for backlog' AND events <= 6000}), 'but the backfill waits');
+sql('SELECT pg_terminate_backend(pid) FROM outbox.backfills');
+$call->finish;
+$sidecar->finish('TERM');
+
+done_testing();

@@ -1,0 +1,109 @@
+# A capture of the kit lends no rights, and a migration makes it neither fail a write nor miss one in silence.
+use strict;
+use warnings;
+
+use OutboxSource;
+use OutboxTest;
+use Test::More;
+
+my $source = new_source('source');
+$source->safe_psql('shop', q{CREATE ROLE writer LOGIN; CREATE ROLE other LOGIN; CREATE ROLE watcher LOGIN;
+	GRANT CREATE ON SCHEMA public TO app, other; CREATE EXTENSION dblink;
+	SELECT outbox.grant_producer('other'), outbox.grant_monitor('watcher')});
+
+sub app { return source_sql($source, 'app', $_[0]) }
+sub messages { return ($source->psql('shop', $_[1], extra_params => [ '-U', $_[0] ]))[2] }
+
+sub problem
+{
+	return source_sql($source, 'watcher', q{SELECT detail FROM outbox.health() WHERE reason = 'capture_incomplete'});
+}
+
+# Removes and returns the events.
+sub events
+{
+	return $source->safe_psql('shop', q{WITH e AS (DELETE FROM outbox.source_event RETURNING *)
+		SELECT string_agg(substr(event_type, 3) || convert_from(payload, 'UTF8'), ' ' ORDER BY n) FROM e});
+}
+
+my $capture = q{SELECT outbox.capture('t', columns => '{id,v}')};
+my $fresh = qq{SET client_min_messages = warning; DROP TABLE IF EXISTS t, u;
+	CREATE TABLE t (id int PRIMARY KEY, v int); GRANT INSERT ON t TO writer; $capture};
+
+app("ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO writer; $fresh; CALL outbox.backfill('t')");
+source_sql($source, 'writer', 'INSERT INTO t VALUES (1, 1)');
+is(events(), 'created{"id":1,"v":1}', 'a writer needs only INSERT');
+my $attach = q{CREATE TEMP TABLE t (id int, v int);
+	CREATE TRIGGER x AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION outbox_capture_1_t(); INSERT INTO t VALUES (6, 6)};
+like(messages('writer', $attach), qr/permission denied for function/, 'and cannot use the function for its own table');
+app('GRANT EXECUTE ON FUNCTION outbox_capture_1_t TO PUBLIC');
+like(messages('writer', $attach), qr/another owner/, 'not even after a grant');
+is(events() . problem(), '', 'which leaves neither an event nor an alarm');
+foreach my $role (qw(owner other))
+{
+	like(messages($role, "$_('t')"), qr/must be owner/, "$role may not $_")
+	  foreach 'SELECT outbox.capture', 'SELECT outbox.uncapture', 'CALL outbox.backfill';
+}
+my $seen = 'SELECT (SELECT count(*) FROM outbox.captures), (SELECT count(*) FROM outbox.backfills)';
+is_deeply([ map { source_sql($source, $_, $seen) } qw(app watcher other) ],
+	[qw(1|1 1|1 0|0)], "only the table's owner and monitors see a capture");
+like(messages('other', "INSERT INTO outbox.source_own_$_"), qr/check option/, "another producer cannot add a $_")
+  foreach q{gap VALUES ('t', 'main')}, q{job VALUES ('t', 'main', 'x')};
+
+# Each session has its plans from before the migration.
+my $warm = 'BEGIN; INSERT INTO t VALUES (0, 0); DELETE FROM t; ROLLBACK';
+foreach my $case (
+	[ 'RENAME TO u; CREATE TABLE t AS SELECT 1 AS id', 'u', '{"id":1,"v":2}' ],
+	[ 'ALTER id TYPE bigint, ALTER v TYPE text', 't', '{"id":1,"v":"2"}' ],
+	[ 'RENAME v TO w', 't', '{"id":1}' ],
+	[ 'DROP v, ADD secret int', 't', '{"id":1}' ])
+{
+	my ($change, $table, $row) = @$case;
+	my $said = messages('app',
+		"$fresh; $warm; ALTER TABLE t $change; INSERT INTO $table VALUES (1, 2); DELETE FROM $table");
+
+	is($said . problem() . events(), "created$row deleted$row", "events go on after $change");
+}
+
+app($fresh);
+my $conninfo = source_conninfo($source, 'app');
+$source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
+	SELECT dblink_exec('$conninfo', 'ALTER TABLE t RENAME v TO w'); INSERT INTO t VALUES (1, 2); COMMIT});
+is(events(), 'created{"id":1}', 'a transaction that is older than the migration writes too');
+
+foreach my $case (
+	[ 'RENAME id TO k', 'RENAME k TO id', 'key column missing' ],
+	[ 'DROP id', 'ADD id serial PRIMARY KEY', 'key column missing' ],
+	[ 'OWNER TO other', 'OWNER TO app', 'owner changed' ],
+	[ 'ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', 'NO FORCE ROW LEVEL SECURITY', 'row security forced' ])
+{
+	my ($change, $undo, $state) = @$case;
+
+	app($fresh);
+	my $said = ($source->psql('shop', "$warm; ALTER TABLE t $change; INSERT INTO t VALUES (1), (2)"))[2];
+	is(join(' ', $said =~ /(WARNING|ERROR)/g) . events(), 'WARNING', "$change: one warning, and no event");
+	like(problem(), qr/public.t: $state/, 'health() names the cause');
+	$source->safe_psql('shop', "ALTER TABLE t $undo; $capture");
+	like(problem(), qr/changes were missed/, 'and remembers the gap');
+	app(q{CALL outbox.backfill('t')});
+	like(problem() . events(), qr/^snapshot\S+ snapshot\S+$/, 'until a backfill has sent the rows');
+}
+
+app('ALTER TABLE t DISABLE TRIGGER USER');
+like(problem(), qr/disabled/, 'health() reports disabled triggers');
+like(messages('app', q{CALL outbox.backfill('t')}), qr/is not enabled/, 'and a backfill refuses them');
+
+is( source_sql($source, 'app', qq{$fresh; BEGIN; INSERT INTO t SELECT generate_series(1, 300); DELETE FROM t;
+		SELECT count(*) < 100 FROM pg_locks WHERE pid = pg_backend_pid(); COMMIT}),
+	"\nt", 'rows take no room in the lock table');
+is($source->safe_psql('shop', 'SELECT count(*), count(DISTINCT xmin::text) FROM outbox.source_event'),
+	'600|1', 'and no transaction ids');
+
+# The statistics of an empty table make a scan for each row look cheap.
+app("$fresh; VACUUM ANALYZE t");
+is( app(q{BEGIN; INSERT INTO t SELECT generate_series(1, 300); UPDATE t SET id = -id; ALTER TABLE t RENAME TO u;
+		DELETE FROM u; SELECT seq_tup_read + pg_stat_get_xact_tuples_returned('t_pkey'::regclass) < 3000
+		FROM pg_stat_xact_user_tables WHERE relname = 'u'}),
+	't', 'no row causes a scan of the table');
+
+done_testing();
