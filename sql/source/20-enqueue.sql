@@ -7,7 +7,7 @@ DECLARE
 BEGIN
     FOR f IN SELECT * FROM (VALUES
         ('enqueue', 'jsonb', 'j', $$convert_to(payload::text, 'UTF8')$$),
-        -- A captured row keeps its text, as in the extension. The cast refuses what the sidecar could not show as jsonb.
+        -- A captured row keeps its text, as in the extension. The cast refuses what the sidecar can't show as jsonb.
         ('source_enqueue_json', 'json', 'j',
          $$CASE WHEN payload::jsonb IS NOT NULL THEN convert_to(payload::text, 'UTF8') END$$),
         ('enqueue_text', 'text', 't', 'convert_to(payload, getdatabaseencoding())'),

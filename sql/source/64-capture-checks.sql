@@ -113,6 +113,19 @@ BEGIN
     ELSIF primary_key IS NULL THEN
         RAISE feature_not_supported USING MESSAGE = format('the kit cannot tell the rows of table %s apart', target),
             HINT = 'Add a primary key, or a unique index on the columns of aggregate_id.';
+    ELSIF EXISTS (
+        SELECT FROM pg_index i
+        JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = i.indexrelid
+                        AND d.refclassid = d.classid AND d.refobjid = target
+        JOIN pg_attribute a ON a.attrelid = target AND a.attnum = d.refobjsubid
+        WHERE i.indrelid = target AND i.indisunique AND i.indexprs IS NOT NULL AND i.indpred IS NULL
+        GROUP BY i.indexrelid
+        HAVING bool_and(a.attname = ANY (aggregate_id) OR a.attnum = ANY ((i.indkey::int2[])[i.indnkeyatts:])))
+    THEN
+        RAISE feature_not_supported USING
+            MESSAGE = format('the aggregate id of table %s is unique only by an index on expressions', target),
+            DETAIL = 'The kit cannot find a row by such an index.',
+            HINT = 'Add a unique index on the plain columns of aggregate_id.';
     END IF;
 
     SELECT array_agg(k.name) INTO lasting FROM unnest(primary_key) k (name)

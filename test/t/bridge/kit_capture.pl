@@ -107,9 +107,10 @@ same('bad arguments',
 	qr/\A(\nERROR.*){6}\z/);
 
 outcome('shop', q{CREATE TABLE keyless (i int, f float8 UNIQUE, a int[] UNIQUE, j jsonb UNIQUE);
+	CREATE TABLE users (id int PRIMARY KEY, email text); CREATE UNIQUE INDEX ON users (lower(email));
 	CREATE TABLE forced (id int PRIMARY KEY); ALTER TABLE forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY});
 foreach my $arguments (
-	q{'forced'}, q{'part1'}, (map { "'keyless', 'k', '{$_}'" } qw(i f a j)),
+	q{'forced'}, q{'part1'}, q{'users', 'u', '{email}'}, (map { "'keyless', 'k', '{$_}'" } qw(i f a j)),
 	(map { "'orders', $_ => true" } qw(old_values unchanged_updates replicated)),
 	map { "'orders', $_ => '{}'" } qw(insert_event condition changed except_columns projection subject_column
 		header_columns version_column dataschema on_key_change truncate_event on_drift))

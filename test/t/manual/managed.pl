@@ -64,7 +64,7 @@ source_sql($source, 'app', 'INSERT INTO orders VALUES (7, 1); UPDATE orders SET 
 ok(stream_has(5), 'the events arrive');
 is_deeply(
 	[ map { "$_->{subject} $_->{payload}" } $nats->dump('OUTBOX', 'outbox.order.7.>') ],
-	[ map { qq{outbox.order.7.$_->[0] {"id":7,"total":$_->[1]}} }
+	[ map { qq{outbox.order.7.order%2E$_->[0] {"id":7,"total":$_->[1]}} }
 		  [ created => 1 ], [ updated => 2 ], [ deleted => 2 ] ],
 	'the capture reports each change');
 
