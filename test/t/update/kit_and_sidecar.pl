@@ -47,6 +47,16 @@ sub write_events
 	return;
 }
 
+# A snapshot and a change of one row. The table goes again, so that the database's dump is that of the kit.
+sub capture_rows
+{
+	owner(q{CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); SELECT outbox.capture('t', 'order');
+		CALL outbox.backfill('t'); DELETE FROM t; SELECT outbox.uncapture('t'); DROP TABLE t});
+	push @written, map { [ $_, 'order' ] }
+	  split(/\n/, owner(q{SELECT event_id FROM outbox.source_event WHERE event_type LIKE 'order.%' ORDER BY n}));
+	return;
+}
+
 # A stream has exactly the events of its aggregate types, each type's in the order of their commits.
 sub stream_has
 {
@@ -195,6 +205,7 @@ foreach my $update (@updates)
 				"$db: events wait, and the next step is named");
 			next;
 		}
+		capture_rows() if $step eq 'kit';
 		events_flow("$db, with the new $step");
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
 	}
