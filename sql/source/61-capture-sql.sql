@@ -32,10 +32,13 @@ CREATE OR REPLACE FUNCTION outbox.source_row_json(whole anyelement, OUT payload 
 BEGIN
     payload := row_to_json(whole);
 EXCEPTION WHEN OTHERS THEN
+    -- Unlike pg_attribute, these functions ignore an old snapshot. A missing column's privilege is null.
     EXECUTE format('SELECT row_to_json(r.*) FROM (SELECT %s) r', (
-        SELECT string_agg(format('outbox.source_value_json(($1).%I) AS %1$I', a.attname), ', ' ORDER BY a.attnum)
-        FROM pg_type y JOIN pg_attribute a ON a.attrelid = y.typrelid
-        WHERE y.oid = pg_typeof(whole) AND a.attnum > 0 AND NOT a.attisdropped))
+        SELECT string_agg(format('outbox.source_value_json(($1).%I) AS %1$I', a.object_names[3]), ', ' ORDER BY n)
+        FROM to_regclass(pg_typeof(whole)::text) t,
+             generate_series(1, 1600) n,
+             pg_identify_object_as_address('pg_class'::regclass, t, n) a
+        WHERE has_column_privilege(t, n::smallint, 'SELECT') IS NOT NULL))
     INTO payload USING whole;
 END $$;
 COMMENT ON FUNCTION outbox.source_row_json IS 'a row as JSON, with the text of each value that its cast refuses';

@@ -71,6 +71,13 @@ $source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
 	SELECT dblink_exec('$conninfo', 'ALTER TABLE t RENAME v TO w'); INSERT INTO t VALUES (1, 2); COMMIT});
 is(events(), 'created{"id":1}', 'a transaction that is older than the migration writes too');
 
+app(qq{$fresh; CREATE TYPE shape AS ENUM ('curve');
+	CREATE FUNCTION refuse(shape) RETURNS json LANGUAGE sql RETURN \$1::text::json;
+	CREATE CAST (shape AS json) WITH FUNCTION refuse; SELECT outbox.capture('t')});
+$source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
+	SELECT dblink_exec('$conninfo', 'ALTER TABLE t DROP v, ADD s shape'); INSERT INTO t VALUES (1, 'curve'); COMMIT});
+is(events(), 'created{"id":1,"s":"curve"}', 'also a new column whose cast refuses the value');
+
 foreach my $case (
 	[ 'RENAME id TO k', 'RENAME k TO id', 'key column missing' ],
 	[ 'DROP id', 'ADD id serial PRIMARY KEY', 'key column missing' ],
