@@ -13,6 +13,7 @@ SELECT format($body$
         definition CONSTANT jsonb := %1$L;
         row_match CONSTANT text := %2$L;
         copy_match CONSTANT text := %3$L;
+        is_deferrable CONSTANT boolean := %11$L;
         target regclass := coalesce(pg_partition_root(TG_RELID), TG_RELID);
         old_id text;
         new_id text;
@@ -56,6 +57,11 @@ SELECT format($body$
         -- The row has left its aggregate. Another row may have taken its key by now.
         IF old_id IS NOT NULL AND old_id IS DISTINCT FROM new_id THEN
             event_id := outbox.source_capture_send_deleted(definition, old_id, old_payload, NULL);
+            -- A version that this transaction wrote may have shared its key with a row that the snapshot hides.
+            IF is_deferrable AND current_setting('transaction_isolation') NOT LIKE 'read %%' AND age(OLD.xmin) <= 0 THEN
+                PERFORM outbox.source_capture_miss(definition, target,
+                    'a transaction above READ COMMITTED has written and then removed a deferrable key');
+            END IF;
             BEGIN
                 IF target = to_regclass(%8$L) AND strpos(old_id, '%%null') = 0 THEN
                     PERFORM FROM %9$s t WHERE %10$s LIMIT 1;
@@ -100,7 +106,11 @@ $body$,
     outbox.source_payload_sql(definition, target, 'NEW', false), -- 7
     target,                                                      -- 8
     outbox.backfill_source(target),                              -- 9
-    outbox.source_match_sql(target, copy_key, 'OLD', false))     -- 10
+    outbox.source_match_sql(target, copy_key, 'OLD', false),     -- 10
+    EXISTS (SELECT FROM pg_constraint k                          -- 11
+            WHERE k.conrelid = target AND k.contype IN ('p', 'u') AND k.condeferrable
+              AND k.conkey <@ ARRAY(SELECT a.attnum FROM pg_attribute a
+                                    WHERE a.attrelid = target AND a.attname = ANY (row_key))))
 $$;
 COMMENT ON FUNCTION outbox.source_capture_body IS 'the text of a capture''s trigger function';
 

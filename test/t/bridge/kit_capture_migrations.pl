@@ -96,6 +96,15 @@ foreach my $case (
 	like(problem() . events(), qr/^snapshot\S+ snapshot\S+$/, 'until a backfill has sent the rows');
 }
 
+app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id) INITIALLY DEFERRED; $capture");
+is( messages('app', q{INSERT INTO t VALUES (4); BEGIN; UPDATE t SET id = 3; UPDATE t SET id = 5; COMMIT;
+		BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM t; COMMIT}) . problem(),
+	'', 'a deferrable key raises no alarm by itself');
+$source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
+	SELECT dblink_exec('$conninfo', 'INSERT INTO t VALUES (5, 1)'); INSERT INTO t VALUES (5); DELETE FROM t; COMMIT});
+like(problem(), qr/changes were missed/, "but it does if the writer's snapshot can hide a row with the deleted key");
+events();
+
 app('ALTER TABLE t DISABLE TRIGGER USER');
 like(problem(), qr/disabled/, 'health() reports disabled triggers');
 like(messages('app', q{CALL outbox.backfill('t')}), qr/is not enabled/, 'and a backfill refuses them');
