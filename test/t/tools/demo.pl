@@ -36,6 +36,9 @@ my @environment = ("PG_CONFIG=$bindir/pg_config", "TMPDIR=$scratch", "DESTDIR=$s
 ok(IPC::Run::run([ 'env', @environment, "$root/scripts/demo", '--transactions', 50 ], '<', \'', '>', \$out, '2>&1'),
 	'the demo passes') or diag($out);
 like($out, qr/^OK: exactly the committed events arrived/m, 'with its verdict');
+my @managed = ('env', @environment, "$root/scripts/demo", '--managed', '--transactions', 50);
+ok(IPC::Run::run(\@managed, '<', \'', '>', \$out, '2>&1'), 'so does that of a managed database') or diag($out);
+like($out, qr/product\.created +\{"sku":"green-tea"/, 'which shows the events of a captured table');
 is_deeply(files_of_system(), $before, 'no file of the chosen PostgreSQL has changed');
 is_deeply([ glob("$scratch/*") ], [], 'and nothing is left behind');
 
