@@ -11,6 +11,8 @@
 
 # shellcheck source=bench/sections/before.sh
 . "$WORK/src/bench/sections/before.sh"
+# shellcheck source=bench/bridge_capture.sh
+. "$WORK/src/bench/bridge_capture.sh"
 
 AGGREGATES=10000
 
@@ -442,6 +444,7 @@ run_bridge() {
 	done
 	record most_mb "$(highest memory)"
 	record slowest_first_s "$(highest first_s)"
+	run_bridge_capture
 }
 
 report_bridge() {
@@ -485,4 +488,5 @@ report_bridge() {
 	target "drain with $finished kept events / none" ratio_kept at_least 0.8
 	target 'drain with a held snapshot / usual' ratio_held at_least 0.8
 	target "the worker's memory, highest, MB" most_mb at_most 64 1
+	report_bridge_capture
 }
