@@ -45,10 +45,12 @@ my @LAYOUTS = (
 
 our $COLUMNS = 'id, zone, basket, n, maker, editor, label, doc, shape';
 
+sub layouts { return @LAYOUTS }
+
 sub draw
 {
 	my ($class, $version) = @_;
-	my $self = bless { %{ one_of(@LAYOUTS) }, version => $version }, $class;
+	my $self = bless { %{ one_of($class->layouts) }, version => $version }, $class;
 
 	$self->{virtual} = chance(0.5) && $version >= 18;
 	$self->{odd_values} = one_of(qw(none none label doc shape));

@@ -9,10 +9,9 @@ use warnings;
 
 use OutboxApplication qw(one_of chance);
 use OutboxAudit;
-use OutboxPsql;
 use OutboxSql;
 use OutboxTest;
-use PostgreSQL::Test::Utils;
+use OutboxWriters;
 use Test::More;
 use Time::HiRes qw(sleep);
 
@@ -28,70 +27,11 @@ my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ],
 	extra => "outbox.workers = 0\noutbox.allow_reset = on\nautovacuum = off\njit = off\nlog_statement = none");
 use_node($node);
 sql("$ROLES CREATE DATABASE twin OWNER owner");
-my ($superuser, $version) = split(/\|/, sql(q{SELECT user, current_setting('server_version_num')::int / 10000}));
-my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
-append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
+my $version = sql(q{SELECT current_setting('server_version_num')::int / 10000});
 
-my ($app, $audit, %sessions, @history, %count);
-
-# ------------------------------------------------------------------ sessions
-
-sub session
-{
-	my ($db, $name) = @_;
-
-	return $sessions{$db}{$name} //= OutboxPsql::session($node, user => $superuser, database => $db,
-		application_name => $name, search_path => 'app', client_min_messages => 'error',
-		statement_timeout => slack(30) . 's');
-}
-
-sub start
-{
-	my ($db, $name, $query) = @_;
-
-	push @history, "/* $name */ " . ($query =~ s/\n\z//r) . ';' if $db ne 'twin' && $name !~ /judge|holder/;
-	session($db, $name)->start($query);
-	return session($db, $name);
-}
-
-sub error_in { my @step = @_; return (start(@step)->finish)[1] }
-
-sub must
-{
-	my @step = @_;
-	my ($out, $error) = start(@step)->finish;
-
-	die "a step failed: $error" if $error;
-	return $out;
-}
-
-sub in_both { my @step = @_; return map { must($_, @step) } qw(twin postgres) }
-
-# Session "a" commits when the statement of "b" has ended or waits. Returns the errors of both.
-sub race
-{
-	my ($db, $of_a, $of_b) = @_;
-	my $error = error_in($db, 'a', "BEGIN; $of_a");
-	my $waiter = start($db, 'b', $of_b);
-
-	sleep(0.002) until $waiter->has_answer || must($db, 'judge', 'SELECT count(*) FROM pg_locks WHERE NOT granted');
-	$error .= error_in($db, 'a', 'COMMIT');
-	return $error . ($waiter->finish)[1];
-}
+my ($app, $audit, %count);
 
 # --------------------------------------------------------------- the oracles
-
-sub compare_errors
-{
-	my ($of_twin, $error) = @_;
-
-	die "a write fails that the twin takes: $error" if $error && !$of_twin;
-	die "a write fails only on the twin: $of_twin" if $of_twin && !$error;
-	$count{ $error ? 'refused' : 'taken' }++;
-	return !$error;
-}
-
-sub write_both { my @step = @_; return compare_errors(map { error_in($_, @step) } qw(twin postgres)) }
 
 sub filter { return $app->{filter} // 'true' }
 
@@ -154,8 +94,6 @@ sub define
 	return $error;
 }
 
-sub fresh_id { return 100 * ++$app->{fresh_ids} + 100 }
-
 sub events_of_one_insert
 {
 	my $events = q{SELECT count(*) FROM outbox.events WHERE event_type LIKE 't.%'};
@@ -166,23 +104,6 @@ sub events_of_one_insert
 }
 
 # -------------------------------------------------------------------- scenes
-
-sub one_statement { return write_both(one_of(qw(a b)), $app->statement($file)) }
-
-sub transaction
-{
-	my $name = one_of(qw(a b));
-
-	in_both($name, 'BEGIN ISOLATION LEVEL ' . one_of('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE'));
-	foreach (0 .. rand(4))
-	{
-		in_both($name, 'SAVEPOINT s');
-		in_both($name, write_both($name, $app->statement($file)) && chance(0.8) ? 'RELEASE s' : 'ROLLBACK TO s');
-	}
-	return write_both($name, one_of(('COMMIT') x 5, 'ROLLBACK')) if chance(0.8);
-	return if !compare_errors(map { error_in($_, $name, "PREPARE TRANSACTION '$_'") } qw(twin postgres));
-	return map { must($_, $name, "COMMIT PREPARED '$_'") } qw(twin postgres);
-}
 
 # No trigger reacts to these rows, so the outcome does not depend on where the second writer waits.
 sub two_writers
@@ -268,7 +189,7 @@ sub backfill_beside_a_write
 	my ($table) = @_;
 
 	return if $app->{no_index} || !$app->{has_copy};
-	my $write = $app->statement($file);
+	my $write = statement();
 	my $of_twin = error_in('twin', 'a', $write);
 
 	my $error = error_in('postgres', 'a', "BEGIN; $write");
@@ -285,7 +206,7 @@ sub backfill_beside_a_write
 sub migration
 {
 	my $column = 'c' . fresh_id();
-	my $write = $app->statement($file);
+	my $write = statement();
 	my $change = one_of('ANALYZE t', 'CREATE INDEX ON t (basket)', 'ALTER TABLE t ALTER label TYPE varchar(50)',
 		"ALTER TABLE t ADD $column int; ALTER TABLE t DROP $column",
 		'ALTER TABLE t RENAME id TO ident; ALTER TABLE t RENAME ident TO id');
@@ -327,13 +248,7 @@ sub set_up
 {
 	in_both('judge', 'DROP SCHEMA IF EXISTS app, private, witness CASCADE');
 	must('postgres', 'judge', 'SELECT outbox.reset()');
-	# An old snapshot prevents pruning, so that statements meet the rows of both tables in the same order.
-	in_both('holder', 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT');
-	in_both('owner', $_) foreach 'SET ROLE owner', $app->schema;
-	in_both('owner', $INSERT . join(', ', map { $app->row($_) } 1 .. 4)) if !$app->{no_index};
-	in_both('owner', $_) foreach $app->triggers;
-	in_both($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
-	in_both('a', q{SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
+	create_application();
 	in_both('a', 'CREATE TEMP TABLE ' . ($app->refuses_shadows ? 'scratch' : 'staging') . ' ()') if chance(0.7);
 	$audit = OutboxAudit->new($app, sub { must('postgres', 'judge', @_) });
 	return;
@@ -392,14 +307,8 @@ sub play
 foreach my $seed ($FIRST .. $FIRST + $CASES - 1)
 {
 	srand($seed);
-	($app, $audit, %sessions, @history) = OutboxApplication->draw($version);
-	my $problem = eval { play(); 1 } ? '' : $@;
-
-	ok($problem eq '', "seed $seed")
-	  or diag(join("\n", "${ROLES}SET search_path = app; -- in each session", @history, "-- seed $seed: $problem"));
-	die $problem if $problem =~ /^interrupted|does not answer/;
-	%sessions = ();
-	sql_in($_, "ROLLBACK PREPARED '$_'") foreach $problem ? split(/\n/, sql('SELECT gid FROM pg_prepared_xacts')) : ();
+	$app = OutboxApplication->draw($version);
+	plays_well("seed $seed", \&play, node => $node, app => $app, count => \%count, preamble => $ROLES);
 }
 note(join(', ', map { "$_: $count{$_}" } sort keys %count));
 cmp_ok($count{captured}, '>=', int($CASES * 0.8), 'capture() accepts most applications');
