@@ -16,23 +16,29 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(sleep);
 
-our @EXPORT = qw(plays_well remark session start error_in must in_both race compare_errors write_both
+our @EXPORT = qw(plays_well remark session start error_at_end error_in must in_both race compare_errors write_both
   create_application fresh_id statement isolation_level one_statement transaction);
 
-my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
-append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
+my ($file, $node, $app, $count, $check_error, @databases, %sessions, @history);
 
-my ($node, $app, $count, %sessions, @history);
+# The rows for COPY. Before INIT, the test's folder is not known.
+INIT
+{
+	$file = PostgreSQL::Test::Utils::tempdir() . '/rows';
+	append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
+}
 
 # One test, which fails and prints the history if $play dies.
 #   node, app    the server and the application
 #   count        a hash that counts the writes as "taken" and "refused"
 #   preamble     the SQL that has prepared the server
+#   check_error  takes the twin's place: a function that dies unless the application has caused a write's error
 sub plays_well
 {
 	my ($title, $play, %opt) = @_;
 
-	($node, $app, $count) = @opt{qw(node app count)};
+	($node, $app, $count, $check_error) = @opt{qw(node app count check_error)};
+	@databases = ($check_error ? () : 'twin', 'postgres');
 	@history = ("$opt{preamble}SET search_path = app; -- in each session");
 	my $problem = eval { $play->(); 1 } ? '' : $@;
 
@@ -68,7 +74,16 @@ sub start
 	return session($db, $name);
 }
 
-sub error_in { my @step = @_; return (start(@step)->finish)[1] }
+# Waits for a session's query, and returns its error or ''.
+sub error_at_end
+{
+	my ($session) = @_;
+	my (undef, $error) = $session->finish;
+
+	return $error && "${error}SQLSTATE:  " . ($session->reports)[-1]{C} . "\n";
+}
+
+sub error_in { my @step = @_; return error_at_end(start(@step)) }
 
 sub must
 {
@@ -79,7 +94,7 @@ sub must
 	return $out;
 }
 
-sub in_both { my @step = @_; return map { must($_, @step) } qw(twin postgres) }
+sub in_both { my @step = @_; return map { must($_, @step) } @databases }
 
 # Session "a" commits when the statement of "b" has ended or waits. Returns the errors of both.
 sub race
@@ -90,20 +105,23 @@ sub race
 
 	sleep(0.002) until $waiter->has_answer || must($db, 'judge', 'SELECT count(*) FROM pg_locks WHERE NOT granted');
 	$error .= error_in($db, 'a', 'COMMIT');
-	return $error . ($waiter->finish)[1];
+	return $error . error_at_end($waiter);
 }
 
+# Takes a write's error in each database, and returns whether it has succeeded.
 sub compare_errors
 {
-	my ($of_twin, $error) = @_;
+	my @errors = @_;
+	my ($error, $of_twin) = reverse @errors;
 
-	die "a write fails that the twin takes: $error" if $error && !$of_twin;
+	$check_error->($error) if $error && $check_error;
+	die "a write fails that the twin takes: $error" if $error && !$of_twin && !$check_error;
 	die "a write fails only on the twin: $of_twin" if $of_twin && !$error;
 	$count->{ $error ? 'refused' : 'taken' }++;
 	return !$error;
 }
 
-sub write_both { my @step = @_; return compare_errors(map { error_in($_, @step) } qw(twin postgres)) }
+sub write_both { my @step = @_; return compare_errors(map { error_in($_, @step) } @databases) }
 
 # -------------------------------------------------------------------- scenes
 
@@ -140,8 +158,8 @@ sub transaction
 		in_both($name, write_both($name, statement()) && chance(0.8) ? 'RELEASE s' : 'ROLLBACK TO s');
 	}
 	return write_both($name, one_of(('COMMIT') x 5, 'ROLLBACK')) if chance(0.8);
-	return if !compare_errors(map { error_in($_, $name, "PREPARE TRANSACTION '$_'") } qw(twin postgres));
-	return map { must($_, $name, "COMMIT PREPARED '$_'") } qw(twin postgres);
+	return if !compare_errors(map { error_in($_, $name, "PREPARE TRANSACTION '$_'") } @databases);
+	return map { must($_, $name, "COMMIT PREPARED '$_'") } @databases;
 }
 
 1;
