@@ -48,7 +48,8 @@ sub layouts
 	my ($class) = @_;
 
 	return (grep { !$_->{loses_rows} && !$_->{index} && $_->{constraint} =~ /PRIMARY KEY/ } $class->SUPER::layouts),
-	  (map { _ref_as_aggregate_id($_) } ('ref', 'zone,ref') x 2), map { _ref_as_surrogate($_) } 'ref', 'ref', 'ref,code';
+	  (map { _ref_as_aggregate_id($_) } ('ref', 'zone,ref') x 2),
+	  map { _ref_as_surrogate($_) } 'ref', 'ref', 'ref,code';
 }
 
 sub draw
