@@ -83,6 +83,8 @@ sub _draw_copy
 # The column that tells the rows of an aggregate apart, or '' if each has only one.
 sub row_key { my ($self) = @_; return !$self->{lines} ? '' : $self->{has_ref} ? 'ref' : 'id' }
 
+sub has_deferrable_key { my ($self) = @_; return scalar($self->{constraint} =~ /DEFERR/) }
+
 sub delete_event { my ($self) = @_; return $self->{names_events} ? 'gone' : "$self->{aggregate_type}.deleted" }
 
 # The call leaves out some of the arguments whose default is what it needs.

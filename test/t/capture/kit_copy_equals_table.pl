@@ -278,7 +278,7 @@ sub migrate_and_capture_at_once
 	step('a', 'BEGIN ISOLATION LEVEL ' . isolation_level() . '; SELECT');
 	step('owner', join('; ', $app->renaming($renamed, 'm' . fresh_id()), $app->capture));
 	try_write('a', $_) foreach statement(), 'COMMIT';
-	die "a change was missed\n" if health_asks_for_capture();
+	die "a change was missed\n" if !$app->has_deferrable_key && health_asks_for_capture();
 	return $renamed eq 't' ? () : backfill();
 }
 
@@ -343,11 +343,21 @@ sub set_up
 	return;
 }
 
+# Above READ COMMITTED, the kit can't see who else has a deferrable key, and health() may ask for a repair.
+# Even then the copy must be right beforehand, unless two writers have overlapped.
 sub play_scene
 {
-	my ($scene) = @_;
+	my ($scene, %is) = @_;
 
 	$scene->();
+	if ($app->has_deferrable_key && $scene != \&one_statement && health_asks_for_capture())
+	{
+		compare_copy() if !$is{overlapping};
+		capture();
+		$consumer->start_anew;
+		step('owner', $app->backfill);
+		$count{'repairs for a deferrable key'}++;
+	}
 	compare_copy();
 	die "health() asks for a capture that works\n" if health_asks_for_capture();
 	return;
@@ -364,7 +374,7 @@ sub play
 	play_scene(\&backfill);
 	play_scene(one_of(@scenes)) foreach 1 .. 20;
 	step($_, q{RESET ROLE; SET deadlock_timeout = '20ms'; SET ROLE writer}) foreach qw(a b);
-	play_scene(one_of(\&overlapping_transactions, \&contended_id)) foreach 1 .. 16;
+	play_scene(one_of(\&overlapping_transactions, \&contended_id), overlapping => 1) foreach 1 .. 16;
 	return;
 }
 
