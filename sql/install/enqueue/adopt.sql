@@ -355,7 +355,8 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            format('As role %s, in one transaction, run SELECT outbox.unadopt(%L); and repeat your call of '
                   'outbox.adopt() with backlog => %L.', a.adopted_by, a."table",
                   -- Only Spring Modulith can have missed rows, and only a mark tells them from forwarded ones.
-                  bool_or(a.preset IS NOT DISTINCT FROM 'spring-modulith' AND p.prosrc ~ 'IF FOUND')::text),
+                  coalesce(CASE WHEN bool_or(a.preset = 'spring-modulith' AND p.prosrc ~ 'IF FOUND')
+                                THEN outbox.adoption_column(a."table", 'completiondate') || ' IS NULL' END, 'false')),
            CASE WHEN bool_or(f.is_likely) THEN 'warning' ELSE 'info' END
     FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function, LATERAL (VALUES
         (a.preset = 'spring-modulith', true, 'The preset forwards no rows of Spring Modulith 2.1, and sets no status.'),

@@ -17,6 +17,7 @@ my ($old_listener, $listener) = map { "org.springframework.modulith.events.suppo
   qw(DelegatingEventExternalizer EventExternalizerModuleListener);
 my %adopt = (
 	spring => q{'spring-modulith'},
+	own_listener => q{'spring-modulith', condition => 'listener_id = ''own'''},
 	wolverine => q{'wolverine'},
 	polled => q{'pg-transactional-outbox'},
 	'"OutboxMessage"' => q{'masstransit'},
@@ -27,6 +28,7 @@ use_node($node);
 sql(<<"SQL");
 CREATE TABLE spring (event_type text, listener_id text, status text, completion_date timestamptz,
 	serialized_event text, publication_date timestamptz DEFAULT clock_timestamp(), $id);
+CREATE TABLE own_listener (LIKE spring INCLUDING ALL);
 CREATE TABLE wolverine (message_type varchar, deliver_by timestamptz, body bytea, $id);
 CREATE TABLE polled (message_type text, locked_until timestamptz DEFAULT 'epoch', aggregate_type text DEFAULT 'a',
 	aggregate_id text DEFAULT '1', payload jsonb, processed_at timestamptz, abandoned_at timestamptz, $id);
@@ -57,6 +59,9 @@ sub adopt { my ($table, @more) = @_; return "SELECT outbox.adopt('$table', " . j
 # --- adoptions of the release
 
 sql(adopt($_)) foreach sort keys %adopt;
+
+# A completed row whose event is not in the log, as after retention.
+sql(q{SET session_replication_role = replica; INSERT INTO own_listener VALUES ('sent', 'own', NULL, now())});
 install_current($install);
 sql('ALTER EXTENSION outbox UPDATE');
 is( forwarded(q{
@@ -72,7 +77,7 @@ is( forwarded(qq{
 my $findings = q{SELECT substr(object, 8), remedy FROM outbox.lint() WHERE remedy ~ 'unadopt'};
 my %remedies = split(/[|\n]/, sql($findings));
 is_deeply([ sort keys %remedies ], [ grep { $_ ne 'plain' } sort keys %adopt ], 'lint() names those that lack a fix');
-my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =~ /(backlog => '\w+')/)) }
+my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =~ /(backlog => '.*')/)) }
   sort keys %remedies;
 is(forwarded(join('; ', 'BEGIN', @repairs, 'COMMIT')), 'missed', 'its remedies forward only the missed row');
 is(sql($findings), '', '... and end the findings');
