@@ -781,15 +781,20 @@ BEGIN
                                                 not_before, size);
         END IF;
     END IF;
+    -- Keep the subqueries. For a plain call, PL/pgSQL checks EXECUTE only once in a transaction, so the check that
+    -- the adopter has passed in the trigger would also hold for the writer.
     IF payload_bytes IS NOT NULL THEN
-        RETURN outbox.enqueue_bytes(aggregate_type, aggregate_id, event_type, payload_bytes, headers::jsonb, subject,
-            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+        RETURN (SELECT outbox.enqueue_bytes(
+            aggregate_type, aggregate_id, event_type, payload_bytes, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
     ELSIF payload_text IS NOT NULL THEN
-        RETURN outbox.enqueue_text(aggregate_type, aggregate_id, event_type, payload_text, headers::jsonb, subject,
-            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+        RETURN (SELECT outbox.enqueue_text(
+            aggregate_type, aggregate_id, event_type, payload_text, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
     END IF;
-    RETURN outbox.enqueue(aggregate_type, aggregate_id, event_type, payload, headers::jsonb, subject,
-        event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+    RETURN (SELECT outbox.enqueue(
+        aggregate_type, aggregate_id, event_type, payload, headers::jsonb, subject,
+        event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
 END $$;
 COMMENT ON FUNCTION outbox.adoption_enqueue IS
 'part of outbox.adopt(): enqueues a row with one of the three payloads, and leaves out metadata that cannot be sent';

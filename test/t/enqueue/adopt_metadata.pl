@@ -95,6 +95,21 @@ sql(qq{INSERT INTO messages (metadata) VALUES ('{"Tenant": "a", $bad{'a reserved
 like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/WARNING:.*content-type/, 'a row of the backlog warns');
 is(sql("SELECT $headers FROM outbox.events"), '{"Tenant": "a"}|t', '... and is forwarded');
 
+sql(q{SELECT outbox.grant_monitor('writer')});
+foreach my $case ([qw(jsonb payload)], [qw(text payload_text)], [qw(bytea payload_bytes)])
+{
+	my ($type, $argument) = @$case;
+
+	new_table("body $type, metadata json");
+	adopt(q{headers => 'metadata'});
+	like(
+		error_of(qq{
+			BEGIN; SET LOCAL ROLE writer; INSERT INTO messages DEFAULT VALUES;
+			SELECT outbox.adoption_enqueue('other', '1', 'other', $argument => '1')}),
+		qr/permission denied for function enqueue/,
+		"$type: a writer may not enqueue after its INSERT");
+}
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');
