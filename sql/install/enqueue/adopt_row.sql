@@ -104,7 +104,7 @@ DECLARE
     size integer;
 BEGIN
     IF headers IS NOT NULL THEN
-        size := length(coalesce(payload_bytes, convert_to(coalesce(payload_text, payload::text), 'UTF8')));
+        size := coalesce(length(payload_bytes), octet_length(payload_text), length(convert_to(payload::text, 'UTF8')));
     END IF;
     IF num_nonnulls(headers, subject, content_type, occurred_at) > 0 THEN
         IF outbox.adoption_complaint(headers, subject, content_type, occurred_at, not_before, size) IS NOT NULL THEN

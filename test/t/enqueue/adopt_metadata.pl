@@ -110,6 +110,12 @@ foreach my $case ([qw(jsonb payload)], [qw(text payload_text)], [qw(bytea payloa
 		"$type: a writer may not enqueue after its INSERT");
 }
 
+sql(q{CREATE DATABASE bytes TEMPLATE template0 ENCODING 'SQL_ASCII' LOCALE 'C'});
+my (undef, $stored) = $node->psql('bytes', qq{
+	CREATE EXTENSION outbox; CREATE TABLE messages AS SELECT 1 AS n, chr(228) AS body, '{}'::json AS metadata;
+	SELECT outbox.adopt('messages', $names, headers => 'metadata', backlog => 'true')});
+is($stored, 1, 'a text payload beside headers need not be UTF-8');
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');
