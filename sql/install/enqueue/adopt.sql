@@ -178,6 +178,8 @@ DECLARE
     marking text;
     deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
+    selected bigint;
+    marked bigint;
     is_known boolean;
     expiry text;
 BEGIN
@@ -261,12 +263,23 @@ BEGIN
                 'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                 call, "table", backlog, coalesce(sort, 'ctid'));
             marking := outbox.adoption_marking("table", mark, backlog);
+            -- Expired rows are marked too, but don't count as taken.
+            IF expiry IS NOT NULL THEN
+                EXECUTE format('SELECT count(*) FROM %s r WHERE %s', "table", backlog) INTO selected;
+            END IF;
             IF outbox.library_fits() THEN
                 taken := outbox.count_giving_way(taking);
-                PERFORM outbox.count_giving_way(marking) WHERE marking IS NOT NULL;
+                SELECT outbox.count_giving_way(marking) INTO marked WHERE marking IS NOT NULL;
             ELSE
                 EXECUTE taking INTO taken;
-                EXECUTE coalesce(marking, 'SELECT');
+                EXECUTE coalesce(marking, 'SELECT LIMIT 0');
+                GET DIAGNOSTICS marked = ROW_COUNT;
+            END IF;
+            IF marked > coalesce(selected, taken) THEN
+                RAISE invalid_parameter_value USING
+                    MESSAGE = format('the backlog of table %s changed while it was enqueued', "table"),
+                    DETAIL = 'Some rows would be marked as forwarded without an event.',
+                    HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
             END IF;
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN

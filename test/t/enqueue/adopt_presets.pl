@@ -125,4 +125,15 @@ sql($clean_up // '');
 is(sql(q{SELECT round(extract(epoch FROM now() - "Created") / 86400) FROM "OutboxState" ORDER BY 1}),
 	"0\n2", 'the documented clean-up leaves only recent states and those with messages');
 
+# --- a backlog that grows while it is read, as one that depends on clock_timestamp() does
+
+sql(q{SELECT outbox.unadopt("table") FROM outbox.adoptions; TRUNCATE polled; CREATE SEQUENCE ticks});
+foreach my $table (qw(polled wolverine))
+{
+	sql("ALTER SEQUENCE ticks RESTART; INSERT INTO $table VALUES ('a'), ('b')");
+	like(
+		error_of(adopt($table, q{backlog => 'nextval(''public.ticks'') > 1'})),
+		qr/ERROR:.*backlog.*changed/, "$table: no row is marked without its event");
+}
+
 done_testing();
