@@ -40,6 +40,7 @@ typedef struct Builder
 	size_t		ttl;			/* 0: none */
 	size_t		schedule;		/* 0: none */
 	size_t		schedule_subject;
+	bool		has_traceparent;	/* CloudEvents forbids a tracestate without one */
 } Builder;
 
 static size_t
@@ -221,7 +222,8 @@ add_schedule(Builder *builder, const OutboxRow *row)
 
 /*
  * A header of the user's. "ce-name" is an extension attribute, which in bare
- * mode is a header like all others. The time to live is up to the
+ * mode is a header like all others. The trace context is an attribute as well as
+ * a header: receivers look for one or the other. The time to live is up to the
  * stream, and counts from when an event is stored first; so is the schedule.
  */
 static void
@@ -253,6 +255,27 @@ add_user_header(Builder *builder, const OutboxRow *row, const char *key, const c
 		return;
 	}
 	add_header(builder, key, value);
+	if (outbox_encode_same_header_key(key, "traceparent"))
+		add_plain_attribute(builder, "ce-traceparent", value);
+	else if (outbox_encode_same_header_key(key, "tracestate") && builder->has_traceparent)
+		add_attribute(builder, "ce-tracestate", value);
+}
+
+static bool
+has_traceparent(const char *headers)
+{
+	OutboxJson	json;
+	char		key[32];
+
+	outbox_json_begin(&json, headers, strlen(headers));
+	if (!outbox_json_enter(&json))
+		return false;
+	while (outbox_json_copy_key(&json, key, sizeof(key)) && outbox_json_skip(&json, 1, false))
+	{
+		if (outbox_encode_same_header_key(key, "traceparent"))
+			return true;
+	}
+	return false;
 }
 
 /* They were checked when they were enqueued: an object of strings. */
@@ -262,32 +285,18 @@ add_user_headers(Builder *builder, OutboxRow *row)
 	OutboxJson	json;
 	char	   *key;
 	char	   *value;
-	const char *traceparent = NULL;
-	const char *tracestate = NULL;
 
 	if (row->headers == NULL)
 		return;
+	builder->has_traceparent = has_traceparent(row->headers);
 	outbox_json_begin(&json, row->headers, strlen(row->headers));
 	if (outbox_json_enter(&json))
 	{
 		while (outbox_json_key(&json, &key) && outbox_json_string(&json, &value, NULL))
-		{
 			add_user_header(builder, row, key, value);
-			if (outbox_encode_same_header_key(key, "traceparent"))
-				traceparent = value;
-			else if (outbox_encode_same_header_key(key, "tracestate"))
-				tracestate = value;
-		}
 	}
 	if (!outbox_json_ended(&json))
 		builder->error = "headers are not a JSON object of strings";
-
-	/* Receivers look for the trace context in headers or in attributes. CloudEvents forbids a tracestate alone. */
-	if (traceparent == NULL)
-		return;
-	add_plain_attribute(builder, "ce-traceparent", traceparent);
-	if (tracestate != NULL)
-		add_attribute(builder, "ce-tracestate", tracestate);
 }
 
 /*

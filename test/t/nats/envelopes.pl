@@ -282,6 +282,13 @@ foreach my $envelope (qw(binary structured))
 		undef, '... but not as an attribute');
 }
 
+my $ordered_id = $node->safe_psql('structured', qq{
+	SELECT outbox.enqueue('t', '1', 'e', '{}',
+		'{"tracestate": "a=1", "Traceparent": "$trace", "ce-correlationid": "1"}')});
+ok(wait_published($node, 'structured', undef), 'structured: a whole trace context is published');
+my ($ordered) = grep { $_->{msg_id} eq $ordered_id } $nats->dump('structured');
+like($ordered->{payload}, qr/"tracestate".*"traceparent".*"correlationid"/, '... in the order of the stored headers');
+
 # --------------------------------------------------- batches, dead letters, redrive
 
 foreach my $envelope (@envelopes)
