@@ -812,21 +812,26 @@ RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     type regtype;
     call text;
+    suffix text;
     part record;
     conversion text;
+    -- Without metadata that must be parsed, a row needs no adoption_enqueue(), which costs as much as its event.
+    is_direct boolean := num_nonnulls(headers, content_type, subject) = 0;
+    moment text := 'NULL::timestamptz';
 BEGIN
     EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
     call := CASE type
-        WHEN 'jsonb'::regtype THEN format('payload => coalesce(%s, ''null'')', payload)
-        WHEN 'json'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'text'::regtype THEN format('payload_text => coalesce(%s, ''null'')', payload)
-        WHEN 'varchar'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'bytea'::regtype THEN format('payload_bytes => coalesce(%s, '''')', payload)
+        WHEN 'jsonb'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('coalesce(%s, '''')', payload)
     END;
     IF call IS NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
             HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
     END IF;
+    suffix := CASE type WHEN 'jsonb'::regtype THEN '' WHEN 'bytea'::regtype THEN '_bytes' ELSE '_text' END;
     -- A missing privilege must fail this call, and not the application's first INSERT.
     CASE type
         WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
@@ -855,12 +860,24 @@ BEGIN
             WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
                   FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
             ELSE '(%s)::' || part.wanted END;
+        IF is_direct AND part.name = 'occurred_at' THEN
+            is_direct := type IN ('timestamp'::regtype, 'timestamptz'::regtype);
+            moment := format(conversion, part.expression);
+            CONTINUE WHEN is_direct;
+        END IF;
         -- adoption_enqueue() parses the optional values itself, so that a malformed one fails no INSERT.
         call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
                                CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
                                     WHEN part.name = 'not_before' THEN '::timestamptz' END);
     END LOOP;
-    RETURN format('outbox.adoption_enqueue(%s)', call);
+    IF NOT is_direct THEN
+        RETURN format('outbox.adoption_enqueue(payload%s => %s)', suffix, call);
+    END IF;
+    RETURN format(
+        'outbox.enqueue%1$s(payload => %2$s, occurred_at => CASE WHEN %3$s <@ %4$L::tstzrange THEN %3$s END, '
+        'headers => CASE WHEN NOT %3$s <@ %4$L::tstzrange THEN '
+        '(outbox.adoption_valid_metadata((%5$s)::text, NULL, NULL, NULL, %3$s::text, NULL, NULL)).headers::jsonb END, '
+        'on_conflict => ''return'')', suffix, call, moment, '[0001-01-01 +00,10000-01-01 +00)', aggregate_type);
 END $$;
 CALL outbox.fix_settings('outbox.adoption_marking');
 CALL outbox.fix_settings('outbox.adoption_install');
@@ -1044,7 +1061,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          'An invalid header, subject or content type fails the INSERT.'),
         (p.prosrc ~ ', occurred_at => ', false, 'An invalid occurred_at fails the INSERT.')
     ) f (applies, is_likely, reason)
-    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_enqueue'
+    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_(enqueue|valid_metadata)'
     GROUP BY a."table", a.adopted_by
 $$;
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',

@@ -61,6 +61,7 @@ END $$;
 COMMENT ON FUNCTION outbox.adoption_valid_headers IS
 'part of outbox.adopt(): the headers that can be sent, and a complaint for each of the others';
 
+-- The trigger functions in users' databases and dumps call this, so it must stay.
 CREATE FUNCTION outbox.adoption_valid_metadata(
     aggregate_type text, INOUT headers text, INOUT subject text, INOUT content_type text, INOUT occurred_at text,
     not_before timestamptz, payload_size integer)

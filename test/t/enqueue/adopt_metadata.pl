@@ -116,6 +116,15 @@ my (undef, $stored) = $node->psql('bytes', qq{
 	SELECT outbox.adopt('messages', $names, headers => 'metadata', backlog => 'true')});
 is($stored, 1, 'a text payload beside headers need not be UTF-8');
 
+new_table('body text, made timestamp');
+adopt(q{occurred_at => 'made'});
+sql(q{ALTER DATABASE postgres SET track_functions = 'all'});
+my $is_checked = q{coalesce(pg_stat_get_xact_function_calls('outbox.adoption_check'::regproc), 0) > 0};
+is(outcome('made', $_, "DISTINCT $is_checked"), 'f', "occurred_at $_ is spared the check of metadata")
+  foreach qw(NULL now() '0001-01-01');
+is(outcome('made', $_, "DISTINCT $is_checked"), 'WARNING t', "occurred_at $_ is left out")
+  foreach q{'infinity'}, q{'10000-01-01'}, q{'0001-12-31 23:59 BC'};
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');
