@@ -96,6 +96,13 @@ is(forwarded($publications), 'old new failed old new failed', 'each open row of 
 is(sql(q{SELECT event_type FROM spring WHERE completion_date IS NULL OR status IS DISTINCT FROM 'COMPLETED'}),
 	'foreign', '... and completed');
 
+my ($catch_up) = grep { /event_publication/ } map { $_->{text} } blocks('docs/upgrading.md');
+sql(qq{
+	INSERT INTO spring VALUES ('sent', '$listener', 'COMPLETED', '2020-01-01'),
+		('missed', '$listener', 'COMPLETED', '2999-01-01'), ('forwarded', '$old_listener', NULL, '2999-01-01')});
+is(forwarded("DELETE FROM spring WHERE event_type = 'done'; " . $catch_up =~ s/event_publication/spring/gr),
+	'missed', 'the documented steps forward a missed row that Spring has completed');
+
 # --- Wolverine
 
 my $envelopes = q{INSERT INTO wolverine VALUES ('late', '2020-01-01'), ('timely', '2999-01-01'), ('lasting', NULL)};
