@@ -9,21 +9,26 @@ RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     type regtype;
     call text;
+    suffix text;
     part record;
     conversion text;
+    -- Without metadata that must be parsed, a row needs no adoption_enqueue(), which costs as much as its event.
+    is_direct boolean := num_nonnulls(headers, content_type, subject) = 0;
+    moment text := 'NULL::timestamptz';
 BEGIN
     EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
     call := CASE type
-        WHEN 'jsonb'::regtype THEN format('payload => coalesce(%s, ''null'')', payload)
-        WHEN 'json'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'text'::regtype THEN format('payload_text => coalesce(%s, ''null'')', payload)
-        WHEN 'varchar'::regtype THEN format('payload_text => coalesce((%s)::text, ''null'')', payload)
-        WHEN 'bytea'::regtype THEN format('payload_bytes => coalesce(%s, '''')', payload)
+        WHEN 'jsonb'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('coalesce(%s, '''')', payload)
     END;
     IF call IS NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
             HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
     END IF;
+    suffix := CASE type WHEN 'jsonb'::regtype THEN '' WHEN 'bytea'::regtype THEN '_bytes' ELSE '_text' END;
     -- A missing privilege must fail this call, and not the application's first INSERT.
     CASE type
         WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
@@ -52,12 +57,24 @@ BEGIN
             WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
                   FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
             ELSE '(%s)::' || part.wanted END;
+        IF is_direct AND part.name = 'occurred_at' THEN
+            is_direct := type IN ('timestamp'::regtype, 'timestamptz'::regtype);
+            moment := format(conversion, part.expression);
+            CONTINUE WHEN is_direct;
+        END IF;
         -- adoption_enqueue() parses the optional values itself, so that a malformed one fails no INSERT.
         call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
                                CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
                                     WHEN part.name = 'not_before' THEN '::timestamptz' END);
     END LOOP;
-    RETURN format('outbox.adoption_enqueue(%s)', call);
+    IF NOT is_direct THEN
+        RETURN format('outbox.adoption_enqueue(payload%s => %s)', suffix, call);
+    END IF;
+    RETURN format(
+        'outbox.enqueue%1$s(payload => %2$s, occurred_at => CASE WHEN %3$s <@ %4$L::tstzrange THEN %3$s END, '
+        'headers => CASE WHEN NOT %3$s <@ %4$L::tstzrange THEN '
+        '(outbox.adoption_valid_metadata((%5$s)::text, NULL, NULL, NULL, %3$s::text, NULL, NULL)).headers::jsonb END, '
+        'on_conflict => ''return'')', suffix, call, moment, '[0001-01-01 +00,10000-01-01 +00)', aggregate_type);
 END $$;
 COMMENT ON FUNCTION outbox.adoption_call IS 'the call that enqueues a row of an adopted table, as text';
 
@@ -178,6 +195,8 @@ DECLARE
     marking text;
     deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
     taken bigint;
+    selected bigint;
+    marked bigint;
     is_known boolean;
     expiry text;
 BEGIN
@@ -261,12 +280,23 @@ BEGIN
                 'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
                 call, "table", backlog, coalesce(sort, 'ctid'));
             marking := outbox.adoption_marking("table", mark, backlog);
+            -- Expired rows are marked too, but don't count as taken.
+            IF expiry IS NOT NULL THEN
+                EXECUTE format('SELECT count(*) FROM %s r WHERE %s', "table", backlog) INTO selected;
+            END IF;
             IF outbox.library_fits() THEN
                 taken := outbox.count_giving_way(taking);
-                PERFORM outbox.count_giving_way(marking) WHERE marking IS NOT NULL;
+                SELECT outbox.count_giving_way(marking) INTO marked WHERE marking IS NOT NULL;
             ELSE
                 EXECUTE taking INTO taken;
-                EXECUTE coalesce(marking, 'SELECT');
+                EXECUTE coalesce(marking, 'SELECT LIMIT 0');
+                GET DIAGNOSTICS marked = ROW_COUNT;
+            END IF;
+            IF marked > coalesce(selected, taken) THEN
+                RAISE invalid_parameter_value USING
+                    MESSAGE = format('the backlog of table %s changed while it was enqueued', "table"),
+                    DETAIL = 'Some rows would be marked as forwarded without an event.',
+                    HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
             END IF;
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
@@ -355,7 +385,8 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
            format('As role %s, in one transaction, run SELECT outbox.unadopt(%L); and repeat your call of '
                   'outbox.adopt() with backlog => %L.', a.adopted_by, a."table",
                   -- Only Spring Modulith can have missed rows, and only a mark tells them from forwarded ones.
-                  bool_or(a.preset IS NOT DISTINCT FROM 'spring-modulith' AND p.prosrc ~ 'IF FOUND')::text),
+                  coalesce(CASE WHEN bool_or(a.preset = 'spring-modulith' AND p.prosrc ~ 'IF FOUND')
+                                THEN outbox.adoption_column(a."table", 'completiondate') || ' IS NULL' END, 'false')),
            CASE WHEN bool_or(f.is_likely) THEN 'warning' ELSE 'info' END
     FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function, LATERAL (VALUES
         (a.preset = 'spring-modulith', true, 'The preset forwards no rows of Spring Modulith 2.1, and sets no status.'),
@@ -367,7 +398,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
          'An invalid header, subject or content type fails the INSERT.'),
         (p.prosrc ~ ', occurred_at => ', false, 'An invalid occurred_at fails the INSERT.')
     ) f (applies, is_likely, reason)
-    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_enqueue'
+    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_(enqueue|valid_metadata)'
     GROUP BY a."table", a.adopted_by
 $$;
 COMMENT ON FUNCTION outbox.lint_adoptions() IS 'part of outbox.lint(): adoptions whose function an earlier version has written';

@@ -61,6 +61,7 @@ END $$;
 COMMENT ON FUNCTION outbox.adoption_valid_headers IS
 'part of outbox.adopt(): the headers that can be sent, and a complaint for each of the others';
 
+-- The trigger functions in users' databases and dumps call this, so it must stay.
 CREATE FUNCTION outbox.adoption_valid_metadata(
     aggregate_type text, INOUT headers text, INOUT subject text, INOUT content_type text, INOUT occurred_at text,
     not_before timestamptz, payload_size integer)
@@ -104,7 +105,7 @@ DECLARE
     size integer;
 BEGIN
     IF headers IS NOT NULL THEN
-        size := length(coalesce(payload_bytes, convert_to(coalesce(payload_text, payload::text), 'UTF8')));
+        size := coalesce(length(payload_bytes), octet_length(payload_text), length(convert_to(payload::text, 'UTF8')));
     END IF;
     IF num_nonnulls(headers, subject, content_type, occurred_at) > 0 THEN
         IF outbox.adoption_complaint(headers, subject, content_type, occurred_at, not_before, size) IS NOT NULL THEN
@@ -113,15 +114,20 @@ BEGIN
                                                 not_before, size);
         END IF;
     END IF;
+    -- Keep the subqueries. For a plain call, PL/pgSQL checks EXECUTE only once in a transaction, so the check that
+    -- the adopter has passed in the trigger would also hold for the writer.
     IF payload_bytes IS NOT NULL THEN
-        RETURN outbox.enqueue_bytes(aggregate_type, aggregate_id, event_type, payload_bytes, headers::jsonb, subject,
-            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+        RETURN (SELECT outbox.enqueue_bytes(
+            aggregate_type, aggregate_id, event_type, payload_bytes, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
     ELSIF payload_text IS NOT NULL THEN
-        RETURN outbox.enqueue_text(aggregate_type, aggregate_id, event_type, payload_text, headers::jsonb, subject,
-            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+        RETURN (SELECT outbox.enqueue_text(
+            aggregate_type, aggregate_id, event_type, payload_text, headers::jsonb, subject,
+            event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
     END IF;
-    RETURN outbox.enqueue(aggregate_type, aggregate_id, event_type, payload, headers::jsonb, subject,
-        event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return');
+    RETURN (SELECT outbox.enqueue(
+        aggregate_type, aggregate_id, event_type, payload, headers::jsonb, subject,
+        event_id, occurred_at::timestamptz, 0, not_before, content_type, on_conflict => 'return'));
 END $$;
 COMMENT ON FUNCTION outbox.adoption_enqueue IS
 'part of outbox.adopt(): enqueues a row with one of the three payloads, and leaves out metadata that cannot be sent';

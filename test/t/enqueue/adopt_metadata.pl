@@ -95,6 +95,36 @@ sql(qq{INSERT INTO messages (metadata) VALUES ('{"Tenant": "a", $bad{'a reserved
 like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/WARNING:.*content-type/, 'a row of the backlog warns');
 is(sql("SELECT $headers FROM outbox.events"), '{"Tenant": "a"}|t', '... and is forwarded');
 
+sql(q{SELECT outbox.grant_monitor('writer')});
+foreach my $case ([qw(jsonb payload)], [qw(text payload_text)], [qw(bytea payload_bytes)])
+{
+	my ($type, $argument) = @$case;
+
+	new_table("body $type, metadata json");
+	adopt(q{headers => 'metadata'});
+	like(
+		error_of(qq{
+			BEGIN; SET LOCAL ROLE writer; INSERT INTO messages DEFAULT VALUES;
+			SELECT outbox.adoption_enqueue('other', '1', 'other', $argument => '1')}),
+		qr/permission denied for function enqueue/,
+		"$type: a writer may not enqueue after its INSERT");
+}
+
+sql(q{CREATE DATABASE bytes TEMPLATE template0 ENCODING 'SQL_ASCII' LOCALE 'C'});
+my (undef, $stored) = $node->psql('bytes', qq{
+	CREATE EXTENSION outbox; CREATE TABLE messages AS SELECT 1 AS n, chr(228) AS body, '{}'::json AS metadata;
+	SELECT outbox.adopt('messages', $names, headers => 'metadata', backlog => 'true')});
+is($stored, 1, 'a text payload beside headers need not be UTF-8');
+
+new_table('body text, made timestamp');
+adopt(q{occurred_at => 'made'});
+sql(q{ALTER DATABASE postgres SET track_functions = 'all'});
+my $is_checked = q{coalesce(pg_stat_get_xact_function_calls('outbox.adoption_check'::regproc), 0) > 0};
+is(outcome('made', $_, "DISTINCT $is_checked"), 'f', "occurred_at $_ is spared the check of metadata")
+  foreach qw(NULL now() '0001-01-01');
+is(outcome('made', $_, "DISTINCT $is_checked"), 'WARNING t', "occurred_at $_ is left out")
+  foreach q{'infinity'}, q{'10000-01-01'}, q{'0001-12-31 23:59 BC'};
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');

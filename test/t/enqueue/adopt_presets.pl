@@ -17,6 +17,7 @@ my ($old_listener, $listener) = map { "org.springframework.modulith.events.suppo
   qw(DelegatingEventExternalizer EventExternalizerModuleListener);
 my %adopt = (
 	spring => q{'spring-modulith'},
+	own_listener => q{'spring-modulith', condition => 'listener_id = ''own'''},
 	wolverine => q{'wolverine'},
 	polled => q{'pg-transactional-outbox'},
 	'"OutboxMessage"' => q{'masstransit'},
@@ -27,6 +28,7 @@ use_node($node);
 sql(<<"SQL");
 CREATE TABLE spring (event_type text, listener_id text, status text, completion_date timestamptz,
 	serialized_event text, publication_date timestamptz DEFAULT clock_timestamp(), $id);
+CREATE TABLE own_listener (LIKE spring INCLUDING ALL);
 CREATE TABLE wolverine (message_type varchar, deliver_by timestamptz, body bytea, $id);
 CREATE TABLE polled (message_type text, locked_until timestamptz DEFAULT 'epoch', aggregate_type text DEFAULT 'a',
 	aggregate_id text DEFAULT '1', payload jsonb, processed_at timestamptz, abandoned_at timestamptz, $id);
@@ -57,6 +59,9 @@ sub adopt { my ($table, @more) = @_; return "SELECT outbox.adopt('$table', " . j
 # --- adoptions of the release
 
 sql(adopt($_)) foreach sort keys %adopt;
+
+# A completed row whose event is not in the log, as after retention.
+sql(q{SET session_replication_role = replica; INSERT INTO own_listener VALUES ('sent', 'own', NULL, now())});
 install_current($install);
 sql('ALTER EXTENSION outbox UPDATE');
 is( forwarded(q{
@@ -72,7 +77,7 @@ is( forwarded(qq{
 my $findings = q{SELECT substr(object, 8), remedy FROM outbox.lint() WHERE remedy ~ 'unadopt'};
 my %remedies = split(/[|\n]/, sql($findings));
 is_deeply([ sort keys %remedies ], [ grep { $_ ne 'plain' } sort keys %adopt ], 'lint() names those that lack a fix');
-my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =~ /(backlog => '\w+')/)) }
+my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =~ /(backlog => '.*')/)) }
   sort keys %remedies;
 is(forwarded(join('; ', 'BEGIN', @repairs, 'COMMIT')), 'missed', 'its remedies forward only the missed row');
 is(sql($findings), '', '... and end the findings');
@@ -90,6 +95,13 @@ is(error_of("$publications; " . adopt('spring')), '', '... and one with a known 
 is(forwarded($publications), 'old new failed old new failed', 'each open row of either listener is forwarded once');
 is(sql(q{SELECT event_type FROM spring WHERE completion_date IS NULL OR status IS DISTINCT FROM 'COMPLETED'}),
 	'foreign', '... and completed');
+
+my ($catch_up) = grep { /event_publication/ } map { $_->{text} } blocks('docs/upgrading.md');
+sql(qq{
+	INSERT INTO spring VALUES ('sent', '$listener', 'COMPLETED', '2020-01-01'),
+		('missed', '$listener', 'COMPLETED', '2999-01-01'), ('forwarded', '$old_listener', NULL, '2999-01-01')});
+is(forwarded("DELETE FROM spring WHERE event_type = 'done'; " . $catch_up =~ s/event_publication/spring/gr),
+	'missed', 'the documented steps forward a missed row that Spring has completed');
 
 # --- Wolverine
 
@@ -119,5 +131,16 @@ is(forwarded(join('; ', @saves)), 'old old recent recent', 'the messages of a tr
 sql($clean_up // '');
 is(sql(q{SELECT round(extract(epoch FROM now() - "Created") / 86400) FROM "OutboxState" ORDER BY 1}),
 	"0\n2", 'the documented clean-up leaves only recent states and those with messages');
+
+# --- a backlog that grows while it is read, as one that depends on clock_timestamp() does
+
+sql(q{SELECT outbox.unadopt("table") FROM outbox.adoptions; TRUNCATE polled; CREATE SEQUENCE ticks});
+foreach my $table (qw(polled wolverine))
+{
+	sql("ALTER SEQUENCE ticks RESTART; INSERT INTO $table VALUES ('a'), ('b')");
+	like(
+		error_of(adopt($table, q{backlog => 'nextval(''public.ticks'') > 1'})),
+		qr/ERROR:.*backlog.*changed/, "$table: no row is marked without its event");
+}
 
 done_testing();
