@@ -15,7 +15,7 @@ ARCHIVES = $(call plain_archives,src)
 OBJS = $(patsubst %.c,%.o,$(sort $(filter-out $(foreach folder,$(PLAIN_FOLDERS),src/$(folder)/%) src/tools/%,$(wildcard src/*.c src/*/*.c))))
 
 DATA_built = sql/outbox--$(EXTVERSION).sql outbox-source.sql
-DATA = $(wildcard sql/outbox--*--*.sql)
+DATA = $(wildcard sql/update-scripts/*.sql)
 
 REGRESS = $(patsubst sql/%.sql,%,$(filter-out sql/outbox--%,$(sort $(wildcard sql/*.sql))))
 # claim.spec wants a server with outbox.workers = 0, see test/regress/run.
