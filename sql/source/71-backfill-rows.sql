@@ -68,6 +68,8 @@ DECLARE
     deadline timestamptz;
     sent integer := 0;
     r record;
+    sending text[];
+    detail text;
 BEGIN
     EXECUTE format('SELECT jsonb_object_agg(id, true) FROM (SELECT id FROM %s) r', query) INTO locked;
     added := outbox.source_backfill_lock(aggregate_type, ARRAY(SELECT jsonb_object_keys(locked)));
@@ -82,7 +84,9 @@ BEGIN
             job.state := 'running';
             EXIT;
         END IF;
+        sending := r.key;
         PERFORM outbox.source_capture_send(aggregate_type, r.id, job.event_type, r.payload, priority => -10);
+        sending := NULL;
         job.last_key := r.key;
         sent := sent + 1;
     END LOOP;
@@ -91,6 +95,15 @@ BEGIN
     END IF;
     job.events := job.events + sent;
     PERFORM outbox.source_backfill_clean(added);
+EXCEPTION WHEN program_limit_exceeded THEN
+    IF sending IS NULL THEN
+        RAISE;
+    END IF;
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+    RAISE program_limit_exceeded USING DETAIL = detail,
+        MESSAGE = format('cannot backfill the row with key (%s) of table %s: %s',
+                         array_to_string(sending, ', '), job.target, SQLERRM),
+        HINT = 'Shorten the row, and repeat the call. To allow larger payloads, see docs/managed.md, "Limits".';
 END $$;
 COMMENT ON FUNCTION outbox.source_backfill_rows IS 'enqueues the events of the next rows of a backfill';
 

@@ -56,6 +56,12 @@ is( sql(q{SELECT DISTINCT ON (aggregate_id::int) convert_from(payload, 'UTF8') F
 		ORDER BY aggregate_id::int, n DESC}),
 	sql('SELECT row_to_json(small) FROM small ORDER BY id'), "each row's last event is up to date");
 
+app(q{CREATE TABLE wide (id int PRIMARY KEY, v text); INSERT INTO wide VALUES (1, ''), (2, repeat('x', 1100000));
+	SELECT outbox.capture('wide')});
+like(error_of(q{CALL outbox.backfill('wide')}), qr/key \(2\) of table public.wide: event is too large.*1100015 bytes/s,
+	'it names a row that is too large');
+like(error_of(q{UPDATE wide SET v = ''; CALL outbox.backfill('wide')}), qr/is done: 2 events/, 'until it is shorter');
+
 $call = start_backfill('big');
 ok(reaches('big', q{state = 'waiting for backlog' AND events BETWEEN 4000 AND 6000 AND percent BETWEEN 1 AND 99}),
 	'without a sidecar, it stops enqueuing');
