@@ -123,7 +123,7 @@ BEGIN
         IF present IS NULL AND copy_match <> row_match THEN
             successor := outbox.source_capture_find(definition, target, copy_match, changed, id);
         END IF;
-    EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+    EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name OR data_exception THEN
         PERFORM outbox.source_capture_miss(definition, target, SQLERRM);
         RETURN;
     END;

@@ -67,7 +67,7 @@ SELECT format($body$
                     PERFORM FROM %9$s t WHERE %10$s LIMIT 1;
                     is_gone := NOT FOUND;
                 END IF;
-            EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+            EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name OR data_exception THEN
                 is_gone := NULL;
             END;
             IF is_gone IS NOT TRUE THEN

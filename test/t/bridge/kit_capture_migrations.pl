@@ -122,4 +122,8 @@ is( app(q{BEGIN; INSERT INTO t SELECT generate_series(1, 300); UPDATE t SET id =
 		FROM pg_stat_xact_user_tables WHERE relname = 'u'}),
 	't', 'no row causes a scan of the table');
 
+app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $capture");
+like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
+	qr/\A(?!.*ERROR).*has missed a change/s, 'a key that has outgrown its former domain fails no write');
+
 done_testing();
