@@ -127,6 +127,12 @@ DECLARE
     function text;
     grantee text;
 BEGIN
+    IF outbox.source_match_sql(target, copy_key, 'OLD', false) IS NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('the key of table %s has no B-tree index', target),
+            DETAIL = 'The kit cannot find a row by the index of a key WITHOUT OVERLAPS.',
+            HINT = 'Create an ordinary index on the columns of the key.';
+    END IF;
+
     SELECT c.relname, c.relnamespace, c.relowner INTO class FROM pg_class c WHERE c.oid = target;
     -- A dropped table leaves its function behind, and a renamed one still uses it.
     LOOP

@@ -126,4 +126,15 @@ app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $c
 like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
 	qr/\A(?!.*ERROR).*has missed a change/s, 'a key that has outgrown its former domain fails no write');
 
+SKIP:
+{
+	skip('needs PostgreSQL 18', 2) if app('SHOW server_version_num') < 180000;
+
+	app("$fresh; CREATE TABLE u (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS))");
+	like(messages('app', q{SELECT outbox.capture('u')}), qr/no B-tree index/, 'a temporal key is refused');
+	is( messages('app', q{CREATE INDEX ON u (room, during); SELECT outbox.capture('u');
+			INSERT INTO u VALUES ('[1,1]', '(,)'); DELETE FROM u; SELECT outbox.uncapture('u')}),
+		'', 'until it has an ordinary index');
+}
+
 done_testing();
