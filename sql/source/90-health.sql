@@ -1,13 +1,34 @@
 -- ---------------------------------------------------------------- health
 
 CREATE OR REPLACE FUNCTION outbox.source_capture_problems() RETURNS text LANGUAGE sql STABLE SET jit = off AS $$
-    SELECT string_agg(format('capture "%s" of table %s: %s', c.name, c.captured,
-                             CASE WHEN c.state LIKE 'enabled%' THEN 'changes were missed' ELSE c.state END),
-                      '; ' ORDER BY c.captured::text, c.name)
-    FROM outbox.source_capture c
-    WHERE c.state NOT LIKE 'enabled%'
-       OR (c.captured, c.name) IN (SELECT g.captured, g.name FROM outbox.source_gap g)
-       OR (c.captured, c.name) IN (SELECT j.target, j.name FROM outbox.backfill_job j WHERE j.closes_gap)
+    WITH captures AS MATERIALIZED (
+        SELECT * FROM outbox.source_capture
+    ), judged AS (
+        SELECT c.captured, c.name, CASE
+            WHEN c.state NOT LIKE 'enabled%' THEN c.state
+            WHEN NOT EXISTS (
+                SELECT FROM pg_index i
+                WHERE i.indrelid = c.captured AND i.indisunique AND i.indpred IS NULL
+                  AND (i.indkey::int2[])[:i.indnkeyatts - 1] <@ ARRAY(
+                      SELECT a.attnum FROM pg_attribute a
+                      WHERE a.attrelid = c.captured AND a.attname = ANY (c.row_key)))
+                THEN 'its key is no longer unique'
+            WHEN EXISTS (SELECT FROM pg_attribute a
+                         WHERE a.attrelid = c.captured AND a.attgenerated = 'v'
+                           AND (c.columns IS NULL OR a.attname = ANY (c.aggregate_id || c.columns)))
+                THEN 'a virtual column is published as null'
+            WHEN EXISTS (SELECT FROM pg_inherits i JOIN pg_class child ON child.oid = i.inhrelid
+                         WHERE i.inhparent = c.captured AND NOT child.relispartition AND child.relpersistence <> 't'
+                           AND child.oid NOT IN (SELECT captured FROM captures))
+                THEN 'a table that inherits from it has no capture'
+            WHEN (c.captured, c.name) IN (SELECT g.captured, g.name FROM outbox.source_gap g)
+              OR (c.captured, c.name) IN (SELECT j.target, j.name FROM outbox.backfill_job j WHERE j.closes_gap)
+                THEN 'changes were missed' END AS problem
+        FROM captures c
+    ), problems (sentence) AS (
+        SELECT format('capture "%s" of table %s: %s', name, captured, problem) FROM judged WHERE problem IS NOT NULL
+    )
+    SELECT string_agg(sentence, '; ' ORDER BY sentence) FROM problems
 $$;
 COMMENT ON FUNCTION outbox.source_capture_problems IS 'names the captures that miss changes or have missed some';
 

@@ -126,15 +126,28 @@ app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $c
 like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
 	qr/\A(?!.*ERROR).*has missed a change/s, 'a key that has outgrown its former domain fails no write');
 
+app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)");
+like(problem(), qr/no longer unique/, 'health() reports a primary key that has become wider');
+is(app($capture) . problem(), '', 'until the capture has that key');
+
+app("$fresh; CREATE TABLE u (PRIMARY KEY (id)) INHERITS (t)");
+like(problem(), qr/inherits from it/, 'health() reports a child, whose rows fire no trigger of the parent');
+is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captured too');
+
 SKIP:
 {
-	skip('needs PostgreSQL 18', 2) if app('SHOW server_version_num') < 180000;
+	skip('needs PostgreSQL 18', 5) if app('SHOW server_version_num') < 180000;
 
 	app("$fresh; CREATE TABLE u (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS))");
 	like(messages('app', q{SELECT outbox.capture('u')}), qr/no B-tree index/, 'a temporal key is refused');
 	is( messages('app', q{CREATE INDEX ON u (room, during); SELECT outbox.capture('u');
 			INSERT INTO u VALUES ('[1,1]', '(,)'); DELETE FROM u; SELECT outbox.uncapture('u')}),
 		'', 'until it has an ordinary index');
+
+	app(q{SELECT outbox.capture('t'); ALTER TABLE t ADD twice int GENERATED ALWAYS AS (2 * v) VIRTUAL});
+	like(problem(), qr/virtual column/, 'health() reports a new virtual column');
+	like(messages('app', q{SELECT outbox.capture('t')}), qr/virtual column "twice"/, 'which capture() refuses');
+	is(app($capture) . problem(), '', 'unless it is left out');
 }
 
 done_testing();
