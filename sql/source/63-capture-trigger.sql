@@ -166,6 +166,18 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_create IS 'creates the function and the triggers of a capture';
 
+-- The function is all that remains of a capture when a migration replaces its table with a new one.
+CREATE OR REPLACE FUNCTION outbox.source_capture_functions() RETURNS TABLE (function oid, named_for regclass)
+LANGUAGE sql STABLE AS $$
+    SELECT p.oid, c.oid
+    FROM pg_proc p
+    JOIN pg_class c ON c.relname = substring(p.proname, '^outbox_capture_[0-9]+_(.*)')::name
+                   AND c.relnamespace = p.pronamespace AND c.relowner = p.proowner
+    WHERE p.proname ~ '^outbox_capture_' AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
+$$;
+COMMENT ON FUNCTION outbox.source_capture_functions IS
+'the generated functions, each with the table that now has the name for which it was made';
+
 CREATE OR REPLACE FUNCTION outbox.source_capture_drop_function(function oid) RETURNS void
 LANGUAGE plpgsql STRICT AS $$
 BEGIN
@@ -191,4 +203,5 @@ COMMENT ON FUNCTION outbox.source_capture_drop_triggers IS 'drops the triggers o
 
 INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE', unnest('{source_capture_body, source_capture_create, source_capture_drop_function,
-                                       source_capture_drop_triggers, fixed_settings, money_locale}'::name[]);
+                                       source_capture_functions, source_capture_drop_triggers, fixed_settings,
+                                       money_locale}'::name[]);

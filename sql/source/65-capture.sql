@@ -53,6 +53,8 @@ BEGIN
         PERFORM outbox.source_capture_drop_triggers(capture.triggers);
         PERFORM outbox.source_capture_drop_function(capture.function);
     END LOOP;
+    PERFORM outbox.source_capture_drop_function(f.function)
+    FROM outbox.source_capture_functions() f WHERE f.named_for = target;
     RETURN capture;
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_remove IS 'locks a table, and removes and returns its capture of that name';

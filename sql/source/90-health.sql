@@ -27,6 +27,10 @@ CREATE OR REPLACE FUNCTION outbox.source_capture_problems() RETURNS text LANGUAG
         FROM captures c
     ), problems (sentence) AS (
         SELECT format('capture "%s" of table %s: %s', name, captured, problem) FROM judged WHERE problem IS NOT NULL
+        UNION
+        SELECT format('table %s has no capture, but one that was made for this name was never ended', f.named_for)
+        FROM outbox.source_capture_functions() f
+        WHERE f.named_for NOT IN (SELECT captured FROM captures)
     )
     SELECT string_agg(sentence, '; ' ORDER BY sentence) FROM problems
 $$;

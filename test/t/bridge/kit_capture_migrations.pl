@@ -53,7 +53,8 @@ like(messages('other', "INSERT INTO outbox.source_own_$_"), qr/check option/, "a
 # Each session has its plans from before the migration.
 my $warm = 'BEGIN; INSERT INTO t VALUES (0, 0); DELETE FROM t; ROLLBACK';
 foreach my $case (
-	[ 'RENAME TO u; CREATE TABLE t AS SELECT 1 AS id', 'u', '{"id":1,"v":2}' ],
+	[ qq{RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1); $capture},
+		'u', '{"id":1,"v":2}' ],
 	[ 'ALTER id TYPE bigint, ALTER v TYPE text', 't', '{"id":1,"v":"2"}' ],
 	[ 'RENAME v TO w', 't', '{"id":1}' ],
 	[ 'DROP v, ADD secret int', 't', '{"id":1}' ])
@@ -133,6 +134,15 @@ is(app($capture) . problem(), '', 'until the capture has that key');
 app("$fresh; CREATE TABLE u (PRIMARY KEY (id)) INHERITS (t)");
 like(problem(), qr/inherits from it/, 'health() reports a child, whose rows fire no trigger of the parent');
 is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captured too');
+
+my $swap = 'CREATE TABLE copy (LIKE t INCLUDING ALL); ALTER TABLE t RENAME TO u; ALTER TABLE copy RENAME TO t';
+app("SELECT outbox.uncapture('u'); $fresh; $swap");
+like(problem(), qr/public.t has no capture/, 'health() reports a table that was swapped in');
+is(app($capture) . problem(), '', 'until it is captured');
+app("$fresh; $swap; DROP TABLE u");
+like(problem(), qr/public.t has no capture/, 'also when the former table is gone');
+is(app(q{SELECT outbox.uncapture('t')}) . problem(), 'f', 'unless uncapture() says that this is meant');
+is(app("$fresh; DROP TABLE t") . problem(), '', 'a table that is only dropped raises no alarm');
 
 SKIP:
 {
