@@ -79,6 +79,10 @@ SELECT format($body$
         IF new_id IS NOT NULL THEN
             event_id := outbox.source_capture_send(definition->>'aggregate_type', new_id,
                 definition->>CASE WHEN old_id = new_id THEN 'update_event' ELSE 'insert_event' END, new_payload);
+            -- NEW is read from the table when the trigger fires. Without an xmax, nothing has changed or locked it.
+            IF NEW.xmax = 0 THEN
+                RETURN NULL;
+            END IF;
             BEGIN
                 IF TG_RELID = to_regclass(%8$L) THEN
                     SELECT true INTO is_current FROM ONLY %8$s t WHERE t.ctid = NEW.ctid;

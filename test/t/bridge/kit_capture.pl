@@ -80,6 +80,9 @@ same('a trigger that updates the new row', q{
 		AS 'BEGIN UPDATE numbered SET number = 7 WHERE id = NEW.id; RETURN NULL; END';
 	CREATE TRIGGER add_number AFTER INSERT ON numbered FOR EACH ROW EXECUTE FUNCTION number();
 	SELECT outbox.capture('numbered'); INSERT INTO numbered VALUES (1)}, qr/7\}\|\{"outbox-correction": "true".*\z/);
+same('the same with a value that is stored out of line', q{
+	ALTER TABLE numbered ADD note text; ALTER TABLE numbered ALTER note SET STORAGE EXTERNAL;
+	INSERT INTO numbered VALUES (2, NULL, repeat('x', 3000))}, qr/7,"note":"x+"\}\|\{"outbox-correction": "true".*\z/);
 same('keys that shift', q{CREATE TABLE shifted (id int PRIMARY KEY DEFERRABLE, v text);
 	INSERT INTO shifted VALUES (1, 'a'), (2, 'b'); SELECT outbox.capture('shifted'); CALL outbox.backfill('shifted')});
 like(outcome('shop', 'UPDATE shifted SET id = id + 1'), qr/2\|shifted.deleted.*\n.*2\|shifted.created.*"a".*correction/,
