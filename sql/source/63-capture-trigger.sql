@@ -67,7 +67,7 @@ SELECT format($body$
                     PERFORM FROM %9$s t WHERE %10$s LIMIT 1;
                     is_gone := NOT FOUND;
                 END IF;
-            EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+            EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name OR data_exception THEN
                 is_gone := NULL;
             END;
             IF is_gone IS NOT TRUE THEN
@@ -79,6 +79,10 @@ SELECT format($body$
         IF new_id IS NOT NULL THEN
             event_id := outbox.source_capture_send(definition->>'aggregate_type', new_id,
                 definition->>CASE WHEN old_id = new_id THEN 'update_event' ELSE 'insert_event' END, new_payload);
+            -- NEW is read from the table when the trigger fires. Without an xmax, nothing has changed or locked it.
+            IF NEW.xmax = 0 THEN
+                RETURN NULL;
+            END IF;
             BEGIN
                 IF TG_RELID = to_regclass(%8$L) THEN
                     SELECT true INTO is_current FROM ONLY %8$s t WHERE t.ctid = NEW.ctid;
@@ -127,6 +131,12 @@ DECLARE
     function text;
     grantee text;
 BEGIN
+    IF outbox.source_match_sql(target, copy_key, 'OLD', false) IS NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('the key of table %s has no B-tree index', target),
+            DETAIL = 'The kit cannot find a row by the index of a key WITHOUT OVERLAPS.',
+            HINT = 'Create an ordinary index on the columns of the key.';
+    END IF;
+
     SELECT c.relname, c.relnamespace, c.relowner INTO class FROM pg_class c WHERE c.oid = target;
     -- A dropped table leaves its function behind, and a renamed one still uses it.
     LOOP
@@ -160,6 +170,18 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_create IS 'creates the function and the triggers of a capture';
 
+-- The function is all that remains of a capture when a migration replaces its table with a new one.
+CREATE OR REPLACE FUNCTION outbox.source_capture_functions() RETURNS TABLE (function oid, named_for regclass)
+LANGUAGE sql STABLE AS $$
+    SELECT p.oid, c.oid
+    FROM pg_proc p
+    JOIN pg_class c ON c.relname = substring(p.proname, '^outbox_capture_[0-9]+_(.*)')::name
+                   AND c.relnamespace = p.pronamespace AND c.relowner = p.proowner
+    WHERE p.proname ~ '^outbox_capture_' AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
+$$;
+COMMENT ON FUNCTION outbox.source_capture_functions IS
+'the generated functions, each with the table that now has the name for which it was made';
+
 CREATE OR REPLACE FUNCTION outbox.source_capture_drop_function(function oid) RETURNS void
 LANGUAGE plpgsql STRICT AS $$
 BEGIN
@@ -185,4 +207,5 @@ COMMENT ON FUNCTION outbox.source_capture_drop_triggers IS 'drops the triggers o
 
 INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE', unnest('{source_capture_body, source_capture_create, source_capture_drop_function,
-                                       source_capture_drop_triggers, fixed_settings, money_locale}'::name[]);
+                                       source_capture_functions, source_capture_drop_triggers, fixed_settings,
+                                       money_locale}'::name[]);

@@ -53,7 +53,8 @@ like(messages('other', "INSERT INTO outbox.source_own_$_"), qr/check option/, "a
 # Each session has its plans from before the migration.
 my $warm = 'BEGIN; INSERT INTO t VALUES (0, 0); DELETE FROM t; ROLLBACK';
 foreach my $case (
-	[ 'RENAME TO u; CREATE TABLE t AS SELECT 1 AS id', 'u', '{"id":1,"v":2}' ],
+	[ qq{RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1); $capture},
+		'u', '{"id":1,"v":2}' ],
 	[ 'ALTER id TYPE bigint, ALTER v TYPE text', 't', '{"id":1,"v":"2"}' ],
 	[ 'RENAME v TO w', 't', '{"id":1}' ],
 	[ 'DROP v, ADD secret int', 't', '{"id":1}' ])
@@ -121,5 +122,42 @@ is( app(q{BEGIN; INSERT INTO t SELECT generate_series(1, 300); UPDATE t SET id =
 		DELETE FROM u; SELECT seq_tup_read + pg_stat_get_xact_tuples_returned('t_pkey'::regclass) < 3000
 		FROM pg_stat_xact_user_tables WHERE relname = 'u'}),
 	't', 'no row causes a scan of the table');
+
+app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $capture");
+like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
+	qr/\A(?!.*ERROR).*has missed a change/s, 'a key that has outgrown its former domain fails no write');
+
+app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)");
+like(problem(), qr/no longer unique/, 'health() reports a primary key that has become wider');
+is(app($capture) . problem(), '', 'until the capture has that key');
+
+app("$fresh; CREATE TABLE u (PRIMARY KEY (id)) INHERITS (t)");
+like(problem(), qr/inherits from it/, 'health() reports a child, whose rows fire no trigger of the parent');
+is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captured too');
+
+my $swap = 'CREATE TABLE copy (LIKE t INCLUDING ALL); ALTER TABLE t RENAME TO u; ALTER TABLE copy RENAME TO t';
+app("SELECT outbox.uncapture('u'); $fresh; $swap");
+like(problem(), qr/public.t has no capture/, 'health() reports a table that was swapped in');
+is(app($capture) . problem(), '', 'until it is captured');
+app("$fresh; $swap; DROP TABLE u");
+like(problem(), qr/public.t has no capture/, 'also when the former table is gone');
+is(app(q{SELECT outbox.uncapture('t')}) . problem(), 'f', 'unless uncapture() says that this is meant');
+is(app("$fresh; DROP TABLE t") . problem(), '', 'a table that is only dropped raises no alarm');
+
+SKIP:
+{
+	skip('needs PostgreSQL 18', 5) if app('SHOW server_version_num') < 180000;
+
+	app("$fresh; CREATE TABLE u (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS))");
+	like(messages('app', q{SELECT outbox.capture('u')}), qr/no B-tree index/, 'a temporal key is refused');
+	is( messages('app', q{CREATE INDEX ON u (room, during); SELECT outbox.capture('u');
+			INSERT INTO u VALUES ('[1,1]', '(,)'); DELETE FROM u; SELECT outbox.uncapture('u')}),
+		'', 'until it has an ordinary index');
+
+	app(q{SELECT outbox.capture('t'); ALTER TABLE t ADD twice int GENERATED ALWAYS AS (2 * v) VIRTUAL});
+	like(problem(), qr/virtual column/, 'health() reports a new virtual column');
+	like(messages('app', q{SELECT outbox.capture('t')}), qr/virtual column "twice"/, 'which capture() refuses');
+	is(app($capture) . problem(), '', 'unless it is left out');
+}
 
 done_testing();
