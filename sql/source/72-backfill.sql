@@ -80,6 +80,7 @@ CREATE OR REPLACE FUNCTION outbox.source_backfill_position(INOUT job outbox.back
 LANGUAGE plpgsql AS $$
 DECLARE
     basis text;
+    hidden text;
 BEGIN
     job.id_columns := ARRAY(SELECT a.attnum FROM pg_attribute a
                             WHERE a.attrelid = job.target AND a.attname = ANY (capture.aggregate_id));
@@ -89,6 +90,17 @@ BEGIN
         job.closes_gap := true;
     ELSIF job.basis = basis THEN
         RETURN;
+    END IF;
+    -- The identity of a key's column begins with the column's number.
+    SELECT a.attname INTO hidden
+    FROM outbox.backfill_key(job.target, job.id_columns) k
+    JOIN pg_attribute a ON a.attrelid = job.target AND a.attnum = split_part(k.identity, ':', 1)::smallint
+    WHERE capture.columns IS NOT NULL AND a.attname <> ALL (capture.aggregate_id || capture.columns);
+    IF FOUND THEN
+        RAISE feature_not_supported USING
+            MESSAGE = format('capture "%s" of table %s leaves out the key column "%s"', job.name, job.target, hidden),
+            DETAIL = 'A change of that column makes no event, so the backfill could miss the row.',
+            HINT = 'Add it to the capture''s columns, or make the aggregate id unique and NOT NULL.';
     END IF;
     IF job.basis IS NOT NULL THEN
         RAISE NOTICE 'backfill of % starts over', job.target

@@ -74,8 +74,20 @@ sub _draw_copy
 	# The kit refuses virtual columns.
 	$self->{key} = 'id' if $self->{virtual} && $self->{key} eq 'number';
 	$self->{payload} = @{ $self->{secrets} } || $self->{virtual} ? 'columns' : one_of(qw(row row columns));
-	$self->{columns} = [ grep { $self->{payload} eq 'row' || /^(id|n)$/ || $_ eq $self->row_key || chance(0.5) } @all ];
+	my %listed = map { $_ => 1 } $self->_columns_for_backfill,
+	  grep { $self->{payload} eq 'row' || /^(id|n)$/ || $_ eq $self->row_key || chance(0.5) } @all;
+
+	$self->{columns} = [ grep { $listed{$_} } @all ];
 	return;
+}
+
+# If the aggregate id is no key, a backfill reads by the primary key, and demands that the capture lists it.
+sub _columns_for_backfill
+{
+	my ($self) = @_;
+
+	return unless $self->{lines} || $self->{by_trigger} || $self->{key} eq 'number';
+	return $self->{constraint} =~ /PRIMARY KEY \((.*?)\)/ ? split(/, ?/, $1) : 'surrogate';
 }
 
 # ----------------------------------------------------------------- the capture

@@ -40,11 +40,19 @@ like(error_of("CALL outbox.backfill('small', $_->[0])"), $_->[1], "refused: $_->
   foreach [ 'rate => 0', qr/rate must/ ], [ 'batch_size => 0', qr/batch_size must/ ], [ q{'x'}, qr/no capture/ ],
   [ q{condition => 'true'}, qr/does not support/ ];
 
+app(q{CREATE TABLE hidden (id int PRIMARY KEY, code text UNIQUE);
+	SELECT outbox.capture('hidden', 'hidden', '{code}', columns => '{code}')});
+like(error_of(q{CALL outbox.backfill('hidden')}), qr/leaves out the key column "id"/,
+	'it refuses a key that could move a row past it without an event');
+like(error_of(q{ALTER TABLE hidden ALTER code SET NOT NULL; CALL outbox.backfill('hidden')}), qr/is done/,
+	'but takes an aggregate id that is a key itself');
+
 is( sql(qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
 		SELECT dblink_exec('$conninfo', 'CALL outbox.backfill(''small'', rate => 10)');
 		UPDATE small SET v = 1 WHERE id = 1 RETURNING v; COMMIT}),
 	"CALL\n1", 'a transaction that is older than a backfill can write its rows');
-is(sql(q{SELECT updated_at - called_at >= '0.9 s' FROM outbox.backfill_job}), 't', 'the rate is kept');
+is(sql(q{SELECT updated_at - called_at >= '0.9 s' FROM outbox.backfill_job WHERE target = 'small'::regclass}),
+	't', 'the rate is kept');
 
 app(q{BEGIN; UPDATE small SET v = 2 WHERE id = 6; PREPARE TRANSACTION 'open'});
 my $call = start_backfill('small');
