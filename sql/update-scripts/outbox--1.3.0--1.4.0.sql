@@ -880,6 +880,82 @@ BEGIN
         'on_conflict => ''return'')', suffix, call, moment, '[0001-01-01 +00,10000-01-01 +00)', aggregate_type);
 END $$;
 CALL outbox.fix_settings('outbox.adoption_marking');
+CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    key text;
+    copied_key text;
+    marking text;
+    function_name text;
+    expressions text;
+    forwarding text;
+    taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+    FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+    WHERE i.indrelid = "table" AND i.indisprimary;
+    marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
+    IF marking IS NOT NULL AND key IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
+    END IF;
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
+    -- A call can have these words even if the table's columns of the same names are not used.
+    expressions := regexp_replace(call, ', (occurred_at|headers) => |[)][.]headers::jsonb', ' ', 'g');
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", expressions || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
+                   format($body$DECLARE
+    outbox_table text := TG_RELID::regclass;
+BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, "table", marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+END $$;
 CALL outbox.fix_settings('outbox.adoption_install');
 CREATE OR REPLACE FUNCTION outbox.adopt(
     "table" regclass, preset text DEFAULT NULL,

@@ -109,6 +109,7 @@ DECLARE
     copied_key text;
     marking text;
     function_name text;
+    expressions text;
     forwarding text;
     taken integer := 0;
     propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
@@ -134,8 +135,10 @@ BEGIN
         EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
         taken := taken + 1;
     END LOOP;
+    -- A call can have these words even if the table's columns of the same names are not used.
+    expressions := regexp_replace(call, ', (occurred_at|headers) => |[)][.]headers::jsonb', ' ', 'g');
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
-                         outbox.adoption_columns("table", call || ' ' || condition), condition);
+                         outbox.adoption_columns("table", expressions || ' ' || condition), condition);
     -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
     PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
     EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,

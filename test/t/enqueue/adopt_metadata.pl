@@ -125,6 +125,11 @@ is(outcome('made', $_, "DISTINCT $is_checked"), 'f', "occurred_at $_ is spared t
 is(outcome('made', $_, "DISTINCT $is_checked"), 'WARNING t', "occurred_at $_ is left out")
   foreach q{'infinity'}, q{'10000-01-01'}, q{'0001-12-31 23:59 BC'};
 
+new_table('body jsonb, "Headers" text, occurred_at timestamptz');
+is(adopt(q{backlog => 'false'}), '', 'a table is adopted without its metadata');
+sql('ALTER TABLE messages DROP "Headers", DROP occurred_at');
+is(outcome('body', q{'[7]'}, q{bool_or(payload = '[7]')}), 't', 'so those columns can be dropped');
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');
