@@ -134,7 +134,7 @@ BEGIN
     IF outbox.source_match_sql(target, copy_key, 'OLD', false) IS NULL THEN
         RAISE feature_not_supported USING MESSAGE = format('the key of table %s has no B-tree index', target),
             DETAIL = 'The kit cannot find a row by the index of a key WITHOUT OVERLAPS.',
-            HINT = 'Create an ordinary index on the columns of the key.';
+            HINT = 'Create an ordinary unique index on the columns of the key.';
     END IF;
 
     SELECT c.relname, c.relnamespace, c.relowner INTO class FROM pg_class c WHERE c.oid = target;
@@ -153,6 +153,7 @@ BEGIN
                     SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS %L',
                    function, outbox.fixed_settings(), outbox.money_locale(),
                    outbox.source_capture_body(definition, target, row_key, copy_key));
+    EXECUTE format('COMMENT ON FUNCTION %s() IS %L', function, 'captures the table ' || class.relname);
     EXECUTE format('ALTER FUNCTION %s() OWNER TO %s', function, class.relowner::regrole);
     FOR grantee IN
         SELECT 'PUBLIC'
@@ -171,12 +172,13 @@ END $$;
 COMMENT ON FUNCTION outbox.source_capture_create IS 'creates the function and the triggers of a capture';
 
 -- The function is all that remains of a capture when a migration replaces its table with a new one.
+-- Its comment records the table's name.
 CREATE OR REPLACE FUNCTION outbox.source_capture_functions() RETURNS TABLE (function oid, named_for regclass)
 LANGUAGE sql STABLE AS $$
     SELECT p.oid, c.oid
     FROM pg_proc p
-    JOIN pg_class c ON c.relname = substring(p.proname, '^outbox_capture_[0-9]+_(.*)')::name
-                   AND c.relnamespace = p.pronamespace AND c.relowner = p.proowner
+    JOIN pg_class c ON c.relname = substring(obj_description(p.oid, 'pg_proc'), '^captures the table (.*)')::name
+                   AND c.relnamespace = p.pronamespace
     WHERE p.proname ~ '^outbox_capture_' AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
 $$;
 COMMENT ON FUNCTION outbox.source_capture_functions IS

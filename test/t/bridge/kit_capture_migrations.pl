@@ -144,14 +144,21 @@ like(problem(), qr/public.t has no capture/, 'also when the former table is gone
 is(app(q{SELECT outbox.uncapture('t')}) . problem(), 'f', 'unless uncapture() says that this is meant');
 is(app("$fresh; DROP TABLE t") . problem(), '', 'a table that is only dropped raises no alarm');
 
+my $long = 'x' x 60;
+app("CREATE TABLE $long (id int PRIMARY KEY); SELECT outbox.capture('$long'); DROP TABLE $long");
+$source->safe_psql('shop', "CREATE TABLE $long (id int PRIMARY KEY)");
+like(problem(), qr/$long has no capture/, 'a replacement is reported even with a long name and another owner');
+$source->safe_psql('shop', "DROP TABLE $long");
+
 SKIP:
 {
 	skip('needs PostgreSQL 18', 5) if app('SHOW server_version_num') < 180000;
 
 	app("$fresh; CREATE TABLE u (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS))");
 	like(messages('app', q{SELECT outbox.capture('u')}), qr/no B-tree index/, 'a temporal key is refused');
-	is( messages('app', q{CREATE INDEX ON u (room, during); SELECT outbox.capture('u');
-			INSERT INTO u VALUES ('[1,1]', '(,)'); DELETE FROM u; SELECT outbox.uncapture('u')}),
+	is( messages('app', q{CREATE UNIQUE INDEX ON u (room, during); SELECT outbox.capture('u');
+			INSERT INTO u VALUES ('[1,1]', '(,)'); SET client_min_messages = warning; CALL outbox.backfill('u');
+			DELETE FROM u; SELECT outbox.uncapture('u')}),
 		'', 'until it has an ordinary index');
 
 	app(q{SELECT outbox.capture('t'); ALTER TABLE t ADD twice int GENERATED ALWAYS AS (2 * v) VIRTUAL});
