@@ -16,8 +16,9 @@ change_products() {
 
 # The copy has the last event of each aggregate, unless that says "deleted".
 copy_products_from_stream() {
-	local end=$((SECONDS + 30))
-	until [ "$(sql -c 'SELECT events FROM outbox.source_waiting(1)')" = 0 ] || [ "$SECONDS" -ge "$end" ]; do
+	local end=$((SECONDS + 120))
+	until [ "$(sql -c 'SELECT events FROM outbox.source_waiting(1)')" = 0 ]; do
+		[ "$SECONDS" -lt "$end" ] || die 'after two minutes, events of the captured table are still waiting'
 		sleep 0.1
 	done
 	"$natstool" dump OUTBOX | awk -F '\t' -v OFS='\t' 'match($0, /\tce-type=product\.[a-z]+/) {

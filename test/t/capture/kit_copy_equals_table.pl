@@ -373,7 +373,9 @@ sub play
 	capture();
 	play_scene(\&backfill);
 	play_scene(one_of(@scenes)) foreach 1 .. 20;
-	step($_, q{RESET ROLE; SET deadlock_timeout = '20ms'; SET ROLE writer}) foreach qw(a b);
+	# It is "a" that closes a cycle, and it should be the victim in every run of a seed.
+	step('a', q{RESET ROLE; SET deadlock_timeout = '20ms'; SET ROLE writer});
+	step('b', q{RESET ROLE; SET deadlock_timeout = '10s'; SET ROLE writer});
 	play_scene(one_of(\&overlapping_transactions, \&contended_id), overlapping => 1) foreach 1 .. 16;
 	return;
 }
