@@ -136,7 +136,7 @@ BEGIN
         taken := taken + 1;
     END LOOP;
     -- A call can have these words even if the table's columns of the same names are not used.
-    expressions := regexp_replace(call, ', (occurred_at|headers) => |[)][.]headers::jsonb', ' ', 'g');
+    expressions := regexp_replace(call, ', (occurred_at|headers) => |NULL, NULL[)][)][.]headers::jsonb', ' ', 'g');
     forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
                          outbox.adoption_columns("table", expressions || ' ' || condition), condition);
     -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.

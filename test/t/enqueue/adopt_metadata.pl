@@ -130,6 +130,10 @@ is(adopt(q{backlog => 'false'}), '', 'a table is adopted without its metadata');
 sql('ALTER TABLE messages DROP "Headers", DROP occurred_at');
 is(outcome('body', q{'[7]'}, q{bool_or(payload = '[7]')}), 't', 'so those columns can be dropped');
 
+new_table('body jsonb, headers text');
+is(adopt(q{headers => '(r.*).headers::jsonb', backlog => 'false'}), '', 'an expression resembles the generated one');
+is(outcome('body', q{'[7]'}, q{bool_or(payload = '[7]')}), 't', 'and keeps its column');
+
 new_table('body bytea');
 sql('REVOKE EXECUTE ON FUNCTION outbox.enqueue_bytes(text, text, text, bytea, jsonb, text, uuid, timestamptz, integer,
 	timestamptz, text, text, bigint, text) FROM app');
