@@ -28,8 +28,9 @@ CREATE OR REPLACE FUNCTION outbox.source_capture_problems() RETURNS text LANGUAG
     ), problems (sentence) AS (
         SELECT format('capture "%s" of table %s: %s', name, captured, problem) FROM judged WHERE problem IS NOT NULL
         UNION
-        SELECT format('table %s has no capture, but one that was made for this name was never ended', f.named_for)
-        FROM outbox.source_capture_functions() f
+        SELECT format('table %s has no capture, but role %s has left the function %s of a capture for this name',
+                      f.named_for, p.proowner::regrole, p.oid::regprocedure)
+        FROM outbox.source_capture_functions() f JOIN pg_proc p ON p.oid = f.function
         WHERE f.named_for NOT IN (SELECT captured FROM captures)
     )
     SELECT string_agg(sentence, '; ' ORDER BY sentence) FROM problems

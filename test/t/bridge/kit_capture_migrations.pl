@@ -148,6 +148,8 @@ my $long = 'x' x 60;
 app("CREATE TABLE $long (id int PRIMARY KEY); SELECT outbox.capture('$long'); DROP TABLE $long");
 $source->safe_psql('shop', "CREATE TABLE $long (id int PRIMARY KEY)");
 like(problem(), qr/$long has no capture/, 'a replacement is reported even with a long name and another owner');
+my ($leftover) = problem() =~ /role app has left the function (\S+\(\))/;
+is(app('DROP FUNCTION IF EXISTS ' . ($leftover // 'unnamed')) . problem(), '', 'until the named function is dropped');
 $source->safe_psql('shop', "DROP TABLE $long");
 
 SKIP:
