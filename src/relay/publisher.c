@@ -336,6 +336,15 @@ warn_of_ttl(OutboxDestination *destination)
 			 errhint("Use nats-server 2.11 or newer, and set \"allow_msg_ttl\" in the stream's configuration. See docs/failures.md, \"No time to live\".")));
 }
 
+static bool
+holds_unsent(const OutboxDestination *destination)
+{
+	ScheduleCounts counts;
+
+	outbox_schedule_get_counts(destination->schedule, &counts);
+	return counts.held > counts.in_flight;
+}
+
 /* Sends ready heads until the window is full or none is left. */
 static void
 send_to(OutboxRelay *relay, OutboxDestination *destination)
@@ -348,6 +357,9 @@ send_to(OutboxRelay *relay, OutboxDestination *destination)
 	bool		without_ttl = false;
 	sigset_t	saved;
 
+	/* Most rounds have nothing for most destinations, and blocking the signals takes two system calls. */
+	if (!holds_unsent(destination))
+		return;
 	do
 	{
 		int64		now = outbox_clock_now();

@@ -56,7 +56,7 @@
 #define FINISH_US INT64CONST(1000000)
 #define WATERMARK_US INT64CONST(2000000)
 
-/* Looks for news follow each other at this distance while more is about to be committed, or none can be taken. */
+/* A relay that can take no events lets commits wake it at most once in this time. */
 #define LOOK_DISTANCE_US 1000
 
 static OutboxRelay relay;
@@ -425,30 +425,22 @@ sleep_until_reply(int64 us)
 	return ppoll(replies, counts.held > counts.in_flight || counts.deferred > 0 ? relay.destination_count : 0, &timeout, NULL) > 0;
 }
 
-/* Whether others are about to commit, or it has no room for events anyway: paused, without a broker, far behind. */
-static bool
-news_can_wait(void)
-{
-	ScheduleCounts counts = outbox_destinations_counts(&relay);
-
-	if (relay.changing || (counts.held > counts.in_flight && !relay.crowded && outbox_pace_log_goes_first(&relay)))
-		return false;
-	return !should_read(true) || (!relay.more_to_read && outbox_feed_lowest_bound(relay.database) != PG_INT64_MAX);
-}
-
 /*
- * Somebody has committed. If that can wait, and the last look was a moment
- * ago, lets others come: events that are read and sent together cost half as much
- * CPU time here and in the NATS server, which those who commit may need. The
- * latch stays set, so that they needn't wake anybody.
+ * Called with the latch set. A relay without room for more events (paused, without a broker or far behind) gains
+ * nothing from a round for each commit, so it goes on sending until the next look is due. The latch stays set
+ * meanwhile, which saves the committing sessions a signal.
+ *
+ * A relay with room returns at once. On a busy server it still works in batches, because each round takes all
+ * that was committed while it ran or waited for a CPU.
  */
 static void
-let_others_come(void)
+wait_while_full(void)
 {
 	int64		now = outbox_clock_now();
 
-	while (now < last_look_at + LOOK_DISTANCE_US && news_can_wait())
+	while (now < last_look_at + LOOK_DISTANCE_US && !relay.changing && !should_read(true))
 	{
+		OUTBOX_TEST_POINT("no-room");
 		if (sleep_until_reply(last_look_at + LOOK_DISTANCE_US - now))
 		{
 			outbox_publisher_poll(&relay);
@@ -473,7 +465,7 @@ sleep_until_something(WaitEventSet *events)
 	{
 		if (event[i].events & WL_LATCH_SET)
 		{
-			let_others_come();
+			wait_while_full();
 			ResetLatch(MyLatch);
 			woken = true;
 		}
@@ -511,7 +503,13 @@ reload_settings(void)
 		outbox_publisher_configure(&relay);
 }
 
-/* One round. woken: somebody set the latch. */
+/*
+ * One round. woken: somebody set the latch.
+ *
+ * Outcomes come first, because they free successors and make room. Operators' requests come before the reading, so
+ * that a pause or a route holds for the events committed after it. Settling and reporting come after the sending,
+ * so that no event waits for them.
+ */
 static void
 work(bool woken)
 {
