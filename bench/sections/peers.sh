@@ -4,36 +4,45 @@
 # alone measures all of them.
 
 run_peers() {
-	local line peer number
+	local line peer number figure
 	# The slower ones take most of the time, and change no verdict.
 	read -ra peers <<<"$(pick 'outbox outbox-bare logical-inbox' 'outbox outbox-bare polling-inbox logical-inbox pgq-inbox' \
 		'outbox outbox-bare tutorial polling polling-inbox pto-polling pto-replication logical logical-inbox pgq pgq-inbox')"
 	peer_events=$(pick 20000 50000 100000)
-	BUILT_COPY=$WORK/src "$WORK/src/bench/peers/run" --rounds "$rounds" --events "$peer_events" --seconds "$(pick 2 2 4)" --rate 500 --output "$WORK/peers" "${peers[@]}"
+	BUILT_COPY=$WORK/src "$WORK/src/bench/peers/run" --rounds "$rounds" --events "$peer_events" --seconds "$(pick 2 4 4)" --rate 500 --output "$WORK/peers" "${peers[@]}"
 	for ((number = 1; number <= rounds; number++)); do
 		for peer in "${peers[@]}"; do
 			line=$(grep "^peer=$peer round=$number " "$WORK/peers")
 			record_drain "$peer" "$line"
 			# one that falls behind has no latency: so long that it's nobody's best
-			if [ "$(value_of rate500_kept_up "$line")" = yes ]; then
-				record "${peer}_p50" "$(divide "$(value_of rate500_p50_us "$line")" 1000 3)"
-			else
-				record "${peer}_p50" 9999
-			fi
+			for figure in p50 p99; do
+				if [ "$(value_of rate500_kept_up "$line")" = yes ]; then
+					record "${peer}_$figure" "$(divide "$(value_of "rate500_${figure}_us" "$line")" 1000 3)"
+				else
+					record "${peer}_$figure" 9999
+				fi
+			done
 		done
 		line=$(grep "^bounds round=$number " "$WORK/peers")
 		record bound "$(value_of per_s "$line")"
 		record bound_p50 "$(divide "$(value_of p50_us "$line")" 1000 3)"
 	done
 	record_drain_ratios
-	record_best best_p50 min _p50
-	record_ratios ratio_p50_bound bound_p50 best_p50
+	for figure in p50 p99; do
+		record_best "best_$figure" min "_$figure"
+		record_ratios "ratio_$figure" "outbox_$figure" "best_$figure"
+	done
 }
 
 # record_drain PEER LINE
 record_drain() {
 	record "$1" "$(value_of drain_per_s "$2")"
-	record "$1_cpu" "$(awk -v a="$(value_of relay_cpu_us "$2")" -v b="$(value_of backend_cpu_us "$2")" 'BEGIN { print a + b }')"
+	record_cpu "$1" "$2"
+}
+
+# record_cpu PEER LINE [PREFIX]: of the relay and its sessions together.
+record_cpu() {
+	record "$1_cpu" "$(awk -v a="$(value_of "${3:-}relay_cpu_us" "$2")" -v b="$(value_of "${3:-}backend_cpu_us" "$2")" 'BEGIN { print a + b }')"
 }
 
 record_drain_ratios() {
@@ -57,29 +66,39 @@ record_best() {
 	done
 }
 
+# latency_of FIGURE DECIMALS
+latency_of() {
+	local latency
+	latency=$(spread "$@")
+	[[ $latency != *9999* ]] || latency='falls behind'
+	printf '%s' "$latency"
+}
+
 report_peers() {
-	local peer latency
+	local peer
 	local -a bars=()
 	cat <<-TEXT
 		## peers: what users pick instead
 
-		On the same servers, $peer_events events of 256 bytes drained, and then 500 a second, one in a transaction. CPU is
-		that of relay and its sessions. The others send an event's id and payload, as outbox-bare does; outbox sends ten headers more. [peers/README.md](peers/README.md) tells how each was tuned, [docs/comparison.md](../docs/comparison.md) what the figures mean.
+		Each relay drains a backlog of $peer_events events of 256 bytes. Then it gets 500 transactions a second, with one event each.
+		CPU time is that of the relay and its sessions during the drain. We wrote the other relays, in Node; [peers/README.md](peers/README.md) tells how each was tuned.
+		They send an event's id and payload, as outbox-bare does. By default, outbox sends ten more headers.
 
 	TEXT
-	table_head '' 'drain, events/s' 'CPU, us an event' 'commit to stream at 500/s, median, ms'
+	table_head '' 'drain, events/s' 'CPU, us an event' 'commit to stream at 500/s, median, ms' 'p99, ms'
 	for peer in "${peers[@]}"; do
-		latency=$(spread "${peer}_p50" 2)
-		[[ $latency != *9999* ]] || latency='falls behind'
-		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)" "$latency"
+		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)" "$(latency_of "${peer}_p50" 2)" "$(latency_of "${peer}_p99" 1)"
 		bars+=("$peer=$peer")
 	done
-	table_row 'no relay: libnats alone' "$(spread bound)" '' "$(spread bound_p50 2)"
+	table_row 'outbox / best peer' "$(spread ratio_drain_outbox 2)" "$(spread ratio_cpu_outbox 2)" "$(spread ratio_p50 2)" "$(spread ratio_p99 2)"
+	table_row 'no relay: libnats alone' "$(spread bound)" '' "$(spread bound_p50 2)" ''
 	cat <<-TEXT
 
-		The last row is the server's own part: messages that are ready in memory and want no acknowledgement, $(spread ratio_drain_bound 2) times the best peer's drain;
-		from the call of js_PublishMsg to the stream, $(spread ratio_p50_bound 2) of the best peer's latency.
+		The last row is the limit of nats-server. Its drain sends messages from memory and asks for no acknowledgement.
+		Its latency counts from the call of js_PublishMsg.
 	TEXT
+	target 'median latency at 500/s / best peer' ratio_p50 at_most 0.5
+	target '99th percentile at 500/s / best peer' ratio_p99 at_most 1
 	for peer in outbox outbox-bare; do
 		target "CPU per event, $peer / best peer" "ratio_cpu_$peer" at_most 0.333
 	done
