@@ -9,6 +9,9 @@ CREATE FUNCTION pg_temp.sentence(words text) RETURNS text LANGUAGE sql AS
 $$ SELECT upper(left(words, 1)) || substr(words, 2) || CASE WHEN words ~ '[.!?]$' THEN '' ELSE '.' END $$;
 -- Text in a table.
 CREATE FUNCTION pg_temp.cell(words text) RETURNS text LANGUAGE sql AS $$ SELECT replace(words, '|', '\|') $$;
+-- A type as people write it.
+CREATE FUNCTION pg_temp.type_name(type oid) RETURNS text LANGUAGE sql AS
+$$ SELECT replace(format_type(type, NULL), 'timestamp with time zone', 'timestamptz') $$;
 
 -- Numbers with the largest unit that shows all of them.
 CREATE FUNCTION pg_temp.amount(number text, unit text) RETURNS text LANGUAGE sql AS $$
@@ -47,7 +50,8 @@ CREATE FUNCTION pg_temp.context_of(s pg_settings) RETURNS text LANGUAGE sql AS $
 
 -- The arguments of a function: in, or out.
 CREATE FUNCTION pg_temp.arguments(function oid, modes text) RETURNS text[] LANGUAGE sql AS $$
-    SELECT array_agg(concat_ws(' ', CASE a.mode WHEN 'v' THEN 'VARIADIC' END, nullif(p.proargnames[a.n], ''), format_type(a.type, NULL))
+    SELECT array_agg(concat_ws(' ', CASE a.mode WHEN 'v' THEN 'VARIADIC' END, nullif(p.proargnames[a.n], ''),
+                               pg_temp.type_name(a.type))
                      || coalesce(' DEFAULT ' || CASE WHEN modes ~ 'i' THEN regexp_replace(pg_get_function_arg_default(p.oid, a.n), '::[a-z ]+(\[\])?$', '') END, '')
                      ORDER BY a.n)
     FROM pg_proc p,
@@ -60,18 +64,20 @@ SELECT p.oid, p.proname::text AS name, obj_description(p.oid, 'pg_proc') AS comm
        obj_description(p.oid, 'pg_proc') ^@ 'the same with a' AS only_casts,
        pg_temp.arguments(p.oid, 'ibv') AS arguments,
        CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
-       || coalesce('(' || array_to_string(pg_temp.arguments(p.oid, 'obt'), ', ') || ')', format_type(p.prorettype, NULL)) AS result
+       || coalesce('(' || array_to_string(pg_temp.arguments(p.oid, 'obt'), ', ') || ')',
+                   pg_temp.type_name(p.prorettype)) AS result
 FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace;
 
 CREATE TEMP VIEW relations AS
 SELECT c.oid, c.relname::text AS name, c.relkind, obj_description(c.oid, 'pg_class') AS comment,
-       (SELECT string_agg(format('| `%s` | %s | %s |', a.attname, format_type(a.atttypid, NULL), pg_temp.cell(col_description(c.oid, a.attnum))), E'\n' ORDER BY a.attnum)
+       (SELECT json_agg(json_build_object('name', a.attname, 'type', pg_temp.type_name(a.atttypid),
+                                          'meaning', pg_temp.cell(col_description(c.oid, a.attnum))) ORDER BY a.attnum)
         FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND col_description(c.oid, a.attnum) IS NOT NULL) AS columns
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = 'outbox';
 
 CREATE TEMP VIEW entries AS
-SELECT f.name, pg_temp.sentence(f.comment) AS comment,
+SELECT f.name, pg_temp.sentence(f.comment) AS comment, coalesce(f.arguments, '{}') AS declarations, f.result,
        ARRAY(SELECT split_part(a, ' ', 1) FROM unnest(f.arguments) a) AS arguments,
        ARRAY(SELECT p.kind FROM outbox.privileges p
              WHERE p.object = f.name AND p.kind NOT IN ('owner', 'public') ORDER BY p.kind) AS kinds,

@@ -32,7 +32,8 @@ BEGIN
     FROM (SELECT unnest(r.open) FROM outbox.source_receipt r LIMIT most) o (u);
 END $$;
 COMMENT ON FUNCTION outbox.source_waiting(integer) IS
-'counts the unfinished events up to a limit, and the unread ones among them, with the time of the oldest of those';
+'counts the unfinished events up to a limit, and the unread ones among them.
+It also returns the time of the oldest unread event';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'source_waiting');
 
 -- RESTORE: a cursor of this cluster always passes these tests, and one that passes them skips nothing here.

@@ -119,8 +119,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
-'turns every INSERT, UPDATE and DELETE of a table into events, for a consumer that keeps a copy. The table''s owner
-calls it. See docs/managed.md.
+'turns every INSERT, UPDATE and DELETE of a table into events, for a consumer that keeps a copy. See docs/managed.md.
 
 - `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
 - `insert_event`, `update_event` and `delete_event` are the event types. Give all three or none. They default to

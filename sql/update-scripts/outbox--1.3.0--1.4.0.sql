@@ -537,6 +537,8 @@ END $$;
 
 -- ---- sql/install/enqueue/insert.sql
 
+COMMENT ON VIEW outbox.inserted_events IS
+'for producers: the events that the current role has inserted into this view or outbox.events';
 CALL outbox.copy_comments('outbox.events', 'outbox.inserted_events');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);
@@ -1236,12 +1238,14 @@ COMMENT ON COLUMN outbox.dead_letters.state IS
 '(they become dead letters too)';
 COMMENT ON COLUMN outbox.dead_letters.agg_hash IS 'the hash by which relays identify the aggregate';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It is always true on a sidecar, because another one may have sent the event. Elsewhere it becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+'whether an attempt may have reached the stream; false if never sent or always refused, null if unknown. '
+'It is always true on a sidecar, because another one may have sent the event';
 CALL outbox.copy_comments('outbox.dead_letters', 'outbox.discarded_events');
 COMMENT ON COLUMN outbox.discarded_events.discarded_at IS 'when the event was discarded';
 COMMENT ON COLUMN outbox.discarded_events.discarded_by IS 'the session user who discarded it';
 COMMENT ON COLUMN outbox.discarded_events.discard_reason IS 'the reason that was given';
-COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS
+'as in outbox.dead_letters';
 CALL outbox.copy_comments('outbox.events', 'outbox.blocked_aggregates');
 COMMENT ON COLUMN outbox.blocked_aggregates.head_position IS 'the position of the event that the aggregate waits for';
 COMMENT ON COLUMN outbox.blocked_aggregates.head_event_id IS 'the id of that event';
@@ -1378,6 +1382,8 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
 
+COMMENT ON TABLE outbox.pauses IS
+'the pauses that outbox.pause() has created';
 COMMENT ON COLUMN outbox.pauses.aggregate_type IS 'the paused aggregate type; null for all types';
 COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; null for all subjects';
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
@@ -1430,6 +1436,8 @@ COMMENT ON COLUMN outbox.route_partitions.stream IS 'the stream of this partitio
 COMMENT ON COLUMN outbox.route_partitions.subject_template IS 'the template, with the number in place of {partition}';
 COMMENT ON COLUMN outbox.route_partitions.subjects IS 'the subjects that the stream takes if the relay creates it';
 COMMENT ON COLUMN outbox.route_partitions.stream_config IS 'the stream_config of any route to this stream that has one';
+COMMENT ON VIEW outbox.routes IS
+'the routes that outbox.route() has created';
 COMMENT ON COLUMN outbox.routes.aggregate_type IS 'the type whose events take this route';
 COMMENT ON COLUMN outbox.routes.stream IS 'as given to outbox.route()';
 COMMENT ON COLUMN outbox.routes.subject_template IS 'subject of the events that were enqueued without one';
@@ -1608,7 +1616,7 @@ COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
 COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
 COMMENT ON COLUMN outbox.stream_status.scheduled IS
-'those of them that a relay has read, and whose aggregate waits for a not_before';
+'as in outbox.stat_relays, for this stream';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
@@ -1619,6 +1627,14 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/relay/outside_relays.sql
 
+COMMENT ON FUNCTION outbox.claim IS
+'hands this session events to publish, at most one for each aggregate. See docs/outside-relays.md';
+COMMENT ON FUNCTION outbox.fail IS
+'records that a claimed event could not be published, and returns false if this session has not claimed it.
+The event is retried with back-off, and becomes a dead letter after outbox.max_attempts.
+
+- `permanent` makes it a dead letter at once.
+- `counts => false` says that the broker is at fault, so no attempt is used';
 INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
@@ -1922,6 +1938,9 @@ BEGIN
     -- Only a preview can have a snapshot from before its locks.
     PERFORM outbox.require_complete() WHERE dry_run;
 END $$;
+COMMENT ON FUNCTION outbox.purge IS
+'removes the ranges whose events were all published long enough ago. The default age is outbox.retention.
+It returns a row for each range, with the reason if the range is kept';
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
@@ -2016,6 +2035,8 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
             ELSE outbox.without_source_text(j.last_error) END AS last_error,
        j.started_at, j.updated_at, j.finished_at, j.not_due, j.note
 FROM outbox.replay_job j;
+COMMENT ON VIEW outbox.replays IS
+'one row for each replay';
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -2048,7 +2069,7 @@ COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 COMMENT ON COLUMN outbox.replays.not_due IS
 'events that were left out because they were scheduled in NATS and are not due; total includes them';
 COMMENT ON COLUMN outbox.replays.note IS
-'for a replay that is done: that events were not due, or that its target or ClickHouse may lack some';
+'warns that a finished replay left out events that were not due, or that its target or ClickHouse may lack some';
 CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
 COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
 COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';
@@ -2142,6 +2163,14 @@ BEGIN
     RETURN NEXT;
 END $$;
 CALL outbox.fix_settings('outbox.replay_for');
+COMMENT ON FUNCTION outbox.replay IS
+'sends again the published events that match all given arguments. A background worker starts the job at commit.
+See docs/replay.md.
+
+- `dry_run` only counts, and returns one row for the total and one for each event type.
+
+A call without `target_stream`, `target_prefix` or `target_url` is a dry run too. If the database has routes,
+`dry_run => false` overrides that';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
@@ -2171,7 +2200,7 @@ $$;
 COMMENT ON FUNCTION outbox.log_is_in_use() IS 'whether this database is armed and has had an event';
 COMMENT ON COLUMN outbox.former_marks.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.former_marks.to_position IS
-'the highest position to replay; events that were enqueued after the call are left out';
+'the stream has acknowledged no event above this position; null if unknown';
 COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
 COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
 COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
@@ -2179,7 +2208,7 @@ COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the
 COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.absence_losses.to_position IS
-'the highest position to replay; events that were enqueued after the call are left out';
+'the highest position that may be lost';
 COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
 COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';
@@ -2286,6 +2315,8 @@ SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.
 
 -- ---- sql/install/verify/verify.sql
 
+COMMENT ON TABLE outbox.verify_runs IS
+'the last 100 calls of outbox.verify(), with one row for each stream';
 COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
 COMMENT ON COLUMN outbox.verify_runs.stream IS 'the stream that acknowledged the events';
 COMMENT ON COLUMN outbox.verify_runs.started_at IS 'when the run began; it covers the events that were published by then';
@@ -2301,7 +2332,8 @@ COMMENT ON COLUMN outbox.verify_runs.last_sequence IS 'the stream''s last sequen
 COMMENT ON COLUMN outbox.verify_runs.checked IS 'published events that were looked for; all counts are null until the comparison is done';
 COMMENT ON COLUMN outbox.verify_runs.missing IS 'events that the stream did not have, although its limits would have kept them';
 COMMENT ON COLUMN outbox.verify_runs.expired IS 'events that the stream''s own limits have removed';
-COMMENT ON COLUMN outbox.verify_runs.unverifiable IS 'events that were not seen, and of which it is unknown whether they should be there';
+COMMENT ON COLUMN outbox.verify_runs.unverifiable IS
+'events that were not seen, and cannot be proven missing';
 COMMENT ON COLUMN outbox.verify_runs.duplicated IS 'events that are stored more than once, not counting replays';
 COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored after a later event of their aggregate, not counting replays';
 COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
@@ -2364,6 +2396,9 @@ BEGIN
     RETURN QUERY SELECT r.stream, r.checked, r.missing, r.expired, r.unverifiable, r.duplicated, r.out_of_order, r.repaired
                  FROM outbox.verify_runs r WHERE r.batch_id = run ORDER BY r.stream COLLATE "C";
 END $$;
+COMMENT ON FUNCTION outbox.verify IS
+'reads the streams, compares them with the published events of the log, and returns one row for each stream.
+See docs/verify.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -2682,14 +2717,14 @@ BEGIN
         target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
-'turns changes of a table''s rows into events, by triggers. The table''s owner calls it. See docs/capture.md.
+'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
 
 - `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
 - `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
 - `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
 - `changed` ignores updates that leave these columns unchanged.
 - `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
-  A column stays out if it has a name of `except_columns`, or has had one in this table.
+  A column stays out if `except_columns` lists its name, or a former name of it in this table.
 - `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
   Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
   A NULL payload creates no event, and any other NULL keeps the capture''s value.
@@ -2706,6 +2741,8 @@ COMMENT ON FUNCTION outbox.capture IS
   and if the value of a column is not a valid subject or header.
 - `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
+COMMENT ON FUNCTION outbox.uncapture(regclass, text) IS
+'ends a capture and drops its triggers. Returns false if there was none';
 CALL outbox.fix_settings('outbox.trigger_definition');
 CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS
 SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
@@ -2732,6 +2769,8 @@ FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
      pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
 WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
 OFFSET 0;
+COMMENT ON VIEW outbox.captures IS
+'the captures. A producer sees those of its own tables';
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
 COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
 COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';
@@ -2774,7 +2813,22 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_condit
 
 -- ---- sql/install/capture/guard.sql
 
+COMMENT ON FUNCTION outbox.guard IS
+'refuses transactions that change the table without enqueuing an event (SQLSTATE 23000). A second call replaces
+the first. See docs/capture.md.
+
+- `aggregate_type` and `aggregate_id` work as for outbox.capture(). If a key column is dropped, any event is accepted.
+- `event => ''any''` accepts an event of any aggregate.
+- `on_missing => ''warning''` warns instead of failing.
+- `exempt_roles` exempts these roles and their members.
+
+Updates that change nothing, replicated rows and sessions with `outbox.guard = off` need no event. A change that a capture''s condition skips still needs one.
+An update of the key needs an event for the old or the new aggregate, and for both if the row changes partitions. TRUNCATE needs an event with the id `*`';
 CALL outbox.fix_settings('outbox.guard');
+COMMENT ON FUNCTION outbox.unguard(regclass) IS
+'ends a guard and drops its triggers. Returns false if there was none';
+COMMENT ON VIEW outbox.guards IS
+'the guarded tables. A producer sees its own';
 COMMENT ON COLUMN outbox.guards.guarded IS 'the guarded table';
 COMMENT ON COLUMN outbox.guards.aggregate_type IS 'the aggregate type of the expected events';
 COMMENT ON COLUMN outbox.guards.aggregate_id IS 'the columns that form the aggregate id';
@@ -2783,7 +2837,7 @@ COMMENT ON COLUMN outbox.guards.event IS
 COMMENT ON COLUMN outbox.guards.on_missing IS 'what a change without an event raises: error or warning';
 COMMENT ON COLUMN outbox.guards.exempt_roles IS 'roles whose changes need no event';
 COMMENT ON COLUMN outbox.guards.state IS
-'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+'as in outbox.captures';
 COMMENT ON COLUMN outbox.guards.id IS 'the number by which the triggers refer to the guard; a copy has the same';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'guards');
@@ -2797,6 +2851,29 @@ CALL outbox.fix_settings('outbox.backfill_basis');
 CALL outbox.fix_settings('outbox.backfill_capture');
 CALL outbox.fix_settings('outbox.backfill_start');
 CALL outbox.fix_settings('outbox.backfill_batch');
+COMMENT ON PROCEDURE outbox.backfill IS
+'enqueues an event for each existing row of a captured table, and commits each batch. The table''s owner runs it with
+`CALL`, outside a transaction block. See docs/capture.md.
+
+- `name` is the capture that gives the events their aggregate, payload, subject and headers.
+- `event_type` defaults to `<aggregate_type>.snapshot`. The events have the priority -10.
+- `condition` is a WHERE clause for the table. It runs with the caller''s rights and `search_path`, under the fixed
+  settings of captures. The whole table is read in any case. It is required if the capture has a condition.
+  It is computed for each row, so write `EXISTS` instead of `IN` with a large subquery.
+- `batch_size` is the largest number of rows in a batch. A batch also ends after 100 ms.
+- `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
+  that of the inserts may keep it from ending.
+
+It waits while more than 5,000 events are due, or five times `batch_size` if that is more. It also waits while they
+exceed (`outbox.max_pending` minus the scheduled events) / 4. Notices report the progress.
+
+It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
+cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock
+timeout. A row can be missed if its unique key changes meanwhile and the capture makes no event of that change.
+
+A call continues the unfinished backfill that has the same `target`, `name`, `event_type` and `condition`. Two such
+calls at once share the work. A backfill starts over after it is done, after outbox.capture() has replaced the capture,
+after a change of the key, after outbox.reset(), and in a database that was restored from a dump';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE',
     unnest('{backfill, backfill_backlog, backfill_basis, backfill_batch, backfill_capture,
@@ -2980,6 +3057,12 @@ END $$;
 
 -- ---- sql/install/consume/inbox.sql
 
+COMMENT ON FUNCTION outbox.inbox_accept_version(text, uuid, text, text, bigint, boolean) IS
+'works like outbox.inbox_accept(), and also compares the aggregate''s version with the last one that was accepted.
+Returns new, duplicate, or stale for an older version.
+
+- `dense` requires versions that start at 0 or 1 and have no gaps. If an earlier version is missing, the call returns
+  gap and records nothing. See outbox.inbox_set_version()';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
@@ -2990,6 +3073,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 CALL outbox.fix_settings('outbox.inbox_warning');
 CALL outbox.fix_settings('outbox.inbox_configure');
+COMMENT ON VIEW outbox.inbox_consumers IS
+'the consumers that have used the inbox or were configured';
 COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
 COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
 COMMENT ON COLUMN outbox.inbox_consumers.stream_age IS 'how long its stream keeps messages, as configured';
@@ -3012,7 +3097,8 @@ ALTER TABLE outbox.subscription_position
 -- ---- sql/install/consume/tables.sql
 
 CALL outbox.copy_comments('outbox.events', 'outbox.message');
-COMMENT ON COLUMN outbox.message.event_id IS 'the id by which the inbox recognizes the message; see docs/consuming.md';
+COMMENT ON COLUMN outbox.message.event_id IS
+'the id by which the inbox recognizes the message';
 COMMENT ON COLUMN outbox.message.payload IS 'the body as jsonb; null if it is not JSON';
 COMMENT ON COLUMN outbox.message.data IS 'the body, byte for byte';
 COMMENT ON COLUMN outbox.message.headers IS 'all headers, an object of strings';
@@ -3033,6 +3119,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/views.sql
 
+COMMENT ON VIEW outbox.subscriptions IS
+'the subscriptions of this database. A consumer sees its own';
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
@@ -3052,15 +3140,16 @@ COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that h
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
 COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
-COMMENT ON COLUMN outbox.subscriptions.failures IS 'tries that have failed alone since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS
+'failed attempts since the server started, not counting failed batches';
 COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
 COMMENT ON COLUMN outbox.subscriptions.last_error IS
 'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '
 'the SQLSTATE and the place';
 COMMENT ON COLUMN outbox.subscriptions.missed IS
-'messages that the stream removed before they were handled, since outbox.forget_missed()';
+'lost messages; see outbox.forget_missed()';
 COMMENT ON COLUMN outbox.subscriptions.doubts IS
-'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()';
+'possible losses; see outbox.forget_missed()';
 COMMENT ON COLUMN outbox.subscriptions.route IS
 'the name under which all partitions were subscribed together; null without partitions';
 COMMENT ON COLUMN outbox.subscriptions.poison_policy IS
@@ -3084,6 +3173,8 @@ COMMENT ON COLUMN outbox.parked_messages.last_error IS
 'text of the last failure; a monitor sees only its SQLSTATE and place';
 COMMENT ON COLUMN outbox.parked_messages.parked_at IS 'when the message was parked';
 COMMENT ON COLUMN outbox.parked_messages.retry IS 'whether outbox.retry_parked() has asked for another attempt';
+COMMENT ON VIEW outbox.own_parked_messages IS
+'like outbox.parked_messages, for consumers. You see a subscription if you have the privileges of its role';
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.own_parked_messages');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
@@ -3154,6 +3245,14 @@ BEGIN
     DELETE FROM outbox.subscription s WHERE s.id = ANY (own);
     PERFORM outbox.tell_consumers(true);
 END $$;
+COMMENT ON FUNCTION outbox.unsubscribe IS
+'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
+Messages that wait for a retry are kept until you subscribe again.
+
+- `forget` removes the parked and waiting messages. It also removes the inbox entries, unless the inbox is shared or
+  was chosen by name.
+
+Without `forget`, the call is refused while messages are parked. With a shared inbox, waiting messages count too';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -3405,6 +3504,8 @@ SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room
 
 -- ---- sql/install/consume/parked.sql
 
+COMMENT ON FUNCTION outbox.discard_parked IS
+'removes parked messages of a subscription, and returns their number. A null id means all';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
@@ -3672,6 +3773,14 @@ CREATE TRIGGER outbox_loaded AFTER INSERT ON outbox.bridge_source FOR EACH ROW
 WHEN (pg_catalog.current_query() OPERATOR(pg_catalog.~) '^COPY "?outbox"?[.]"?bridge_source')
 EXECUTE FUNCTION outbox.log_loaded();
 ALTER TABLE outbox.bridge_source ENABLE ALWAYS TRIGGER outbox_loaded;
+COMMENT ON FUNCTION outbox.bridge(text, interval) IS
+'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into
+the log. A second call changes the arguments.
+
+- `conninfo` is a libpq connection string without a password.
+- `keep` is the least time for which the source keeps an event. It also keeps it until it is published or discarded.
+
+Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
 CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lease text := outbox.lease_state();
@@ -3700,6 +3809,8 @@ COMMENT ON FUNCTION outbox.unbridge() IS
 'stops reading the source and publishing its events. The unpublished ones leave the log, and the next sidecar gets them
 from the source. If the bridge is not active, they become dead letters instead: redrive them only if the source is lost.
 Returns false if there is no bridge';
+COMMENT ON VIEW outbox.bridge_status IS
+'the state of the bridge, if this database is a sidecar';
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS
@@ -3997,7 +4108,7 @@ BEGIN
     RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
 END $$;
 COMMENT ON FUNCTION outbox.check_takeovers IS
-'fails if another sidecar may have worked within these positions and times; a null is no bound';
+'fails if another sidecar may have been active in this range of positions and times. A null leaves that end open';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
     ('owner', 'ALL', 'bridge_gap', '1.4.0'),
@@ -4309,6 +4420,30 @@ BEGIN
         UNION ALL
         SELECT e.place, 0, NULL, e.detail FROM outbox.erase_elsewhere(step) e;
 END $$;
+COMMENT ON FUNCTION outbox.erase(text, text, boolean) IS
+'erases the payloads, headers and error texts of an aggregate''s events up to now, discards those that are not
+published, and deletes their messages from the streams. A rollback does not undo it.
+
+It returns one row for each place. `erased` counts what this call has erased, or with `dry_run` what it would try
+to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
+
+It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
+On a sidecar it waits as long for the source''s transactions that have enqueued for the aggregate.
+
+A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
+recognizes them by `created_at`, or else by `occurred_at`.
+
+A message is proven to be this database''s in these cases:
+
+- The log has its event, and its id was generated, or its subject and time are those of the event.
+- This database has replayed it, or has generated its id and the message has no other `ce-source`.
+- It has this database''s `ce-source`, which ALTER DATABASE has set for this database alone, or which a sidecar''s
+  settings give. The default form `/outbox/NAME` does not count.
+- It has this database''s `ce-source`, and the log has its id as a version 7 UUID.
+- It has this database''s `ce-source` or is bare, and a bridge''s source has its id as a UUID of version 4 or 7.
+
+If neither the log nor the source has the event, the message must name the aggregate in its `ce-` headers or in its
+structured body';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -4699,6 +4834,8 @@ BEGIN
         EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
     END IF;
 END $$;
+COMMENT ON VIEW outbox.own_events IS
+'for tenants: the events that the policies of outbox.log let the role see';
 CALL outbox.copy_comments('outbox.events', 'outbox.own_events');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
 INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
@@ -4784,7 +4921,8 @@ BEGIN
         'BEGIN RETURN QUERY ' || finders || '; END');
 END $$;
 COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
-COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS
+'as in outbox.health()';
 COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
 COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
 COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';

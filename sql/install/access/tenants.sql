@@ -10,7 +10,8 @@ BEGIN
         EXECUTE 'CREATE OR REPLACE VIEW outbox.own_events WITH (security_invoker = on) AS ' || query;
     END IF;
 END $$;
-COMMENT ON VIEW outbox.own_events IS 'like outbox.events, for tenants: the rows that the policies of outbox.log let the role see';
+COMMENT ON VIEW outbox.own_events IS
+'for tenants: the events that the policies of outbox.log let the role see';
 CALL outbox.copy_comments('outbox.events', 'outbox.own_events');
 
 -- A dump has the tenants' grants, but neither their policies nor the switch of row-level security. That switch can't be

@@ -78,9 +78,12 @@ BEGIN
         last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
 END $$;
 COMMENT ON FUNCTION outbox.bridge(text, interval) IS
-'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into the log. Only superusers may call it.
-`conninfo` is a libpq connection string without a password. The source keeps each event for `keep`, and until it is published or discarded.
-A second call changes these two.
+'makes this database the sidecar of a source that has outbox-source.sql: a worker fetches the source''s events into
+the log. A second call changes the arguments.
+
+- `conninfo` is a libpq connection string without a password.
+- `keep` is the least time for which the source keeps an event. It also keeps it until it is published or discarded.
+
 Give another source a new sidecar, because this one would pass on its ce-source, routes and pauses';
 
 CREATE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -134,7 +137,8 @@ SELECT b.conninfo, b.keep,
        b.last_contact_at, b.lag, b.trim_lag, b.events_read, b.events_refused, b.last_error, b.rewound_at, b.trimmed_at,
        outbox.bridge_is_saved() AS saved
 FROM outbox.bridge_source b;
-COMMENT ON VIEW outbox.bridge_status IS 'one row if this database is a sidecar: its source, and how the reading goes';
+COMMENT ON VIEW outbox.bridge_status IS
+'the state of the bridge, if this database is a sidecar';
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS

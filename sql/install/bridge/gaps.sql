@@ -69,7 +69,7 @@ BEGIN
     RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
 END $$;
 COMMENT ON FUNCTION outbox.check_takeovers IS
-'fails if another sidecar may have worked within these positions and times; a null is no bound';
+'fails if another sidecar may have been active in this range of positions and times. A null leaves that end open';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),

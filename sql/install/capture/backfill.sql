@@ -417,8 +417,8 @@ COMMENT ON PROCEDURE outbox.backfill IS
 - `rate` is the largest number of events per second. The backfill also reads new rows ahead of it, so a rate below
   that of the inserts may keep it from ending.
 
-It waits while more than 5,000 events are due, or five times `batch_size` if that is more. It also waits while they take
-more than a quarter of what the scheduled events leave of `outbox.max_pending`. Notices report the progress.
+It waits while more than 5,000 events are due, or five times `batch_size` if that is more. It also waits while they
+exceed (`outbox.max_pending` minus the scheduled events) / 4. Notices report the progress.
 
 It fails if the database is not armed, or if row-level security applies to the caller. While it waits for locks, a
 cancel may have to be repeated: PostgreSQL drops a cancel or a `statement_timeout` that arrives together with a lock

@@ -209,14 +209,14 @@ BEGIN
         target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
-'turns changes of a table''s rows into events, by triggers. The table''s owner calls it. See docs/capture.md.
+'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
 
 - `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
 - `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
 - `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
 - `changed` ignores updates that leave these columns unchanged.
 - `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
-  A column stays out if it has a name of `except_columns`, or has had one in this table.
+  A column stays out if `except_columns` lists its name, or a former name of it in this table.
 - `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
   Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
   A NULL payload creates no event, and any other NULL keeps the capture''s value.
@@ -246,7 +246,7 @@ CREATE FUNCTION outbox.uncapture(target regclass, name text DEFAULT 'main')
 RETURNS boolean LANGUAGE sql VOLATILE PARALLEL UNSAFE
 AS $$SELECT outbox.rule_save('capture', $1, $2, NULL) OPERATOR(pg_catalog.>) 0$$;
 COMMENT ON FUNCTION outbox.uncapture(regclass, text) IS
-'ends a capture and drops its triggers. Returns false if there was none. The table''s owner calls it';
+'ends a capture and drops its triggers. Returns false if there was none';
 
 -- A rule's triggers on the table itself. State: of those that are there, the worst.
 CREATE FUNCTION outbox.rule_state(kind text, rule_id bigint, target regclass, wanted integer)
@@ -297,8 +297,7 @@ FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
 WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
 OFFSET 0;
 COMMENT ON VIEW outbox.captures IS
-'the captures, with the arguments of outbox.capture() and the state of their triggers.
-A producer sees those of its own tables';
+'the captures. A producer sees those of its own tables';
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
 COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
 COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';

@@ -25,7 +25,8 @@ BEGIN
                    outbox.rule_trigger_prefix('guard', rule_id) || 'row', target, rule_id);
 END $$;
 COMMENT ON FUNCTION outbox.guard IS
-'refuses transactions that change the table without enqueuing an event (SQLSTATE 23000). The table''s owner calls it, and a second call replaces the first. See docs/capture.md.
+'refuses transactions that change the table without enqueuing an event (SQLSTATE 23000). A second call replaces
+the first. See docs/capture.md.
 
 - `aggregate_type` and `aggregate_id` work as for outbox.capture(). If a key column is dropped, any event is accepted.
 - `event => ''any''` accepts an event of any aggregate.
@@ -39,7 +40,8 @@ CALL outbox.fix_settings('outbox.guard');
 CREATE FUNCTION outbox.unguard(target regclass)
 RETURNS boolean LANGUAGE sql VOLATILE PARALLEL UNSAFE
 AS $$SELECT outbox.rule_save('guard', $1, 'main', NULL) OPERATOR(pg_catalog.>) 0$$;
-COMMENT ON FUNCTION outbox.unguard(regclass) IS 'ends a guard and drops its triggers. Returns false if there was none. The table''s owner calls it';
+COMMENT ON FUNCTION outbox.unguard(regclass) IS
+'ends a guard and drops its triggers. Returns false if there was none';
 
 CREATE VIEW outbox.guards WITH (security_barrier) AS
 SELECT r.target AS guarded, s.aggregate_type, s.key_columns AS aggregate_id,
@@ -51,8 +53,7 @@ FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
 WHERE r.kind = 'guard' AND ((SELECT outbox.may_read_all('guards')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
 OFFSET 0;
 COMMENT ON VIEW outbox.guards IS
-'the guarded tables, with the arguments of outbox.guard() and the state of their triggers.
-A producer sees its own tables';
+'the guarded tables. A producer sees its own';
 COMMENT ON COLUMN outbox.guards.guarded IS 'the guarded table';
 COMMENT ON COLUMN outbox.guards.aggregate_type IS 'the aggregate type of the expected events';
 COMMENT ON COLUMN outbox.guards.aggregate_id IS 'the columns that form the aggregate id';
@@ -61,7 +62,7 @@ COMMENT ON COLUMN outbox.guards.event IS
 COMMENT ON COLUMN outbox.guards.on_missing IS 'what a change without an event raises: error or warning';
 COMMENT ON COLUMN outbox.guards.exempt_roles IS 'roles whose changes need no event';
 COMMENT ON COLUMN outbox.guards.state IS
-'the state of the triggers: enabled, enabled always, replica only, disabled, or triggers missing';
+'as in outbox.captures';
 COMMENT ON COLUMN outbox.guards.id IS 'the number by which the triggers refer to the guard; a copy has the same';
 
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{guard, unguard}'::name[]);

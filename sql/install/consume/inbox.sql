@@ -137,8 +137,11 @@ BEGIN
     RETURN 'new';
 END $$;
 COMMENT ON FUNCTION outbox.inbox_accept_version(text, uuid, text, text, bigint, boolean) IS
-'works like outbox.inbox_accept(), and also compares the aggregate''s version with the last one that was accepted. Returns new, duplicate, or stale for an older version.
-With `dense`, versions must start at 0 or 1 and have no gaps. If an earlier version is missing, the call then returns gap and records nothing. See outbox.inbox_set_version()';
+'works like outbox.inbox_accept(), and also compares the aggregate''s version with the last one that was accepted.
+Returns new, duplicate, or stale for an older version.
+
+- `dense` requires versions that start at 0 or 1 and have no gaps. If an earlier version is missing, the call returns
+  gap and records nothing. See outbox.inbox_set_version()';
 
 CREATE FUNCTION outbox.inbox_set_version(consumer text, aggregate_type text, aggregate_id text, version bigint) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

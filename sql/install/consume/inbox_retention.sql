@@ -62,7 +62,8 @@ SELECT consumer, coalesce(c.retention, outbox.inbox_default_retention()) AS rete
        nullif(outbox.inbox_warning(c.retention, c.stream_age, c.retry_cap, c.replay_range), '') AS warning
 FROM (SELECT f.consumer FROM found f WHERE f.consumer IS NOT NULL) n
 FULL JOIN outbox.inbox_consumer c USING (consumer);
-COMMENT ON VIEW outbox.inbox_consumers IS 'the consumers that have used the inbox or were configured with outbox.inbox_configure()';
+COMMENT ON VIEW outbox.inbox_consumers IS
+'the consumers that have used the inbox or were configured';
 COMMENT ON COLUMN outbox.inbox_consumers.consumer IS 'the consumer''s name';
 COMMENT ON COLUMN outbox.inbox_consumers.retention IS 'how long the inbox remembers its events';
 COMMENT ON COLUMN outbox.inbox_consumers.stream_age IS 'how long its stream keeps messages, as configured';

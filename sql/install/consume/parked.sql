@@ -41,7 +41,8 @@ COMMENT ON FUNCTION outbox.discard_parked_for IS 'what outbox.discard_parked() d
 
 CREATE FUNCTION outbox.discard_parked(stream text, durable text, id bigint DEFAULT NULL) RETURNS bigint
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
-COMMENT ON FUNCTION outbox.discard_parked IS 'removes one parked message of a subscription, or all of them if id is null, and returns their number';
+COMMENT ON FUNCTION outbox.discard_parked IS
+'removes parked messages of a subscription, and returns their number. A null id means all';
 
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)

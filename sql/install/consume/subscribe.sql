@@ -238,9 +238,11 @@ LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.unsubscribe IS
 'ends a subscription. Its durable consumer stays in NATS, and the inbox remembers its events.
 Messages that wait for a retry are kept until you subscribe again.
-The call is refused while the subscription has parked messages, or has set aside others and shares its inbox.
-`forget => true` removes both kinds and the inbox entries,
-unless the inbox is shared or was chosen by name';
+
+- `forget` removes the parked and waiting messages. It also removes the inbox entries, unless the inbox is shared or
+  was chosen by name.
+
+Without `forget`, the call is refused while messages are parked. With a shared inbox, waiting messages count too';
 
 CREATE FUNCTION outbox.pause_subscription_for(caller oid, stream text, durable text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

@@ -25,7 +25,8 @@ The first of these rules that applies gives a message its `event_id`:
   id)::uuid`.
 - A message without an id, such as a bare event that NATS has scheduled, gets a hash of stream, sequence and time';
 CALL outbox.copy_comments('outbox.events', 'outbox.message');
-COMMENT ON COLUMN outbox.message.event_id IS 'the id by which the inbox recognizes the message; see docs/consuming.md';
+COMMENT ON COLUMN outbox.message.event_id IS
+'the id by which the inbox recognizes the message';
 COMMENT ON COLUMN outbox.message.payload IS 'the body as jsonb; null if it is not JSON';
 COMMENT ON COLUMN outbox.message.data IS 'the body, byte for byte';
 COMMENT ON COLUMN outbox.message.headers IS 'all headers, an object of strings';

@@ -63,7 +63,7 @@ LEFT JOIN outbox.subscription_states() w ON w.id = s.id
 LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
 WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON VIEW outbox.subscriptions IS
-'the subscriptions of this database, with their arguments, state and counters. A consumer sees its own';
+'the subscriptions of this database. A consumer sees its own';
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
@@ -83,15 +83,16 @@ COMMENT ON COLUMN outbox.subscriptions.pending IS 'messages in the stream that h
 COMMENT ON COLUMN outbox.subscriptions.held IS 'messages in memory';
 COMMENT ON COLUMN outbox.subscriptions.applied IS 'messages handled since the server started';
 COMMENT ON COLUMN outbox.subscriptions.duplicates IS 'messages that the inbox has skipped since the server started';
-COMMENT ON COLUMN outbox.subscriptions.failures IS 'tries that have failed alone since the server started';
+COMMENT ON COLUMN outbox.subscriptions.failures IS
+'failed attempts since the server started, not counting failed batches';
 COMMENT ON COLUMN outbox.subscriptions.parked IS 'messages parked since the server started';
 COMMENT ON COLUMN outbox.subscriptions.last_error IS
 'the last error of the connection, or of a message that is being retried. Of a handler''s error, a monitor sees only '
 'the SQLSTATE and the place';
 COMMENT ON COLUMN outbox.subscriptions.missed IS
-'messages that the stream removed before they were handled, since outbox.forget_missed()';
+'lost messages; see outbox.forget_missed()';
 COMMENT ON COLUMN outbox.subscriptions.doubts IS
-'times that the stream removed messages which may have been for this subscription, since outbox.forget_missed()';
+'possible losses; see outbox.forget_missed()';
 COMMENT ON COLUMN outbox.subscriptions.route IS
 'the name under which all partitions were subscribed together; null without partitions';
 COMMENT ON COLUMN outbox.subscriptions.poison_policy IS
@@ -133,7 +134,7 @@ SELECT p.* FROM outbox.parked_messages p
 JOIN outbox.subscription s ON s.stream = p.stream AND s.durable = p.durable
 WHERE outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON VIEW outbox.own_parked_messages IS
-'like outbox.parked_messages, for consumers. It shows only the subscriptions whose role''s privileges the reader has';
+'like outbox.parked_messages, for consumers. You see a subscription if you have the privileges of its role';
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.own_parked_messages');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)

@@ -21,7 +21,8 @@ FROM outbox.log l,
 WHERE l.inserted_by = CURRENT_USER::text COLLATE "default"
   AND coalesce(l.inserted_by_oid = (SELECT r.oid FROM pg_catalog.pg_roles r WHERE r.rolname = CURRENT_USER), true)
   AND (SELECT outbox.snapshot_is_complete());
-COMMENT ON VIEW outbox.inserted_events IS 'like outbox.events, for producers: only the events that the current role has inserted into either view';
+COMMENT ON VIEW outbox.inserted_events IS
+'for producers: the events that the current role has inserted into this view or outbox.events';
 CALL outbox.copy_comments('outbox.events', 'outbox.inserted_events');
 CREATE TRIGGER insert_enqueues INSTEAD OF INSERT ON outbox.inserted_events FOR EACH ROW EXECUTE FUNCTION outbox.events_insert();
 CREATE TRIGGER refuse INSTEAD OF UPDATE OR DELETE ON outbox.inserted_events FOR EACH ROW EXECUTE FUNCTION outbox.events_refuse();

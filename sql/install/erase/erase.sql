@@ -282,7 +282,6 @@ It returns one row for each place. `erased` counts what this call has erased, or
 to erase. `remaining` is null if it is unknown, and `detail` says why it is not 0. See docs/personal-data.md.
 
 It waits 5 seconds for transactions that have enqueued in this database, and reports any that stay open.
-
 On a sidecar it waits as long for the source''s transactions that have enqueued for the aggregate.
 
 A dry run of outbox.replay() still counts erased events, unless its source is the log. A replay from a `query`
@@ -292,12 +291,13 @@ A message is proven to be this database''s in these cases:
 
 - The log has its event, and its id was generated, or its subject and time are those of the event.
 - This database has replayed it, or has generated its id and the message has no other `ce-source`.
-- It has this database''s `ce-source`, and ALTER DATABASE has set outbox.cloudevents_source for this database alone,
-  or the settings of a sidecar have. Any other value, and one of the default form `/outbox/NAME`, counts only if the
-  log has the event''s id as a version 7 UUID, or a bridge''s source has it as one of version 4 or 7.
-- It is bare, and a bridge''s source has such an id.
+- It has this database''s `ce-source`, which ALTER DATABASE has set for this database alone, or which a sidecar''s
+  settings give. The default form `/outbox/NAME` does not count.
+- It has this database''s `ce-source`, and the log has its id as a version 7 UUID.
+- It has this database''s `ce-source` or is bare, and a bridge''s source has its id as a UUID of version 4 or 7.
 
-If neither has the event, the message must name the aggregate in its `ce-` headers or in its structured body';
+If neither the log nor the source has the event, the message must name the aggregate in its `ce-` headers or in its
+structured body';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');

@@ -26,7 +26,8 @@ BEGIN
 END $$;
 COMMENT ON VIEW outbox.health_reasons IS 'the reasons that outbox.health() can report';
 COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
-COMMENT ON COLUMN outbox.health_reasons.verdict IS 'critical if events are stuck or lost, otherwise warning';
+COMMENT ON COLUMN outbox.health_reasons.verdict IS
+'as in outbox.health()';
 COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
 COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
 COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';

@@ -33,7 +33,8 @@ COMMENT ON COLUMN outbox.dead_letters.state IS
 '(they become dead letters too)';
 COMMENT ON COLUMN outbox.dead_letters.agg_hash IS 'the hash by which relays identify the aggregate';
 COMMENT ON COLUMN outbox.dead_letters.may_be_delivered IS
-'whether an earlier attempt may have reached the stream. It is always true on a sidecar, because another one may have sent the event. Elsewhere it becomes true in four cases: the event or its batch had a failure of class unknown; the server started or the database was restored while the event was unpublished; the relays changed after it or a later event had been sent; or an outside relay reported a failure that was not a refusal. False means that the event was never sent or was always refused. It is null if that was not recorded';
+'whether an attempt may have reached the stream; false if never sent or always refused, null if unknown. '
+'It is always true on a sidecar, because another one may have sent the event';
 
 CREATE VIEW outbox.discarded_events AS
 SELECT d.position, l.event_id, l.aggregate_type, l.aggregate_id, l.event_type, d.attempts, d.last_code AS error_code, d.last_error,
@@ -46,7 +47,8 @@ CALL outbox.copy_comments('outbox.dead_letters', 'outbox.discarded_events');
 COMMENT ON COLUMN outbox.discarded_events.discarded_at IS 'when the event was discarded';
 COMMENT ON COLUMN outbox.discarded_events.discarded_by IS 'the session user who discarded it';
 COMMENT ON COLUMN outbox.discarded_events.discard_reason IS 'the reason that was given';
-COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS 'whether an earlier attempt may have reached the stream, as in outbox.dead_letters';
+COMMENT ON COLUMN outbox.discarded_events.may_be_delivered IS
+'as in outbox.dead_letters';
 
 -- An aggregate is held up by its first event that failed and isn't through.
 CREATE VIEW outbox.blocked_aggregates AS

@@ -7,7 +7,7 @@ CREATE FUNCTION outbox.claim(
 RETURNS SETOF record LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_claim';
 COMMENT ON FUNCTION outbox.claim IS
-'hands this session up to max_events events to publish, at most one for each aggregate. If there is none, it waits for up to `wait`. See docs/outside-relays.md';
+'hands this session events to publish, at most one for each aggregate. See docs/outside-relays.md';
 
 CREATE FUNCTION outbox.settle(positions bigint[]) RETURNS integer LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_settle';
@@ -19,7 +19,10 @@ RETURNS boolean LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_fail';
 COMMENT ON FUNCTION outbox.fail IS
 'records that a claimed event could not be published, and returns false if this session has not claimed it.
-The event is retried with back-off. It becomes a dead letter after outbox.max_attempts, or at once if `permanent` is true. With `counts => false`, the broker is at fault and no attempt is used';
+The event is retried with back-off, and becomes a dead letter after outbox.max_attempts.
+
+- `permanent` makes it a dead letter at once.
+- `counts => false` says that the broker is at fault, so no attempt is used';
 
 CREATE FUNCTION outbox.renew() RETURNS timestamptz LANGUAGE c VOLATILE PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_renew';

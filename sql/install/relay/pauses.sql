@@ -11,7 +11,7 @@ CREATE UNIQUE INDEX pauses_of ON outbox.pauses ((aggregate_type IS NULL), coales
 -- There is no key to tell rows by in a publication of all tables.
 ALTER TABLE outbox.pauses REPLICA IDENTITY FULL;
 COMMENT ON TABLE outbox.pauses IS
-'the pauses that outbox.pause() has created. A row without an aggregate type and a subject pauses the whole database';
+'the pauses that outbox.pause() has created';
 COMMENT ON COLUMN outbox.pauses.aggregate_type IS 'the paused aggregate type; null for all types';
 COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; null for all subjects';
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';

@@ -39,7 +39,8 @@ SELECT r.aggregate_type, r.stream, r.subject_template, r.partitions,
        ARRAY(SELECT CASE WHEN r.partitions = 1 THEN r.stream ELSE r.stream || '_' || n::text END FROM pg_catalog.generate_series(0, r.partitions - 1) n) AS streams,
        r.stream_config, r.routed_by, r.routed_at
 FROM outbox.routing r;
-COMMENT ON VIEW outbox.routes IS 'the aggregate types whose events go to a stream of their own instead of outbox.stream';
+COMMENT ON VIEW outbox.routes IS
+'the routes that outbox.route() has created';
 COMMENT ON COLUMN outbox.routes.aggregate_type IS 'the type whose events take this route';
 COMMENT ON COLUMN outbox.routes.stream IS 'as given to outbox.route()';
 COMMENT ON COLUMN outbox.routes.subject_template IS 'subject of the events that were enqueued without one';

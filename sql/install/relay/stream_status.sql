@@ -52,7 +52,7 @@ COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
 COMMENT ON COLUMN outbox.stream_status.backlog IS 'pending events; with routes, only those that the relays have read';
 COMMENT ON COLUMN outbox.stream_status.oldest_pending_age IS 'how long the oldest of them has been due; null if none is';
 COMMENT ON COLUMN outbox.stream_status.scheduled IS
-'those of them that a relay has read, and whose aggregate waits for a not_before';
+'as in outbox.stat_relays, for this stream';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 

@@ -116,7 +116,8 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
             ELSE outbox.without_source_text(j.last_error) END AS last_error,
        j.started_at, j.updated_at, j.finished_at, j.not_due, j.note
 FROM outbox.replay_job j;
-COMMENT ON VIEW outbox.replays IS 'all replays, with their source, filters, target and progress';
+COMMENT ON VIEW outbox.replays IS
+'one row for each replay';
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -149,7 +150,7 @@ COMMENT ON COLUMN outbox.replays.finished_at IS 'when the job ended';
 COMMENT ON COLUMN outbox.replays.not_due IS
 'events that were left out because they were scheduled in NATS and are not due; total includes them';
 COMMENT ON COLUMN outbox.replays.note IS
-'for a replay that is done: that events were not due, or that its target or ClickHouse may lack some';
+'warns that a finished replay left out events that were not due, or that its target or ClickHouse may lack some';
 
 CREATE VIEW outbox.replay_progress AS
 SELECT p.batch_id, p.state, p.done, p.total, p.rate,

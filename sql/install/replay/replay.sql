@@ -307,9 +307,13 @@ CREATE FUNCTION outbox.replay(
     OUT first_time timestamptz, OUT last_time timestamptz)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.replay IS
-'sends again the published events that match all given arguments. Times refer to created_at, and ranges include both ends. A background worker starts the job at commit.
-With `dry_run => true`, the call only counts, and returns one row for the total and one for each event type.
-It also only counts if `target_stream`, `target_prefix` and `target_url` are all null, unless the database has routes and you pass `dry_run => false`. See docs/replay.md';
+'sends again the published events that match all given arguments. A background worker starts the job at commit.
+See docs/replay.md.
+
+- `dry_run` only counts, and returns one row for the total and one for each event type.
+
+A call without `target_stream`, `target_prefix` or `target_url` is a dry run too. If the database has routes,
+`dry_run => false` overrides that';
 
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');

@@ -107,8 +107,8 @@ BEGIN
     PERFORM outbox.require_complete() WHERE dry_run;
 END $$;
 COMMENT ON FUNCTION outbox.purge IS
-'removes the ranges whose events were all published up to the time `before`, or at least `older_than` ago. Without either, it uses outbox.retention.
-It returns a row for each range, with the reason if the range is kept. With `dry_run` it removes nothing';
+'removes the ranges whose events were all published long enough ago. The default age is outbox.retention.
+It returns a row for each range, with the reason if the range is kept';
 CALL outbox.fix_settings('outbox.purge');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');

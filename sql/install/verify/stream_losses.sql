@@ -58,7 +58,7 @@ WHERE m.stream <> pg_catalog.current_setting('outbox.stream', true)
 COMMENT ON VIEW outbox.former_marks IS 'the marks of the streams that neither outbox.stream nor a route names any more';
 COMMENT ON COLUMN outbox.former_marks.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.former_marks.to_position IS
-'the highest position to replay; events that were enqueued after the call are left out';
+'the stream has acknowledged no event above this position; null if unknown';
 COMMENT ON COLUMN outbox.former_marks.life IS 'how many losses of the stream came before';
 COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the stream has acknowledged';
 COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
@@ -74,7 +74,7 @@ FROM outbox.former_marks m WHERE m.absent;
 COMMENT ON VIEW outbox.absence_losses IS 'part of outbox.stream_losses: the former streams that do not exist';
 COMMENT ON COLUMN outbox.absence_losses.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.absence_losses.to_position IS
-'the highest position to replay; events that were enqueued after the call are left out';
+'the highest position that may be lost';
 COMMENT ON COLUMN outbox.absence_losses.life IS 'as in outbox.former_marks';
 COMMENT ON COLUMN outbox.absence_losses.noticed_at IS 'when the stream was first found absent';
 COMMENT ON COLUMN outbox.absence_losses.evidence IS 'why it counts as lost';

@@ -25,7 +25,8 @@ CREATE TABLE outbox.verify_runs (
     unpublished    bigint,
     PRIMARY KEY (batch_id, stream)
 );
-COMMENT ON TABLE outbox.verify_runs IS 'the last 100 calls of outbox.verify(): one row for each stream, with the arguments and the counts';
+COMMENT ON TABLE outbox.verify_runs IS
+'the last 100 calls of outbox.verify(), with one row for each stream';
 COMMENT ON COLUMN outbox.verify_runs.batch_id IS 'the job in outbox.replays; x-replay-batch-id of repaired events';
 COMMENT ON COLUMN outbox.verify_runs.stream IS 'the stream that acknowledged the events';
 COMMENT ON COLUMN outbox.verify_runs.started_at IS 'when the run began; it covers the events that were published by then';
@@ -41,7 +42,8 @@ COMMENT ON COLUMN outbox.verify_runs.last_sequence IS 'the stream''s last sequen
 COMMENT ON COLUMN outbox.verify_runs.checked IS 'published events that were looked for; all counts are null until the comparison is done';
 COMMENT ON COLUMN outbox.verify_runs.missing IS 'events that the stream did not have, although its limits would have kept them';
 COMMENT ON COLUMN outbox.verify_runs.expired IS 'events that the stream''s own limits have removed';
-COMMENT ON COLUMN outbox.verify_runs.unverifiable IS 'events that were not seen, and of which it is unknown whether they should be there';
+COMMENT ON COLUMN outbox.verify_runs.unverifiable IS
+'events that were not seen, and cannot be proven missing';
 COMMENT ON COLUMN outbox.verify_runs.duplicated IS 'events that are stored more than once, not counting replays';
 COMMENT ON COLUMN outbox.verify_runs.out_of_order IS 'events that are stored after a later event of their aggregate, not counting replays';
 COMMENT ON COLUMN outbox.verify_runs.repaired IS 'missing events that were sent again and acknowledged';
@@ -185,8 +187,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.verify IS
 'reads the streams, compares them with the published events of the log, and returns one row for each stream.
-Times refer to created_at, and ranges include both ends. With `repair`, it sends the missing events again if they
-have room. See docs/verify.md';
+See docs/verify.md';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');

@@ -47,6 +47,29 @@ is_deeply([ grep { $kit_page !~ /\b$_\(/ } @granted ], [], "the kit's page has i
 is_deeply([ grep { $kit_page !~ /`$_`/ || page_text('docs/failures.md') !~ /`$_`/ } @reasons ],
 	[], 'that page and failures.md have its reasons');
 
+# Returns the entry of a name, and the entries to which it refers for all of its signature or columns.
+sub entry
+{
+	my ($name) = @_;
+	my @entries = map { split(/^(?=## )/m, page_text($_)) } grep { !/kit\.md/ } @pages;
+	my $entry = join('', grep { /\A## outbox\.$name\n|<a id="outbox$name">/ } @entries);
+	my @models = $entry =~ /(?:and result are those of|same columns as) \[`outbox\.(\w+)/g;
+
+	return join('', $entry, map { entry($_) } @models);
+}
+
+my %entries = map { $_ => entry($_) } map { split } page_text('sql/public.list') =~ /^[a-z].*/mg;
+my @members = grep { exists $entries{ $_->[0] } } map { [ split(/\|/) ] } split(/\n/, sql(q{
+	SELECT proname, unnest(proargnames) || ' ' FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
+	UNION SELECT relname, '`' || attname || '`' FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+	WHERE relnamespace = 'outbox'::regnamespace AND col_description(c.oid, attnum) IS NOT NULL AND attnum > 0}))
+  or die 'nothing is public';
+my @settings = split(/\n/, sql(q{SELECT name FROM pg_settings WHERE name ~ '^outbox\.(?!test_)'}));
+is(join("\n", map { "@$_" } grep { $entries{ $_->[0] } !~ /(?<!\w)\Q$_->[1]/ } @members),
+	'', 'each public argument and column is in its entry');
+is_deeply([ grep { page_text('docs/reference/settings.md') !~ /^\| `\Q$_\E`/m } @settings ],
+	[], 'each setting has a row');
+
 sub run_example
 {
 	my ($page, $db, $block) = @_;
