@@ -4,7 +4,8 @@
 #
 # A section is a file that defines run_NAME, which measures and records, and
 # report_NAME, which prints Markdown and names the targets. Both run in a shell
-# of their own, with $rounds, $mode and the tools' paths set.
+# of their own, with $rounds, $mode and the tools' paths set. Targets are only
+# printed, so the Markdown must have every figure that a reader needs.
 
 # shellcheck source=bench/brokers.sh
 . "$ROOT/bench/brokers.sh"

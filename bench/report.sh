@@ -75,51 +75,96 @@ commit_id() {
 	fi
 }
 
-# Where the section's figures come from, below its heading.
-provenance() {
-	echo "\`bench/run$([ "$mode" = normal ] || echo " --$mode") --rounds $rounds $section\`, $(date -u +%Y-%m-%d), commit $(commit_id)," \
-		"$(nproc) x $(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)."
+# Sets $RUN_DATE and $RUN_SETUP. Call it when the checkout is copied, because that may get new commits during the run.
+describe_run() {
+	local command=bench/run cpus
+	[ "$mode" = normal ] || command+=" --$mode"
+	cpus="$(nproc) x $(sed -n '/^model name/ { s/^[^:]*: //p; q }' /proc/cpuinfo)"
+	RUN_DATE=$(date -u +%Y-%m-%d)
+	RUN_SETUP="at commit $(commit_id), by \`$command --rounds $rounds\`, on $cpus."
 }
 
-# targets_of TEXT TARGETS: the table at the end of a section. It does not repeat a figure that the text has.
-targets_of() {
-	[ -s "$2" ] || return 0
-	printf '\n'
-	table_head target goal measured verdict
-	awk -F ' [|] ' -v OFS=' | ' 'NR == FNR { text = text " " $0; next } index(text, " " $3) { $3 = "see above" } 1' "$1" "$2"
-}
-
-# kept_section SECTION: of an earlier report, which this one completes.
-kept_section() {
-	[ ! -e "$output" ] || awk -v name="$1" '/^## / { inside = $0 ~ "^## " name "(:|$)" } inside' "$output"
-}
-
-write_report() {
-	local section
+report_head() {
 	cat <<-TEXT
-		# Results of bench/run
+		# Benchmark results
 
-		What is compared takes turns within one run, in alternating order. Figures are medians of the rounds, with the lowest and
-		the highest; a ratio is taken round by round. Each section says with which command and on which CPUs it was measured.
+		Measured on $RUN_DATE $RUN_SETUP
 
 		| machine | |
 		|---|---|
 		| memory | $(awk '/^MemTotal/ { printf "%d GB", $2 / 1048576 + 0.5 }' /proc/meminfo) |
 		| system | $(. /etc/os-release && echo "$PRETTY_NAME"), Linux $(uname -r | cut -d- -f1), data on $(stat -f -c %T "$WORK") |
 		| PostgreSQL | $("$PG_CONFIG" --version | cut -d' ' -f2), fsync and synchronous_commit on, shared_buffers 512 MB |
-		| NATS | $(nats-server --version | sed 's/: v/ /'), libnats $(pkg-config --modversion libnats 2>/dev/null || echo unknown), file storage; one replica and no TLS unless a section says otherwise |
+		| NATS | $(nats-server --version | sed 's/: v/ /'), libnats $(pkg-config --modversion libnats 2>/dev/null || echo unknown), file storage |
 
-		Clients, PostgreSQL, relay and nats-server share the CPUs. The first sections compare outbox with other relays, and then with
-		what NATS and PostgreSQL do without it. A section ends with its targets, if it has any.
+		The clients, PostgreSQL, the relay and nats-server share the CPUs. NATS has one replica and no TLS, unless a section
+		says otherwise. To repeat one section, run \`bench/run NAME\` with the first word of its heading.
+
+		The things that a section compares take turns in each round. A figure is the median of the rounds, with the lowest and
+		the highest in parentheses. Ratios are calculated for each round. Compare figures only within a section.
+		To *drain* is to publish a backlog, and "us" means microseconds.
 	TEXT
-	for section in "${all[@]}"; do
-		if [ -s "$WORK/report/$section.md" ]; then
-			printf '\n'
-			awk -v from="$(provenance)" 'NR == 1 { print; print ""; print from; next } { print }' "$WORK/report/$section.md"
-			targets_of "$WORK/report/$section.md" "$WORK/report/$section.targets"
+}
+
+is_measured() { [ -s "$WORK/report/$1.md" ]; }
+
+# write_report EARLIER SECTION...: prints a report of these sections. The file EARLIER, unless it is empty, supplies
+# the head and the sections that this run has not measured.
+write_report() {
+	local earlier=$1 head section
+	head=$(sed '/^## /,$d' "$earlier")
+	[ -n "$head" ] || head=$(report_head)
+	printf '%s\n' "$head"
+	for section in "${@:2}"; do
+		printf '\n'
+		if is_measured "$section"; then
+			head -n 1 "$WORK/report/$section.md"
+			[[ $head == *"$RUN_SETUP"* ]] || printf '\nThis section was measured on %s %s\n' "$RUN_DATE" "$RUN_SETUP"
+			tail -n +2 "$WORK/report/$section.md"
 		else
-			printf '\n'
-			kept_section "$section"
+			awk -v name="$section" '/^## / { inside = $0 ~ "^## " name "(:|$)" } inside' "$earlier"
 		fi
-	done | cat -s
+	done | cat -s | sed '${/^$/d}'
+}
+
+shows_plot() { grep -qF "(plots/$(basename "$1"))" "$output"; }
+
+# save_report SECTION...: writes $output, which may have these sections, and its plots.
+# A whole run keeps nothing of an earlier report, so that no old figure stands under its head.
+save_report() {
+	local earlier=$output plots section plot has_news=
+	for section; do
+		! is_measured "$section" || has_news=yes
+	done
+	if [ -z "$has_news" ]; then
+		say "$output is unchanged, because none of its sections was measured."
+		return
+	fi
+	if [ -n "$is_whole" ] || [ ! -f "$output" ]; then
+		earlier=/dev/null
+	fi
+	write_report "$earlier" "$@" >"$WORK/RESULTS.md"
+	plots=$(dirname "$output")/plots
+	mkdir -p "$plots"
+	cp "$WORK/RESULTS.md" "$output"
+	for plot in "$WORK"/report/plots/*.svg; do
+		! shows_plot "$plot" || cp "$plot" "$plots/"
+	done
+}
+
+remove_unused_plots() {
+	local plot
+	for plot in "$ROOT"/bench/plots/*.svg; do
+		shows_plot "$plot" || rm -f "$plot"
+	done
+}
+
+print_targets() {
+	local section
+	for section in "${all[@]}"; do
+		[ -s "$WORK/report/$section.targets" ] || continue
+		title "targets of $section"
+		table_head target goal measured verdict
+		cat "$WORK/report/$section.targets"
+	done
 }

@@ -3,16 +3,12 @@
 #
 #   polling       on the source, read by bench/peers/polling.js
 #   alone         on the sidecar's server, with the extension alone
-#   small, large  on the source, each with a database on the sidecar's server; small is new for each drain
+#   small, large  on the source, each with a database on the sidecar's server; small is new for each drain,
+#                 and only the section bridge-growth fills large
 #   fresh         on the source, new for each use, and read by further runs of outbox-sidecar
 #   cost          on the source, with the kit and no sidecar
 #
 # bench/peers/stream.js times what arrives, and compares it with what was committed.
-
-# shellcheck source=bench/sections/before.sh
-. "$WORK/src/bench/sections/before.sh"
-# shellcheck source=bench/bridge_capture.sh
-. "$WORK/src/bench/bridge_capture.sh"
 
 AGGREGATES=10000
 
@@ -66,6 +62,7 @@ new_small() {
 }
 
 start_sidecar() {
+	rm -rf "$WORK/sidecar"
 	printf '%s\n' "outbox.max_in_flight = $WINDOW" 'outbox.stream_create = off' 'shared_buffers = 512MB' 'max_wal_size = 16GB' \
 		'checkpoint_timeout = 1h' 'jit = off' 'max_worker_processes = 16' >"$WORK/sidecar.conf"
 	outbox-sidecar --source "$(source_url large)" --nats "$NATS_URL" --data "$WORK/sidecar" --config "$WORK/sidecar.conf" \
@@ -186,21 +183,6 @@ drain_small() {
 	new_small "$2"
 	drain_side "$1" small "$3"
 }
-
-# The transaction has an id as well as a snapshot, so it holds back both vacuum and the oldest running id.
-drain_under_snapshot() {
-	local holder
-	new_small 0
-	PGAPPNAME=holder sql -d small -c 'BEGIN ISOLATION LEVEL REPEATABLE READ' -c 'SELECT pg_current_xact_id()' \
-		-c 'SELECT pg_sleep(3600)' >/dev/null 2>&1 &
-	holder="FROM pg_stat_activity WHERE application_name = 'holder' AND backend_xid IS NOT NULL"
-	wait_for 30 "SELECT count(*) = 1 $holder" || die 'no snapshot is held'
-	drain_side held small "$events"
-	sql -o /dev/null -c "SELECT pg_terminate_backend(pid) $holder"
-}
-
-# It takes as long as all other drains together, so it has at most three turns.
-drain_large() { [ "$round" -gt 3 ] || drain_small large 0 $((10 * events)); }
 
 # ------------------------------------------------------------------ latency
 
@@ -368,25 +350,29 @@ cost() {
 
 # ---------------------------------------------------------------------- run
 
+# Call it once the source's server runs.
 set_up_bridge() {
-	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
-	fresh_postgres "shared_preload_libraries = ''"
+	peers=$WORK/src/bench/peers relay=
+	events=$(pick 2000 20000 50000)
+	declare -gA pids=() keep=([large]=3d)
+	trap 'retire "${!pids[@]}"; stop_brokers' EXIT
 	source_port=$PGPORT
 	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
-	install_release
 	cat >"$WORK/only_events.sql" <<-SQL
 		\set id random(0, $AGGREGATES - 1)
 		SELECT count(peer.enqueue(((:id + n) % $AGGREGATES)::text, bench.payload(0, n, ''))) FROM generate_series(1, :events) n;
 	SQL
 }
 
+# set_up_sides EVENTS: the large source keeps so many published events.
 set_up_sides() {
+	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	sql -c 'CREATE DATABASE polling'
 	set_up_side polling polling.sql
 	new_source cost
 	new_source large
 	start_sidecar
-	enqueue_numbered large "$finished"
+	enqueue_numbered large "$1"
 	wait_on_source large 3d >/dev/null
 	hold large
 	in_sidecar postgres sql -c 'CREATE DATABASE alone'
@@ -401,92 +387,69 @@ set_up_sides() {
 	SQL
 }
 
+# It must reach its source when it stops, so that the next sidecar need not wait for its lease.
+stop_sidecar() {
+	release large
+	in_sidecar large wait_for 60 "SELECT state = 'active' FROM outbox.bridge_status" || die 'the sidecar has no lease'
+	retire sidecar
+}
+
 bridge_round() {
-	in_turns "drain_side alone alone $events" drain_polling "drain_small bridge 0 $events" drain_under_snapshot drain_large \
-		"drain_small untrimmed 3d $events" "drain_side kept large $events"
+	in_turns "drain_side alone alone $events" drain_polling "drain_small bridge 0 $events" "drain_small untrimmed 3d $events"
 	keep[small]=3d
 	in_turns 'at_rate alone' 'at_rate polling' 'at_rate small'
 }
 
 run_bridge() {
-	local figure
-	peers=$WORK/src/bench/peers relay=
-	events=$(pick 2000 20000 50000)
 	business_count=$(pick 300 2000 10000)
-	finished=$(pick 20000 1000000 1000000)
-	declare -gA pids=() keep=([large]=3d)
-	trap 'retire "${!pids[@]}"; stop_brokers' EXIT
+	fresh_postgres "shared_preload_libraries = ''"
 	set_up_bridge
-	each_round in_turns 'source_wal tree' "source_wal release $WORK/before"
-	set_up_sides
+	each_round source_wal tree
+	set_up_sides 0
 	each_round bridge_round
 	release small
 	each_round after_pause
 	hold small
 	each_round in_turns 'cost plain_us cost insert' 'cost kit_us cost enqueue' 'cost extension_us alone enqueue'
-	release large
-	in_sidecar large wait_for 60 "SELECT state = 'active' FROM outbox.bridge_status" || die 'the sidecar has no lease'
-	retire sidecar
-	each_round in_turns 'first_event fresh' 'first_event large' rolling_deploy
-	record_ratios ratio_start large_start_s fresh_start_s
-	record_ratios ratio_steady_wal tree_steady_wal release_steady_wal
-	record_ratios ratio_bulk_wal tree_bulk_wal release_bulk_wal
+	stop_sidecar
+	each_round in_turns 'first_event fresh' rolling_deploy
 	record longest_gap_s "$(highest gap_s)"
 	record most_twice "$(highest twice)"
 	record_ratios ratio_kit kit_us plain_us
 	record_ratios ratio_drain bridge polling
 	record_ratios ratio_p50 small_p50_ms polling_p50_ms
-	record_ratios ratio_large large bridge
-	record_ratios ratio_held held bridge
-	record_ratios ratio_kept kept untrimmed
-	for figure in large kept held; do
-		figures[memory]+=${figures[${figure}_mb]}
-	done
-	record most_mb "$(highest memory)"
 	record slowest_first_s "$(highest first_s)"
-	run_bridge_capture
 }
 
 report_bridge() {
 	cat <<-TEXT
 		## bridge: a managed database and its sidecar
 
-		The source preloads nothing, and the sidecar reaches it over TCP on the same machine. A drain has $events events of 256 bytes, and lasts from the
-		first message to the last. Through the bridge, it lasts until the source has learned of the last one and trimmed it.
-		The business transaction is an INSERT, an UPDATE and one event; its CPU time is that of the writer's backend.
+		The source database has [the kit](../docs/managed.md) instead of the extension. Its sidecar runs on the same machine, and connects over TCP.
+		A transaction has an INSERT, an UPDATE and one event of 256 bytes. A drain has $events events, and is timed from its first message.
+		Through the bridge, it lasts until the source has deleted the published events.
 
 	TEXT
-	table_head '' 'business transaction, us' 'drain, events/s' 'commit to stream at 500/s, median, ms'
-	table_row 'the extension alone' "$(spread extension_us)" "$(spread alone)" "$(spread alone_p50_ms 2)"
-	table_row 'a plain INSERT, and the peer polling' "$(spread plain_us)" "$(spread polling)" "$(spread polling_p50_ms 2)"
+	table_head '' "the writer's CPU time, us a transaction" 'drain, events/s' 'commit to stream at 500/s, median, ms'
+	table_row 'the extension, without a bridge' "$(spread extension_us)" "$(spread alone)" "$(spread alone_p50_ms 2)"
+	table_row 'a plain table and a polling relay' "$(spread plain_us)" "$(spread polling)" "$(spread polling_p50_ms 2)"
 	table_row 'the kit and the bridge' "$(spread kit_us)" "$(spread bridge)" "$(spread small_p50_ms 2)"
-	printf '\nA drain without trimming ends when the source has learned of the last event. Memory is without shared buffers.\n\n'
-	table_head 'drain through the bridge' events/s "the worker's memory, MB"
-	table_row 'as above' "$(spread bridge)" "$(spread bridge_mb 1)"
-	table_row 'ten times the backlog' "$(spread large)" "$(spread large_mb 1)"
-	table_row 'without trimming' "$(spread untrimmed)" "$(spread untrimmed_mb 1)"
-	table_row "without trimming, beside $finished kept events" "$(spread kept)" "$(spread kept_mb 1)"
-	table_row 'a held snapshot on the source' "$(spread held)" "$(spread held_mb 1)"
-	printf '\nOn an idle source, the session of the sidecar takes %s %% of a core. The next event reaches the stream after %s s.\n' \
-		"$(spread idle_percent 2)" "$(spread first_s 3)"
-	printf '\nA new sidecar publishes its first event after %s s, and with %s finished events on the source after %s s.\n\n' \
-		"$(spread fresh_start_s 2)" "$finished" "$(spread large_start_s 2)"
-	table_head 'WAL on the source from enqueue to trim, bytes for each event' "release $release" 'this tree' ratio
-	compare_row 'single events at 500/s' steady_wal
-	compare_row '1,000 events in a transaction' bulk_wal
-	target "WAL on the source at 500/s / release $release" ratio_steady_wal at_most 1.15
-	target "WAL on the source in bulk / release $release" ratio_bulk_wal at_most 1.15
+	table_row 'bridge / polling' "$(spread ratio_kit 2)" "$(spread ratio_drain 2)" "$(spread ratio_p50 2)"
+	cat <<-TEXT
+
+		- If the source keeps published events, the drain reaches $(spread untrimmed) events/s, timed until the source has recorded the last one.
+		- During a drain, the bridge's worker uses $(spread bridge_mb 1) MB of private memory.
+		- From its enqueue to its deletion, an event writes $(spread tree_steady_wal) bytes of WAL on the source.
+		  With 1,000 events in a transaction, it writes $(spread tree_bulk_wal) bytes.
+		- On an idle source, the sidecar's session uses $(spread idle_percent 2) % of a core. The next event reaches the stream after $(spread first_s 3) s.
+		- A new sidecar publishes its first event $(spread fresh_start_s 2) s after its start.
+		- A rolling deploy at 500 events a second interrupts publishing for $(spread gap_s 2) s, and stores $(spread twice) events twice.
+	TEXT
 	target 'a rolling deploy at 500/s, longest gap, s' longest_gap_s at_most 2
 	target 'a rolling deploy at 500/s, events that are stored twice' most_twice at_most 0 0
-	target "a new sidecar's first event, with $finished finished events / none" ratio_start at_most 1.5
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
 	target 'drain, bridge / polling' ratio_drain at_least 1
 	target 'commit to stream at 500/s, bridge / polling, medians' ratio_p50 at_most 1.5
 	target 'an idle source, % of a core' idle_percent at_most 1
 	target 'the first event after a pause, slowest, s' slowest_first_s at_most 0.25 3
-	target 'drain with ten times the backlog / usual' ratio_large at_least 0.8
-	target "drain with $finished kept events / none" ratio_kept at_least 0.8
-	target 'drain with a held snapshot / usual' ratio_held at_least 0.8
-	target "the worker's memory, highest, MB" most_mb at_most 64 1
-	report_bridge_capture
 }

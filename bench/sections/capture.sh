@@ -1,82 +1,74 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# A captured row's instructions against the last release, and one INSERT whose trigger updates each of its rows.
+# What a captured row costs its writer, against a table without events and one with a plain trigger.
 
-# shellcheck source=bench/sections/before.sh
-. "$WORK/src/bench/sections/before.sh"
+OPERATIONS=(insert update delete)
 
-# count_instructions NAME PG_CONFIG
-count_instructions() {
-	record "$1" "$("${AS_POSTGRES[@]}" env -C "$WORK" BUILT_COPY="$WORK/src" PG_CONFIG="$2" \
-		"$WORK/src/bench/capture" --instructions | sed -n 's/.*, captured \([0-9]*\);.*/\1/p')"
+make_tables() {
+	sql -o /dev/null <<-'SQL'
+		SET client_min_messages = warning;
+		CREATE EXTENSION outbox;
+		CREATE TABLE plain (id bigint PRIMARY KEY, stock integer, note text);
+		CREATE TABLE triggered (LIKE plain INCLUDING ALL);
+		CREATE TABLE captured (LIKE plain INCLUDING ALL);
+		CREATE FUNCTION item_event() RETURNS trigger LANGUAGE plpgsql AS $$
+		DECLARE
+			changed triggered := CASE WHEN TG_OP = 'DELETE' THEN OLD ELSE NEW END;
+		BEGIN
+			PERFORM outbox.enqueue('triggered', changed.id::text, lower(TG_OP), to_jsonb(changed));
+			RETURN NULL;
+		END $$;
+		CREATE TRIGGER item_event AFTER INSERT OR UPDATE OR DELETE ON triggered
+			FOR EACH ROW EXECUTE FUNCTION item_event();
+		SELECT outbox.capture('captured');
+		CREATE FUNCTION own_cpu_ns() RETURNS bigint LANGUAGE sql
+		RETURN split_part(pg_read_file('/proc/self/schedstat'), ' ', 1)::bigint;
+	SQL
 }
 
-# nested release|tree|idle ROWS: the application's trigger fires before that of the capture, or before an idle one.
-nested() {
-	local PG_BIN=$PG_BIN line second="SELECT FROM outbox.capture('orders')"
-	[ "$1" != idle ] || second='CREATE TRIGGER second AFTER INSERT OR UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION idle()'
-	[ "$1" != release ] || PG_BIN=$WORK/before$PG_BIN
-	fresh_postgres 'outbox.workers = 0' 'autovacuum = off'
-	line=$(
+# cpu_for_row FIGURE STATEMENT: records the session's microseconds for each row, including the commit.
+cpu_for_row() {
+	local used
+	used=$(
 		sql <<-SQL
-			CREATE EXTENSION outbox;
-			CREATE TABLE orders (id int PRIMARY KEY, number text);
-			CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql
-			AS 'BEGIN UPDATE orders SET number = id WHERE id = NEW.id; RETURN NULL; END';
-			CREATE TRIGGER number AFTER INSERT ON orders FOR EACH ROW EXECUTE FUNCTION number();
-			CREATE TABLE memory (kb bigint);
-			CREATE FUNCTION weigh() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
-			    INSERT INTO memory SELECT sum(total_bytes) / 1024 FROM pg_backend_memory_contexts; RETURN NULL; END';
-			CREATE TRIGGER weigh AFTER INSERT ON orders EXECUTE FUNCTION weigh();
-			CREATE FUNCTION idle() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
-			$second;
-			INSERT INTO orders SELECT generate_series(1, $2);
-			SELECT split_part(pg_read_file('/proc/self/schedstat'), ' ', 1)::bigint / 1000 / $2, kb FROM memory;
+			SELECT own_cpu_ns() AS before \gset
+			$2;
+			SELECT round((own_cpu_ns() - :before) / 1000.0 / $rows, 2);
 		SQL
 	)
-	record "$1_$2_us" "${line%|*}"
-	[ "$1" != idle ] || idle_kb=${line#*|}
-	record "$1_$2_kb" "$((${line#*|} - idle_kb))"
+	record "$1" "$used"
 }
 
-nested_round() {
-	local count kind idle_kb
-	for count in "$rows" "$many"; do
-		for kind in idle release tree; do
-			nested "$kind" "$count"
-		done
-	done
+# change_rows TABLE EVENTS: in a new cluster, whose log must have so many events afterwards.
+change_rows() {
+	fresh_postgres 'outbox.workers = 0' 'autovacuum = off'
+	make_tables
+	cpu_for_row "$1_insert" "INSERT INTO $1 SELECT i, 0, repeat('x', 200) FROM generate_series(1, $rows) i"
+	cpu_for_row "$1_update" "UPDATE $1 SET stock = 1"
+	cpu_for_row "$1_delete" "DELETE FROM $1"
+	[ "$(sql -c 'SELECT count(*) FROM outbox.log')" = "$2" ] || die "table $1 has not made $2 events"
 }
 
 run_capture() {
-	local rounds=1
-	rows=$(pick 2000 100000 100000)
-	many=$((10 * rows))
-	install_release
-	count_instructions release "$WORK/before$PG_BIN/pg_config"
-	count_instructions tree "$PG_CONFIG"
-	each_round nested_round
-	record_ratios instructions tree release
-	record_ratios time "tree_${many}_us" "tree_${rows}_us"
-	record_ratios memory "tree_${many}_kb" "tree_${rows}_kb"
+	local operation
+	rows=$(pick 5000 30000 200000)
+	each_round in_turns 'change_rows plain 0' "change_rows triggered $((3 * rows))" "change_rows captured $((3 * rows))"
+	for operation in "${OPERATIONS[@]}"; do
+		record_ratios "ratio_$operation" "captured_$operation" "triggered_$operation"
+	done
 }
 
 report_capture() {
-	local count
+	local operation
 	cat <<-TEXT
-		## capture: captured rows, against release $release
+		## capture: the cost of a captured row
 
-		Instructions are counted by \`bench/capture --instructions\`. For nested writes, a trigger updates each row of one INSERT, in one round.
-		The capture then adds a third event for each row. Memory is that of the session's contexts when all triggers have fired,
-		minus that of a session with an idle trigger in the capture's place. The aggregates' locks are in shared memory of a fixed size.
+		One statement changes $rows rows of about 250 bytes. The plain trigger is written in PL/pgSQL, and calls \`enqueue()\` with
+		the row as JSON. The figures are the writer's CPU time for each row. No relay runs.
 
 	TEXT
-	table_head '' "$release" 'this tree'
-	table_row 'instructions for an inserted row' "$(median release)" "$(median tree)"
-	for count in "$rows" "$many"; do
-		table_row "$count nested rows: CPU for a row, us" "$(median "release_${count}_us")" "$(median "tree_${count}_us")"
-		table_row "$count nested rows: memory, kB" "$(median "release_${count}_kb")" "$(median "tree_${count}_kb")"
+	table_head '' 'no events, us' 'plain trigger, us' 'capture, us' 'capture / plain trigger'
+	for operation in "${OPERATIONS[@]}"; do
+		table_row "${operation^^}" "$(spread "plain_$operation" 1)" "$(spread "triggered_$operation" 1)" \
+			"$(spread "captured_$operation" 1)" "$(spread "ratio_$operation" 2)"
 	done
-	target "instructions for a row / those of $release" instructions at_most 1.05 3
-	target "CPU for a nested row at $many rows / at $rows" time at_most 1.2
-	target "memory at $many nested rows / at $rows" memory at_most 1.05
 }

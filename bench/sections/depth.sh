@@ -65,18 +65,20 @@ run_depth() {
 }
 
 report_depth() {
-	local name
+	local name label
 	local -a bars=()
 	cat <<-TEXT
-		## depth: a drain of $events events from larger backlogs, and over an archive
+		## depth: large backlogs and a large log
 
-		Events of 256 bytes over 10,000 aggregates; the archive has $archived published rows. Memory is the relay's own (RssAnon) at its highest
-		during the drain; shared buffers aren't its own.
+		The relay publishes $events events of 256 bytes over 10,000 aggregates, from backlogs of different sizes.
+		In one case, the log also starts with $archived published events. Memory is the peak of the relay's private memory.
 
 	TEXT
-	table_head '' pending events/s 'ratio to the smallest' 'relay, MB'
-	for name in "${names[@]}"; do
-		table_row "$name" "${depth[$name]}" "$(spread "$name")" "$([ "$name" = shallow ] || spread "ratio_$name" 2)" "$(spread "${name}_mb" 1)"
+	table_head 'events in the log' 'drain, events/s' 'ratio to the first row' 'memory, MB'
+	for name in "${names[@]:1}" archive; do
+		label="${depth[$name]} pending"
+		[ "$name" != archive ] || label+=" and $archived published"
+		table_row "$label" "$(spread "$name")" "$([ "$name" = shallow ] || spread "ratio_$name" 2)" "$(spread "${name}_mb" 1)"
 		[ "$name" = archive ] || bars+=("${depth[$name]} pending=$name")
 	done
 	for name in "${names[@]}"; do

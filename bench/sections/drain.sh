@@ -54,19 +54,21 @@ report_drain() {
 	cat <<-TEXT
 		## drain: the relay against libnats alone
 
-		$events events over 10,000 aggregates, window $WINDOW, file storage. The relay: order per aggregate on, synchronous_commit on, from the
-		end of a pause until all are acknowledged and settled.
+		The relay publishes a backlog of $events events over 10,000 aggregates, keeps each aggregate in order, and records the acknowledgements.
+		For comparison, a C program without a database sends as many messages with \`js_PublishMsgAsync\` of libnats.
+		Both have up to $WINDOW messages in flight.
 
 	TEXT
 	table_head '' events/s 'client CPU, us/event' 'nats-server CPU, us/event'
-	table_row 'js_PublishMsgAsync, 256 bytes, message id' "$(spread limit)" "$(spread limit_cpu_us 1)" "$(spread limit_nats_cpu_us 1)"
-	table_row '... and CloudEvents headers' "$(spread limit_full)" "$(spread limit_full_cpu_us 1)" "$(spread limit_full_nats_cpu_us 1)"
-	table_row '1 KiB, message id' "$(spread limit_1k)" "$(spread limit_1k_cpu_us 1)" "$(spread limit_1k_nats_cpu_us 1)"
+	table_row 'libnats, 256 bytes, only a message id' "$(spread limit)" "$(spread limit_cpu_us 1)" "$(spread limit_nats_cpu_us 1)"
+	table_row "libnats, 256 bytes, the relay's headers" "$(spread limit_full)" "$(spread limit_full_cpu_us 1)" "$(spread limit_full_nats_cpu_us 1)"
+	table_row 'libnats, 1 KiB, only a message id' "$(spread limit_1k)" "$(spread limit_1k_cpu_us 1)" "$(spread limit_1k_nats_cpu_us 1)"
 	table_row 'relay, 256 bytes' "$(spread drain)" "$(spread drain_cpu_us 1)" "$(spread drain_nats_cpu_us 1)"
 	cat <<-TEXT
 
-		The relay reaches $(spread ratio_full 2) of the publisher with the same headers. Its own memory afterwards: $(spread drain_anon_kb) kB.
-		The backlog was enqueued by two sessions, 5,000 a transaction, at $(spread enqueue) events/s.
+		The relay's rate is $(spread ratio_full 2) times that of libnats with the same headers, and $(spread ratio 2) times that with only a message id.
+		Afterwards, it has $(spread drain_anon_kb) kB of private memory.
+		Two sessions enqueued the backlog at $(spread enqueue) events/s, with 5,000 events in a transaction.
 	TEXT
 	target 'drain / js_PublishMsgAsync' ratio at_least 0.8
 	[ "$(median limit)" -lt 70000 ] || target 'drain, events/s' drain at_least 40000 0

@@ -119,11 +119,12 @@ report_enqueue() {
 	cat <<-TEXT
 		## enqueue: a business transaction with an event
 
-		An UPDATE, an INSERT and the event of 256 bytes, prepared statements, $run_seconds s per client count and round in turns of $((1000 / TURNS_A_SECOND)) ms, nobody
-		publishing. Plain: INSERT into a table with a bigint key and a partial index of the pending rows.
+		Each transaction has an UPDATE, an INSERT and one event of 256 bytes, as prepared statements. The event goes to \`outbox.enqueue()\`,
+		or into a plain table with a bigint key and a partial index of the pending rows.
+		The two take turns every $((1000 / TURNS_A_SECOND)) ms for $run_seconds s. No relay runs.
 
 	TEXT
-	table_head clients 'outbox.enqueue, tx/s' 'plain INSERT, tx/s' ratio
+	table_head clients 'outbox.enqueue, transactions/s' 'plain INSERT, transactions/s' ratio
 	for clients in "${CLIENTS[@]}"; do
 		table_row "$clients" "$(spread "outbox_$clients")" "$(spread "plain_$clients")" "$(spread "ratio_$clients" 3)"
 		target "outbox.enqueue / plain INSERT, $clients at once" "ratio_$clients" at_least 0.95 3
@@ -132,11 +133,14 @@ report_enqueue() {
 	target "WAL bytes of an order of ${#ORDER} bytes, outbox / plain" ratio_order_wal at_most 1.05
 	cat <<-TEXT
 
-		Without any event: $(spread none_4) tx/s at 4 clients. WAL of $((4 * wal_transactions)) transactions, without full-page images:
-		$(spread outbox_wal) bytes each with outbox.enqueue, $(spread plain_wal) with the plain INSERT, $(spread none_wal) with neither;
-		so an event costs $(spread outbox_event_wal) and $(spread plain_event_wal) bytes. With an order of ${#ORDER} bytes, which outbox compresses,
-		it is $(spread outbox_order_event_wal) and $(spread plain_order_event_wal).
+		Without an event, 4 clients commit $(spread none_4) transactions a second, and each writes $(median none_wal) bytes of WAL.
+		An event adds the following WAL. It was measured once, over $((4 * wal_transactions)) transactions and without full-page images.
+
 	TEXT
+	table_head payload 'outbox.enqueue, bytes' 'plain INSERT, bytes' ratio
+	table_row '256 bytes' "$(median outbox_event_wal)" "$(median plain_event_wal)" "$(median ratio_wal 2)"
+	table_row "${#ORDER} bytes, which outbox compresses" "$(median outbox_order_event_wal)" \
+		"$(median plain_order_event_wal)" "$(median ratio_order_wal 2)"
 	plot enqueue 'Business transactions with an event' 'transactions/s' \
 		'outbox, 1 client=outbox_1' 'plain, 1 client=plain_1' 'outbox, 4 clients=outbox_4' 'plain, 4 clients=plain_4' \
 		'outbox, 16 clients=outbox_16' 'plain, 16 clients=plain_16'

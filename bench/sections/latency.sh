@@ -45,22 +45,25 @@ report_latency() {
 	cat <<-TEXT
 		## latency: from commit to ack
 
-		Events of 256 bytes, one per transaction. "Commit" is the round trip of the statement that enqueues and commits; the
-		next two count from its return. At a rate: open loop, $paced_seconds s a round after one of warm-up. Where the
-		rate isn't reached, the machine is full, and the times are those of waiting for the CPU.
+		"Commit to ack" is the time from the return of the commit to the stream's acknowledgement. A transaction has one event of 256 bytes,
+		unless its row says otherwise. The first row is the limit: one \`js_PublishMsg\` of libnats, without a database.
+
+		In the last three rows, the writers follow a fixed schedule for $paced_seconds s, after a second of warm-up.
+		If they don't reach their rate, the machine is saturated, and the times include waiting for a CPU.
 
 	TEXT
-	table_head us median '99 % within'
-	table_row 'js_PublishMsg round trip' "$(spread sync_p50_us)" "$(spread sync_p99_us)"
-	table_row 'alone: commit' "$(spread alone_commit_p50_us)" ''
-	table_row 'alone: commit to a NATS subscriber' "$(spread alone_received_p50_us)" "$(spread alone_received_p99_us)"
-	table_row 'alone: commit to ack' "$(spread alone_acked_p50_us)" "$(spread alone_acked_p99_us)"
-	table_row 'alone: call to ack' "$(spread alone_total_p50_us)" ''
+	table_head '' 'median, us' '99th percentile, us'
+	table_row 'libnats round trip' "$(spread sync_p50_us)" "$(spread sync_p99_us)"
+	table_row 'one at a time: enqueue and commit' "$(spread alone_commit_p50_us)" ''
+	table_row 'one at a time: commit to a NATS subscriber' "$(spread alone_received_p50_us)" "$(spread alone_received_p99_us)"
+	table_row 'one at a time: commit to ack' "$(spread alone_acked_p50_us)" "$(spread alone_acked_p99_us)"
+	table_row 'one at a time: enqueue to ack' "$(spread alone_total_p50_us)" ''
 	table_row "500/s from 4 sessions (reached $(median at_500_rate)): commit to ack" "$(spread at_500_acked_p50_us)" "$(spread at_500_acked_p99_us)"
 	table_row "5,000/s from 16 sessions (reached $(median at_5000_rate)): commit to ack" "$(spread at_5000_acked_p50_us)" "$(spread at_5000_acked_p99_us)"
 	table_row "5,000/s from 4 sessions, 10 a transaction (reached $(median at_batch_rate)): commit to ack" "$(spread at_batch_acked_p50_us)" "$(spread at_batch_acked_p99_us)"
-	target 'alone: commit to ack / js_Publish, medians' ratio at_most 3
-	plot latency 'Commit to ack, median' us 'js_PublishMsg round trip=sync_p50_us' 'alone=alone_acked_p50_us' \
+	printf '\nFor one event at a time, commit to ack takes %s times as long as the round trip of libnats.\n' "$(spread ratio 2)"
+	target 'one at a time: commit to ack / js_Publish, medians' ratio at_most 3
+	plot latency 'Commit to ack, median' us 'libnats round trip=sync_p50_us' 'one at a time=alone_acked_p50_us' \
 		'500/s=at_500_acked_p50_us' '5,000/s=at_5000_acked_p50_us' \
 		'5,000/s, 10 a transaction=at_batch_acked_p50_us'
 }

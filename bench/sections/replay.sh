@@ -98,25 +98,24 @@ report_replay() {
 	cat <<-TEXT
 		## replay: published events, sent again
 
-		$events events of 256 bytes over 10,000 aggregates are drained by the relay and then replayed from the log into an empty stream; the time of
-		a replay includes counting its events. Then the same, once, with $((rounds * events)) events: one job, by
-		\`outbox.replay(target_stream => 'OUTBOX', from_position => ...)\`. Then 100 live events in a second, alone, beside a replay,
-		and beside a bare NATS client that sends as many messages.
+		The relay drains events of 256 bytes over 10,000 aggregates. Then one \`outbox.replay()\` sends them from the log into an empty stream.
+		The replay's time includes counting its events.
 
 	TEXT
-	table_head '' events/s
-	table_row 'relay, drain' "$(spread drain)"
-	table_row 'replay' "$(spread replay)"
-	table_row "relay, drain of $((rounds * events))" "$(spread drain_whole)"
-	table_row "replay of $((rounds * events)), one job" "$(spread replay_whole)"
-	table_row 'replay beside 100 live events in a second' "$(spread beside_replayed)"
-	table_row 'bare client beside them' "$(spread bare_sent)"
+	table_head events 'drain, events/s' 'replay, events/s' 'replay / drain'
+	table_row "$events" "$(spread drain)" "$(spread replay)" "$(spread ratio 2)"
+	table_row "$((rounds * events)), measured once" "$(median drain_whole)" "$(median replay_whole)" "$(median ratio_whole 2)"
 	cat <<-TEXT
 
-		From the return of the commit to the acknowledgement, live events took $(spread alone_p50_us) us (p99 $(spread alone_p99_us) us) alone,
-		$(spread beside_p50_us) us (p99 $(spread beside_p99_us) us) beside the replay, and
-		$(spread bare_p50_us) us (p99 $(spread bare_p99_us) us) beside the bare client.
+		A replay slows down for live events. Here the application commits 100 a second, and each is timed from its commit to the stream's
+		acknowledgement. For comparison, a plain NATS client sends at the replay's rate.
+
 	TEXT
+	table_head 'live events' 'median, us' '99th percentile, us' 'other messages/s'
+	table_row alone "$(spread alone_p50_us)" "$(spread alone_p99_us)" ''
+	table_row 'beside a replay' "$(spread beside_p50_us)" "$(spread beside_p99_us)" "$(spread beside_replayed)"
+	table_row 'beside a plain client' "$(spread bare_p50_us)" "$(spread bare_p99_us)" "$(spread bare_sent)"
+	table_row 'replay / plain client' '' "$(spread p99_ratio 2)" ''
 	target 'replay / drain' ratio at_least 0.8
 	target "replay / drain, $((rounds * events)) events" ratio_whole at_least 0.8
 	target 'live p99 beside a replay / beside a bare client' p99_ratio at_most 1.25

@@ -205,22 +205,25 @@ report_subscribe() {
 	cat <<-TEXT
 		## subscribe: a consumer inside the database
 
-		A backlog of $events JSON events of 256 bytes over 10,000 aggregates, and a PL/pgSQL handler that inserts one row. Options have their defaults.
-		The Node consumer writes 100 messages in one statement with \`inbox_accept_many\`. CPU and memory are those of the worker, with its threads.
-		Where messages fail, the rate counts the others, except for those that wait behind a failing message of their aggregate.
+		A subscription with default options handles a backlog of $events JSON events of 256 bytes over 10,000 aggregates.
+		Its PL/pgSQL handler inserts one row. A consumer in Node does the same work, for 100 messages in one statement with \`inbox_accept_many()\`.
+		CPU time and memory are those of the subscription's worker. Where messages fail, the rate counts only those that were handled.
 
 	TEXT
-	table_head '' 'messages/s' 'CPU, us a message' 'own memory, MB'
+	table_head '' 'messages/s' 'CPU, us a message' 'private memory, MB'
 	subscription_row subscription ours
 	table_row 'Node consumer' "$(spread node)" '' ''
-	table_row 'the handler and the inbox from SQL alone' '' "$(spread sql_cpu 1)" ''
+	table_row 'SQL alone: the handler and the inbox, without NATS' '' "$(spread sql_cpu 1)" ''
 	subscription_row 'one in 1,000 fails at every attempt' failing
 	table_row 'a rebuild after a rewind' "$(spread rebuild)" '' ''
 	subscription_row 'ten times the backlog' large
 	subscription_row "$inbox_rows rows in the inbox" filled
 	cat <<-TEXT
 
-		At $LIVE_RATE events a second, the median time from an event's commit to the handler's is $(spread subscription_p50 2) ms.
+		The subscription has $(spread ratio_node 2) times the rate of the Node consumer, and needs $(spread ratio_cpu 2) times the CPU time of SQL alone.
+		With failing messages, it keeps $(spread ratio_failing 2) of its rate. A rebuild has $(spread ratio_rebuild 2) times the rate of its first pass.
+
+		At $LIVE_RATE events a second, the median time from an event's commit to the handler's commit is $(spread subscription_p50 2) ms.
 		For the Node consumer with batches of one, it is $(spread node_p50 2) ms.
 	TEXT
 	target 'rate / Node consumer' ratio_node at_least 1

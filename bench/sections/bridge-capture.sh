@@ -1,6 +1,9 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# The part of the section "bridge" that measures the kit's capture() and backfill(). Its source has PostgreSQL's default
-# settings, and the table belongs to a role that is no superuser.
+# The kit's capture() and backfill(). The source has PostgreSQL's default settings, and the table belongs to a role
+# that is no superuser.
+
+# shellcheck source=bench/sections/bridge.sh
+. "$WORK/src/bench/sections/bridge.sh"
 
 ROW_CASES=({ordinary,partitioned}_{insert,update,delete})
 
@@ -52,9 +55,9 @@ time_rows() {
 # row_costs trigger|capture ordinary|partitioned
 row_costs() {
 	new_items "$1" "$2"
-	time_rows "$1_$2_insert_us" "$events" "$(insert_items "$events")"
-	time_rows "$1_$2_update_us" "$events" 'UPDATE items SET stock = 1'
-	time_rows "$1_$2_delete_us" "$events" 'DELETE FROM items'
+	time_rows "$1_$2_insert_us" "$rows" "$(insert_items "$rows")"
+	time_rows "$1_$2_update_us" "$rows" 'UPDATE items SET stock = 1'
+	time_rows "$1_$2_delete_us" "$rows" 'DELETE FROM items'
 }
 
 # one_statement FIGURE ROWS
@@ -67,9 +70,9 @@ one_statement() {
 backfill_items() {
 	local watcher backfill
 	new_items none
-	as_owner -o /dev/null -c "$(insert_items "$finished")" -c 'VACUUM ANALYZE items' -c "SELECT outbox.capture('items')"
+	as_owner -o /dev/null -c "$(insert_items "$backfill_rows")" -c 'VACUUM ANALYZE items' -c "SELECT outbox.capture('items')"
 	fresh_stream
-	psql -XAtq -d fresh <<<"SELECT events FROM outbox.source_waiting($finished) \\watch 0.25" >"$WORK/unpublished" &
+	psql -XAtq -d fresh <<<"SELECT events FROM outbox.source_waiting($backfill_rows) \\watch 0.25" >"$WORK/unpublished" &
 	watcher=$!
 	as_owner -c 'SET client_min_messages = warning' -c "CALL outbox.backfill('items')" &
 	backfill=$!
@@ -79,10 +82,10 @@ backfill_items() {
 	local start=$EPOCHREALTIME
 	wait "$backfill"
 	wait_on_source fresh 3d >/dev/null
-	record backfill_per_s "$(awk -v n="$finished" -v a="$start" -v b="$EPOCHREALTIME" 'BEGIN { printf "%d", n / (b - a) }')"
+	record backfill_per_s "$(awk -v n="$backfill_rows" -v a="$start" -v b="$EPOCHREALTIME" 'BEGIN { printf "%d", n / (b - a) }')"
 	kill "$watcher"
 	retire one
-	[ "$(stream_messages)" = "$finished" ] || die 'the stream does not have one message for each row of the backfill'
+	[ "$(stream_messages)" = "$backfill_rows" ] || die 'the stream does not have one message for each row of the backfill'
 	record most_unpublished "$(sort -n "$WORK/unpublished" | tail -n 1)"
 }
 
@@ -91,23 +94,30 @@ run_bridge_capture() {
 	stop_postgres
 	rm -rf "$PG_DATA"
 	start_postgres "shared_preload_libraries = ''"
-	source_port=$PGPORT
-	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
+	set_up_bridge
+	rows=$(pick 2000 10000 50000)
+	many_rows=$(pick 20000 1000000 1000000)
+	backfill_rows=$(pick 20000 200000 1000000)
 	each_round in_turns 'row_costs '{trigger,capture}' '{ordinary,partitioned}
 	for operation in "${ROW_CASES[@]}"; do
 		record_ratios "ratio_$operation" "capture_${operation}_us" "trigger_${operation}_us"
 	done
-	one_statement tenth_us $((finished / 10))
-	one_statement whole_us "$finished"
+	one_statement tenth_us $((many_rows / 10))
+	one_statement whole_us "$many_rows"
 	record_ratios ratio_statement whole_us tenth_us
 	backfill_items
 }
 
 report_bridge_capture() {
 	local operation
-	printf "\nThe kit's capture is compared with a plain trigger that calls \`enqueue()\`, at PostgreSQL's default settings.\n"
-	printf 'The partitioned table has eight partitions.\n\n'
-	table_head "a statement of $events rows, us for each" 'plain trigger' capture ratio
+	cat <<-TEXT
+		## bridge-capture: captures in a managed database
+
+		One statement changes $rows rows. The figures are its time for each row, with the kit's capture or with a plain trigger that
+		calls \`enqueue()\`. PostgreSQL has its default settings, and the partitioned table has eight partitions.
+
+	TEXT
+	table_head '' 'plain trigger, us' 'capture, us' 'capture / plain trigger'
 	for operation in "${ROW_CASES[@]}"; do
 		table_row "${operation/_/ table, }" "$(spread "trigger_${operation}_us")" "$(spread "capture_${operation}_us")" \
 			"$(spread "ratio_$operation" 2)"
@@ -115,10 +125,13 @@ report_bridge_capture() {
 	done
 	cat <<-TEXT
 
-		The following ran once. A captured INSERT of $((finished / 10)) rows takes $(median tenth_us) us for each, and one of $finished rows $(median whole_us) us.
-		A backfill of $finished rows begins five seconds before its sidecar, and then publishes $(median backfill_per_s) rows a second.
-		In four samples a second, the source had at most $(median most_unpublished) unpublished events.
+		These were measured once:
+
+		- A captured INSERT of $((many_rows / 10)) rows takes $(median tenth_us) us for each row. One of $many_rows rows takes $(median whole_us) us for each,
+		  which is $(median ratio_statement 2) times as long.
+		- A backfill of $backfill_rows rows publishes $(median backfill_per_s) rows a second. It starts five seconds before its sidecar, and waits for it.
+		  In four samples a second, the source had at most $(median most_unpublished) unpublished events.
 	TEXT
-	target "time for a captured row, in a statement of $finished / of a tenth" ratio_statement at_most 1.25
+	target "time for a captured row, in a statement of $many_rows / of a tenth" ratio_statement at_most 1.25
 	target 'unpublished events during a backfill, highest' most_unpublished at_most 10000 0
 }
