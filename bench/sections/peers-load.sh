@@ -15,6 +15,8 @@ run_peers_load() {
 	for ((number = 1; number <= rounds; number++)); do
 		for peer in "${peers[@]}"; do
 			line=$(grep "^peer=$peer round=$number " "$WORK/peers")
+			# The figures of a relay that falls behind would include events that it has yet to publish.
+			[ "$(value_of "rate${LOAD}_kept_up" "$line")" = yes ] || die "$peer falls behind in round $number"
 			record "${peer}_rate" "$(divide "$(value_of "rate${LOAD}_sent" "$line")" "$load_seconds" 0)"
 			record_cpu "$peer" "$line" "rate${LOAD}_"
 			for figure in p50 p99; do

@@ -56,7 +56,7 @@
 #define FINISH_US INT64CONST(1000000)
 #define WATERMARK_US INT64CONST(2000000)
 
-/* A relay that can take no events lets commits wake it at most once in this time. */
+/* A relay that cannot take or send events lets commits wake it at most once in this time. */
 #define LOOK_DISTANCE_US 1000
 
 static OutboxRelay relay;
@@ -425,20 +425,40 @@ sleep_until_reply(int64 us)
 	return ppoll(replies, counts.held > counts.in_flight || counts.deferred > 0 ? relay.destination_count : 0, &timeout, NULL) > 0;
 }
 
+/* Returns false if all events are paused, or no destination is connected. */
+static bool
+can_send(void)
+{
+	if (relay.pauses.all)
+		return false;
+	for (int i = 0; i < relay.destination_count; i++)
+	{
+		if (relay.destinations[i].reported.broker_state == BROKER_ONLINE)
+			return true;
+	}
+	return false;
+}
+
+/* Returns true if a new event would only wait, however soon it was read. */
+static bool
+is_held_up(void)
+{
+	return !should_read(true) || (!relay.more_to_read && !can_send());
+}
+
 /*
- * Called with the latch set. A relay without room for more events (paused, without a broker or far behind) gains
- * nothing from a round for each commit, so it goes on sending until the next look is due. The latch stays set
- * meanwhile, which saves the committing sessions a signal.
+ * Called with the latch set. A relay that is held up gains nothing from a round for each commit, so it only sends
+ * and settles until the next look is due. The latch stays set meanwhile, which saves the committing sessions a signal.
  *
- * A relay with room returns at once. On a busy server it still works in batches, because each round takes all
+ * Any other relay returns at once. On a busy server it still works in batches, because each round takes all
  * that was committed while it ran or waited for a CPU.
  */
 static void
-wait_while_full(void)
+wait_while_held_up(void)
 {
 	int64		now = outbox_clock_now();
 
-	while (now < last_look_at + LOOK_DISTANCE_US && !relay.changing && !should_read(true))
+	while (now < last_look_at + LOOK_DISTANCE_US && !relay.changing && is_held_up())
 	{
 		OUTBOX_TEST_POINT("no-room");
 		if (sleep_until_reply(last_look_at + LOOK_DISTANCE_US - now))
@@ -465,7 +485,7 @@ sleep_until_something(WaitEventSet *events)
 	{
 		if (event[i].events & WL_LATCH_SET)
 		{
-			wait_while_full();
+			wait_while_held_up();
 			ResetLatch(MyLatch);
 			woken = true;
 		}

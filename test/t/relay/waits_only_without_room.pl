@@ -1,5 +1,5 @@
 # A relay that has room reads each commit at once, also while other transactions are enqueueing.
-# Only one without room lets commits gather. The test point is in that wait.
+# Only one that has no room, or cannot send, lets commits gather. The test point is in that wait.
 
 use strict;
 use warnings;
@@ -10,7 +10,9 @@ use Test::More;
 needs_test_points();
 
 my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats, extra => "log_statement = none\noutbox.lease_ttl = '10min'");
+my $node = new_cluster('main', nats => $nats,
+	extra => "log_statement = none\noutbox.lease_ttl = '10min'\noutbox.max_in_flight = 8192\n"
+		. "outbox.relay_memory = '256MB'");
 my $db = 'postgres';
 
 # The commits follow each other within far less than a millisecond.
@@ -48,12 +50,46 @@ is(pending(), 0, 'and has published the other transactions\' events');
 $other->query_safe('COMMIT');
 $other->quit;
 
-# A paused relay reads four windows ahead.
-$node->safe_psql($db, 'SELECT outbox.pause()');
-ok(wait_until(60, sub { commit_events(2000); is_waiting() }), 'a relay without room lets commits gather');
 release($node, $db, 'no-room');
+
+# Commits fewer events than the four windows of 8,192 that the relay reads ahead.
+sub lets_commits_gather
+{
+	my $has_waited = 0;
+
+	arm($node, $db, 'no-room');
+	foreach (1 .. 60)
+	{
+		commit_events(500);
+		last if $has_waited = is_waiting();
+	}
+	release($node, $db, 'no-room');
+	return $has_waited;
+}
+
+sub set_window
+{
+	my ($events) = @_;
+
+	$node->safe_psql($db, "ALTER SYSTEM SET outbox.max_in_flight = $events; SELECT pg_reload_conf()");
+	return;
+}
+
+# With routes, a relay that cannot send never runs out of room. So these two must not depend on that.
+$node->safe_psql($db, 'SELECT outbox.pause()');
+ok(lets_commits_gather(), 'a paused relay lets commits gather, even if it has room');
 $node->safe_psql($db, 'SELECT outbox.resume()');
 ok(wait_drained($node, $db), 'it publishes them when it is resumed');
+
+$nats->stop;
+ok(lets_commits_gather(), 'a relay without a broker lets commits gather, even if it has room');
+$nats->restart;
+ok(wait_drained($node, $db), 'it publishes them when the broker is back');
+
+set_window(1);
+ok(lets_commits_gather(), 'a relay without room lets commits gather');
+set_window(8192);
+ok(wait_drained($node, $db), 'it catches up');
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'the stream has each event once');
 
 done_testing();
