@@ -45,7 +45,7 @@ probe() {
 write_unthrottled() {
 	run_pgbench "$WORK/before/writer.sql" "$2" -T 2 "${servers[$1]}"
 	record "$1_writers_$2" "$tps"
-	[ "$(sql -d "${servers[$1]}" -c 'SELECT outbox.flush()')" = t ] || die "the relay of the $1 falls behind $2 writers"
+	[ "$(sql -d "${servers[$1]}" -c "SELECT outbox.flush('5 min')")" = t ] || die "the relay of the $1 falls behind $2 writers"
 }
 
 # The machine's speed drifts by a third within seconds. So both servers run at once, and take many short turns.

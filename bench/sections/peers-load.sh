@@ -15,9 +15,12 @@ run_peers_load() {
 	for ((number = 1; number <= rounds; number++)); do
 		for peer in "${peers[@]}"; do
 			line=$(grep "^peer=$peer round=$number " "$WORK/peers")
-			# The figures of a relay that falls behind would include events that it has yet to publish.
-			[ "$(value_of "rate${LOAD}_kept_up" "$line")" = yes ] || die "$peer falls behind in round $number"
 			record "${peer}_rate" "$(divide "$(value_of "rate${LOAD}_sent" "$line")" "$load_seconds" 0)"
+			# A relay that falls behind has yet to publish some events, so it is nobody's best.
+			if [ "$(value_of "rate${LOAD}_kept_up" "$line")" != yes ]; then
+				for figure in p50 p99 cpu; do record "${peer}_$figure" 9999; done
+				continue
+			fi
 			record_cpu "$peer" "$line" "rate${LOAD}_"
 			for figure in p50 p99; do
 				record "${peer}_$figure" "$(divide "$(value_of "rate${LOAD}_${figure}_us" "$line")" 1000 3)"
@@ -45,7 +48,7 @@ report_peers_load() {
 	TEXT
 	table_head '' 'committed, transactions/s' 'commit to stream, median, ms' 'p99, ms' 'CPU, us an event'
 	for peer in "${peers[@]}"; do
-		table_row "$peer" "$(spread "${peer}_rate")" "$(spread "${peer}_p50" 2)" "$(spread "${peer}_p99" 1)" "$(spread "${peer}_cpu")"
+		table_row "$peer" "$(spread "${peer}_rate")" "$(unless_behind "${peer}_p50" 2)" "$(unless_behind "${peer}_p99" 1)" "$(unless_behind "${peer}_cpu")"
 	done
 	table_row 'outbox / best peer' "$(spread ratio_rate 2)" "$(spread ratio_p50 2)" "$(spread ratio_p99 2)" "$(spread ratio_cpu 2)"
 	target "transactions a second, of $LOAD" outbox_rate at_least $((LOAD * 95 / 100)) 0

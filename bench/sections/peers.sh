@@ -66,12 +66,9 @@ record_best() {
 	done
 }
 
-# latency_of FIGURE DECIMALS
-latency_of() {
-	local latency
-	latency=$(spread "$@")
-	[[ $latency != *9999* ]] || latency='falls behind'
-	printf '%s' "$latency"
+# unless_behind FIGURE [DECIMALS]: its spread, if the relay has kept up in all rounds.
+unless_behind() {
+	if [ "$(highest "$1")" = 9999 ]; then printf 'falls behind'; else spread "$@"; fi
 }
 
 report_peers() {
@@ -81,13 +78,13 @@ report_peers() {
 		## peers: what users pick instead
 
 		Each relay drains a backlog of $peer_events events of 256 bytes. Then it gets 500 transactions a second, with one event each.
-		CPU time is that of the relay and its sessions during the drain. We wrote the other relays, in Node; [peers/README.md](peers/README.md) tells how each was tuned.
+		CPU time is that of the relay and its sessions during the drain. We wrote the other relays in Node, on common libraries; [peers/README.md](peers/README.md) tells how each was tuned.
 		They send an event's id and payload, as outbox-bare does. By default, outbox sends ten more headers.
 
 	TEXT
 	table_head '' 'drain, events/s' 'CPU, us an event' 'commit to stream at 500/s, median, ms' 'p99, ms'
 	for peer in "${peers[@]}"; do
-		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)" "$(latency_of "${peer}_p50" 2)" "$(latency_of "${peer}_p99" 1)"
+		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)" "$(unless_behind "${peer}_p50" 2)" "$(unless_behind "${peer}_p99" 1)"
 		bars+=("$peer=$peer")
 	done
 	table_row 'outbox / best peer' "$(spread ratio_drain_outbox 2)" "$(spread ratio_cpu_outbox 2)" "$(spread ratio_p50 2)" "$(spread ratio_p99 2)"
