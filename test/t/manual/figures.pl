@@ -34,26 +34,35 @@ my $after_notes = page_text('docs/upgrading.md') =~ s/.*?^#+ From \d//msr;
 
 unlike($after_notes, qr/^## /m, 'upgrading.md has the notes on releases after all other sections');
 
-# Each relay's medians. One that falls behind has no latency.
-my ($peers) = page_text('bench/RESULTS.md') =~ /^## peers: (.*?)^## /ms;
-my %medians;
-
-foreach my $line (split /\n/, $peers)
+# Returns each relay's medians in a section. One that falls behind has no latency.
+sub medians_of
 {
-	my ($relay) = $line =~ /^\| ([a-z-]+) \|/ or next;
+	my ($section) = @_;
+	my ($text) = page_text('bench/RESULTS.md') =~ /^## $section: (.*?)^## /ms;
+	my %medians;
 
-	$medians{$relay} = [ $line =~ /\| ([\d.]+) \(/g ];
+	foreach my $line (split /\n/, $text)
+	{
+		my ($relay) = $line =~ /^\| ([a-z-]+) \|/ or next;
+
+		$medians{$relay} = [ $line =~ /\| ([\d.]+) \(/g ];
+	}
+	return %medians;
 }
 
-my @others = @medians{ grep { !/^outbox/ } keys %medians };
-my @rows = ([ 'events per second from a backlog', \&max, 1000 ], [ 'CPU time per event', \&min, 1 ], [ 'from commit to stream', \&min, 0.01 ]);
-
-foreach my $column (0 .. $#rows)
+foreach my $row (
+	[ 'events per second from a backlog', 'peers', 0, \&max, 1000 ],
+	[ 'CPU time per event', 'peers', 1, \&min, 1 ],
+	[ 'median latency at 500', 'peers', 2, \&min, 0.01 ],
+	[ 'median latency when writers try 5,000', 'peers-load', 1, \&min, 0.01 ],
+	[ 'transactions per second that they reach', 'peers-load', 0, \&max, 100 ])
 {
-	my ($label, $best, $rounded_to) = @{ $rows[$column] };
+	my ($label, $section, $column, $best, $rounded_to) = @$row;
+	my %medians = medians_of($section);
+	my @others = map { $medians{$_}[$column] // () } grep { !/^outbox/ } keys %medians;
 	my ($ours, $theirs) = map { tr/,//dr } $readme =~ /^\| $label[^|]*\| ([\d.,]+)[^|]*\| ([\d.,]+)/m;
 
 	cmp_ok(abs($ours - $medians{outbox}[$column]), '<=', $rounded_to / 2, "$label: outbox");
-	cmp_ok(abs($theirs - $best->(map { $_->[$column] // () } @others)), '<=', $rounded_to / 2, "$label: the best other relay");
+	cmp_ok(abs($theirs - $best->(@others)), '<=', $rounded_to / 2, "$label: the best other relay");
 }
 done_testing();
