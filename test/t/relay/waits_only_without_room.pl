@@ -92,4 +92,24 @@ set_window(8192);
 ok(wait_drained($node, $db), 'it catches up');
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'the stream has each event once');
 
+# The same with a route, where the relay has two destinations.
+$node->safe_psql($db, "SELECT outbox.route('order', 'ORDERS')");
+commit_events(1);
+wait_drained($node, $db) or die "the first routed event is not published\n";
+
+$node->safe_psql($db, 'SELECT outbox.pause()');
+ok(lets_commits_gather(), 'a paused relay with a route lets commits gather');
+$node->safe_psql($db, 'SELECT outbox.resume()');
+ok(wait_drained($node, $db), 'it publishes them along the route when it is resumed');
+
+$nats->stop;
+ok(lets_commits_gather(), 'a relay with a route and without a broker lets commits gather');
+$nats->restart;
+ok(wait_drained($node, $db), 'it publishes them along the route when the broker is back');
+
+my @messages = map { $nats->dump($_) } qw(OUTBOX ORDERS);
+
+is_deeply([ stream_differences($nats, 'ORDERS', $node, $db, messages => \@messages) ],
+	[], 'the two streams have each event once');
+
 done_testing();
