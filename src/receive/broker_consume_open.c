@@ -394,6 +394,9 @@ follow_restored_stream(BrokerConsumer *consumer, char *error)
 		config->position = 0;
 	if (config->position == 0 || config->mark.sequence == 0)
 		return true;
+	/* The mark comes from a table. No message can be later than the highest time. */
+	if (config->mark.stored_ns == INT64_MAX)
+		return true;
 	if (!probe(consumer, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
 		return false;
 	if (unchanged >= config->mark.sequence)
