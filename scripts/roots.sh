@@ -28,7 +28,7 @@ ROOTS=
 # make_root SUITE [NAME]: a minimal system, which $ROOT_DIR then names. It is called NAME if
 # no other row may get what will be in it. This machine's way to the mirror (a proxy, what it
 # thinks of dates) is also the root's, and so is whom it trusts: the proxy may show a certificate
-# of its own to npm, too. Nobody minds losing the system when the machine crashes, so dpkg
+# of its own to npm and micromamba, too. Nobody minds losing the system when the machine crashes, so dpkg
 # needn't wait for the disk.
 make_root() {
 	ROOT_DIR=${ROOTS:-$WORK/roots}/${2:-$1}
@@ -56,7 +56,8 @@ in_root() {
 		mount -t tmpfs tmpfs "$root/dev/shm"
 		exec chroot "$root" "$@"' sh "$ROOT_DIR" \
 		env -i HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-		LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive NODE_EXTRA_CA_CERTS=/etc/trusted-here.crt "${IN_ROOT_ENV[@]}" "$@"
+		LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
+		NODE_EXTRA_CA_CERTS=/etc/trusted-here.crt MAMBA_SSL_VERIFY=/etc/trusted-here.crt "${IN_ROOT_ENV[@]}" "$@"
 }
 
 # The checkout as it is, without what was built in it, to /outbox of the root.
