@@ -13,8 +13,14 @@ add_source($node);
 $node->safe_psql('postgres', q{SELECT outbox.grant_producer('app'), outbox.grant_consumer('app')});
 
 # A column's collation reaches the functions that get its value. This one ignores case and punctuation.
+my $loose = q{(provider = icu, locale = 'und-u-ks-level2-ka-shifted', deterministic = false)};
+if (!check_pg_config('#define USE_ICU 1'))
+{
+	Test::More->builder->skip('a collation that ignores case needs a PostgreSQL with ICU');
+	$loose = 'FROM "POSIX"';
+}
 $node->safe_psql(
-	$_, q{CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2-ka-shifted', deterministic = false);
+	$_, qq{CREATE COLLATION loose $loose;
 	CREATE TABLE loose AS SELECT 'A' COLLATE loose AS id; GRANT SELECT ON loose TO app}) foreach qw(postgres shop);
 
 my $signatures = q{SELECT proname, pg_get_function_arguments(oid), pg_get_function_result(oid), provolatile, proparallel, proisstrict
@@ -44,7 +50,7 @@ my @calls = (
 	with(map { "occurred_at => $_" } quoted(qw(infinity -infinity 0001-01-01Z 10000-01-01Z), '0001-12-31Z BC', '9999-12-31 23:59:59Z')),
 	with(map { "on_conflict => $_" } 'NULL', quoted('', qw(error return Return))),
 	with(q{not_before => 'infinity', aggregate_version => -1}, q{'{"Nats-Schedule":"@not_before"}', not_before => '2100-01-01Z'}),
-	with(quoted(qw(null [] {} [1] 1 "" {"a":1} {"a":[]} {"a":null} {"a":"","A":"b"} {"a":"b","A":"b"}))),
+	with(quoted(qw(null [] {} [1] 1 "" {"a":1} {"a":[]} {"a":null}), '{"a":"","A":"b"}', '{"a":"b","A":"b"}')),
 	with(map { "(SELECT jsonb_object_agg('k' || g, 'v') FROM generate_series(1, $_) g)" } 100, 101),
 	(map { header($_, q{'v'}) } '', 'a b', 'k' x 256, 'k' x 257, 'ce-' . 'a' x 20, 'ce-' . 'a' x 21,
 		qw(a:b a!$%&*+-.^_`|~ ce- ce-a CE-a ce-A ce-id ce-data ce-aggregateversion ce-tracestate nats-x nats-ttl Content-TYPE)),
