@@ -17,6 +17,7 @@
 #include <time.h>
 
 #include "receive/broker_consume_internal.h"
+#include "wire/ack.h"
 
 /* The description of a consumer that is there only to find out where to begin. */
 #define PROBE BROKER_DESCRIPTION_PREFIX "finds out where to begin"
@@ -248,6 +249,7 @@ probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t 
 	natsMsg	   *answer = NULL;
 	jsConsumerInfo *info = NULL;
 	natsStatus	status;
+	AckReply reply;
 	bool was_created;
 
 	if (start_ns != 0)
@@ -258,9 +260,15 @@ probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t 
 			 "\",\"ack_policy\":\"explicit\",\"replay_policy\":\"instant\",%s}}",
 			 stream, durable, start);
 	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, consumer->bounds.Wait);
-	natsMsg_Destroy(answer);
 	if (status != NATS_OK)
 		return broker_consume_complain(error, "create consumer", durable, status, 0);
+	ack_parse(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &reply);
+	natsMsg_Destroy(answer);
+	if (reply.kind == ACK_ERROR)
+	{
+		broker_text(error, "could not create consumer \"%s\": %s (%d)", durable, reply.description, reply.error_code);
+		return false;
+	}
 	if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
 		return false;
 	*created_ns = info->Created;
@@ -394,9 +402,11 @@ follow_restored_stream(BrokerConsumer *consumer, char *error)
 		config->position = 0;
 	if (config->position == 0 || config->mark.sequence == 0)
 		return true;
-	/* The mark comes from a table. No message can be later than the highest time. */
-	if (config->mark.stored_ns == INT64_MAX)
-		return true;
+	if (config->mark.stored_ns < 0 || config->mark.stored_ns == INT64_MAX)
+	{
+		broker_text(error, "the recorded position has an invalid time; outbox.rewind_subscription() starts again");
+		return false;
+	}
 	if (!probe(consumer, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
 		return false;
 	if (unchanged >= config->mark.sequence)

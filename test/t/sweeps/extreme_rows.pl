@@ -215,19 +215,6 @@ SQL
 
 is(round('unchanged'), 'relay replay consumer verify cleaner', 'in a round, every kind of worker has work');
 
-# A subscription asks for the time of its mark only if its consumer is gone. No round is sure to get that far.
-$nats->api('CONSUMER.DELETE.ORDERS.billing', '');
-copy_database('last_time');
-run(<<'SQL', 'last_time');
-SELECT outbox.unbridge();
-UPDATE outbox.subscription_position SET stream_sequence = 1, mark_sequence = 1, mark_stored_ns = 9223372036854775807;
-SELECT outbox.arm();
-SELECT outbox.enqueue('order', 'last_time', 'placed', '{}');
-SQL
-ok(wait_for_query($node, 'last_time', q{SELECT count(*) = 1 FROM handled WHERE id = 'last_time'}),
-	'a subscription goes on from a mark with the highest time');
-run('DROP DATABASE last_time');
-
 # Gives the columns of one kind, in these tables, the extreme value of that number.
 sub changes
 {
