@@ -26,7 +26,15 @@ END $$;
 SQL
 
 sub becomes { return wait_for_query($node, $_[1] // 'postgres', $_[0]) }
-sub remains { return sql("SELECT place FROM outbox.erase('customer', '$_[0]') WHERE remaining IS DISTINCT FROM 0") }
+
+# Whether bytes stay in the files of NATS depends on its version: see compressed_streams.pl.
+sub remains
+{
+	my ($customer) = @_;
+
+	return sql("SELECT place FROM outbox.erase('customer', '$customer')
+		WHERE remaining IS DISTINCT FROM 0 AND place <> 'NATS files'");
+}
 
 # The customer's message is in the worker's memory: behind the running transaction, or within it.
 foreach my $batch_size (1, 100)
@@ -106,7 +114,8 @@ BEGIN
         PERFORM pg_sleep(0.05);
     END LOOP;
     INSERT INTO public.results
-    SELECT string_agg(place, ' ') FROM outbox.erase('invoice', pg_backend_pid()::text) WHERE remaining IS NULL;
+    SELECT string_agg(place, ' ') FROM outbox.erase('invoice', pg_backend_pid()::text)
+    WHERE remaining IS NULL AND place <> 'NATS files';
 END $$;
 SELECT outbox.subscribe('OUTBOX', name, 'public.erases', subject => 'outbox.*.*.left')
 FROM unnest('{x, y}'::text[]) name;
