@@ -34,7 +34,7 @@ use_node($node);
 sub until_true { return wait_for_query($node, 'postgres', $_[0]) }
 sub messages { my ($id, $stream) = @_; return grep { $_->{payload} =~ /secret-$id/ } $nats->dump($stream // 'OUTBOX') }
 sub stored { return scalar(my @found = messages($_[0], $_[1])) }
-sub unfinished { return sql("SELECT string_agg(place, ', ') FROM outbox.erase('customer', '$_[0]') WHERE remaining IS DISTINCT FROM 0 AND place <> 'archive files'") }
+sub unfinished { return sql("SELECT string_agg(place, ', ') FROM outbox.erase('customer', '$_[0]') WHERE remaining IS DISTINCT FROM 0 AND place NOT IN ('archive files', 'NATS files')") }
 
 sub put
 {
@@ -73,7 +73,8 @@ my $PURGE = q{SELECT outbox.purge(older_than => '0')};
 put($_, 2) foreach qw(ann bob);
 wait_published($node, 'postgres');
 my $end = stop_at('archive-written', $PURGE);
-is(sql(q{SELECT string_agg(place, ', ') FROM outbox.erase('customer', 'ann') WHERE remaining IS DISTINCT FROM 0}),
+is(sql(q{SELECT string_agg(place, ', ') FROM outbox.erase('customer', 'ann')
+	WHERE remaining IS DISTINCT FROM 0 AND place <> 'NATS files'}),
 	'archive files', 'an aggregate is erased while its range is being archived, and the archive is reported');
 $end->();
 purge_all($node, 'postgres');

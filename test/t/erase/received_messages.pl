@@ -27,13 +27,15 @@ SQL
 
 sub becomes { return wait_for_query($node, $_[1] // 'postgres', $_[0]) }
 
-# Whether bytes stay in the files of NATS depends on its version: see compressed_streams.pl.
+# That version keeps the bytes of deleted messages: see compressed_streams.pl.
+my $excused = $nats->minor_version == 10 ? 'NATS files' : '';
+
 sub remains
 {
 	my ($customer) = @_;
 
 	return sql("SELECT place FROM outbox.erase('customer', '$customer')
-		WHERE remaining IS DISTINCT FROM 0 AND place <> 'NATS files'");
+		WHERE remaining IS DISTINCT FROM 0 AND place <> '$excused'");
 }
 
 # The customer's message is in the worker's memory: behind the running transaction, or within it.
