@@ -34,7 +34,14 @@ use_node($node);
 sub until_true { return wait_for_query($node, 'postgres', $_[0]) }
 sub messages { my ($id, $stream) = @_; return grep { $_->{payload} =~ /secret-$id/ } $nats->dump($stream // 'OUTBOX') }
 sub stored { return scalar(my @found = messages($_[0], $_[1])) }
-sub unfinished { return sql("SELECT string_agg(place, ', ') FROM outbox.erase('customer', '$_[0]') WHERE remaining IS DISTINCT FROM 0 AND place NOT IN ('archive files', 'NATS files')") }
+
+sub unfinished
+{
+	my ($customer) = @_;
+
+	return sql("SELECT string_agg(place, ', ') FROM outbox.erase('customer', '$customer')
+		WHERE remaining IS DISTINCT FROM 0 AND place NOT IN ('archive files', 'NATS files')");
+}
 
 sub put
 {
