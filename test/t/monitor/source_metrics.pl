@@ -21,6 +21,8 @@ my $dir = PostgreSQL::Test::Utils::tempdir_short();
 my $port = PostgreSQL::Test::Cluster::get_free_port();
 
 $source->safe_psql('postgres', 'CREATE ROLE watcher LOGIN');
+my ($limit_waits) = page_text('docs/monitoring.md') =~ /`(ALTER ROLE watcher [^`]+)`/ or die 'not in the manual';
+$source->safe_psql('postgres', $limit_waits);
 source_sql($source, 'owner', q{SELECT outbox.grant_monitor('watcher')});
 source_sql($source, 'app', q{SELECT outbox.enqueue('order', i::text, 'placed', '{}') FROM generate_series(1, 7) i});
 
@@ -49,6 +51,8 @@ is_deeply($waiting, { status => 2, sidecar_silent => 1, unpublished_events => 7,
 
 source_sql($source, 'owner', q{BEGIN; LOCK outbox.source_event; PREPARE TRANSACTION 'lock'});
 is_deeply(samples(), { status => 2, tables_locked => 1 }, 'a scrape reports a locked table, and does not wait for it');
+is($source->safe_psql('postgres', 'SELECT count(*) FROM pg_locks WHERE NOT granted'), 0,
+	'it leaves no session waiting');
 source_sql($source, 'owner', q{ROLLBACK PREPARED 'lock'});
 
 my $nats = OutboxNats->start;
