@@ -143,7 +143,7 @@ like($sql_metrics, qr/^sql_outbox_stream_published_events_total\{.*stream="OUTBO
 # --- Prometheus, with rules that don't wait
 my $rules = slurp_file("$monitoring/prometheus-rules.yml");
 my ($out, $err) = run_command([ 'promtool', 'check', 'rules', "$monitoring/prometheus-rules.yml" ]);
-like("$out$err", qr/SUCCESS: 14 rules found/, 'promtool accepts the rules');
+like("$out$err", qr/SUCCESS: 15 rules found/, 'promtool accepts the rules');
 append_to_file("$dir/standby.yml", <<"EOC");
 rule_files: ["$monitoring/prometheus-rules.yml"]
 tests:
