@@ -93,13 +93,16 @@ groups:
         annotations:
           summary: "no metrics of outbox{{ with $labels.datname }} from the primary of database {{ . }}{{ end }}: the exporter or the server is down, or the extension is gone"
       - alert: OutboxStaleMetrics
-        # sql-exporter keeps serving the last result of a query that fails.
-        expr: sql_exporter_last_scrape_failed{query="outbox_health_status"} == 1
+        # sql-exporter keeps serving the last result of a query that fails or hangs.
+        expr: >-
+          count by (instance, host, database) (
+            sql_exporter_last_scrape_failed{query="outbox_health_status"} == 1
+            or changes(outbox_queried_at_seconds[5m]) == 0)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "sql-exporter cannot call outbox.health() in database {{ $labels.database }} at {{ $labels.host }}"
-          description: "Its metrics of that database are out of date. The exporter's log has the error."
+          summary: "the metrics of database {{ $labels.database }} at {{ $labels.host }} are out of date"
+          description: "If sql-exporter's log has no error, one of the servers that it queries hangs."
       # These two need the queries of postgres-exporter-consumers.yml.
       - alert: OutboxConsumerStalled
         expr: outbox_consumer_waiting_messages > 0 and changes(outbox_consumer_ack_floor[2m]) == 0

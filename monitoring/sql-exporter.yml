@@ -13,6 +13,11 @@ jobs:
         values: [status]
         allow_zero_rows: true
         query: "SELECT current_database() AS datname, CASE verdict WHEN 'ok' THEN 0 WHEN 'warning' THEN 1 ELSE 2 END AS status FROM outbox.health() LIMIT 1"
+      - name: outbox_queried_at_seconds
+        help: "the server's time at the exporter's last query"
+        labels: [datname]
+        values: [seconds]
+        query: "SELECT current_database() AS datname, extract(epoch FROM now())::float8 AS seconds"
       - name: outbox_health_reason_active
         help: "rows of outbox.health() that give this reason"
         labels: [datname, verdict, reason]

@@ -20,13 +20,13 @@ my $source = new_source('source');
 my $dir = PostgreSQL::Test::Utils::tempdir_short();
 my $port = PostgreSQL::Test::Cluster::get_free_port();
 
-$source->safe_psql('postgres', 'CREATE ROLE watcher LOGIN');
-my ($limit_waits) = page_text('docs/monitoring.md') =~ /`(ALTER ROLE watcher [^`]+)`/ or die 'not in the manual';
+$source->safe_psql('postgres', 'CREATE ROLE monitor LOGIN');
+my ($limit_waits) = page_text('docs/monitoring.md') =~ /`(ALTER ROLE monitor [^`]+)`/ or die 'not in the manual';
 $source->safe_psql('postgres', $limit_waits);
-source_sql($source, 'owner', q{SELECT outbox.grant_monitor('watcher')});
+source_sql($source, 'owner', q{SELECT outbox.grant_monitor('monitor')});
 source_sql($source, 'app', q{SELECT outbox.enqueue('order', i::text, 'placed', '{}') FROM generate_series(1, 7) i});
 
-local $ENV{DATA_SOURCE_NAME} = source_conninfo($source, 'watcher') . ' sslmode=disable';
+local $ENV{DATA_SOURCE_NAME} = source_conninfo($source, 'monitor') . ' sslmode=disable';
 my $exporter = IPC::Run::start(
 	[ qw(setpriv --pdeathsig KILL prometheus-postgres-exporter --disable-default-metrics --disable-settings-metrics),
 		"--web.listen-address=127.0.0.1:$port",
