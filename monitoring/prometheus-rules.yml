@@ -95,7 +95,7 @@ groups:
       - alert: OutboxStaleMetrics
         # sql-exporter keeps serving the last result of a query that fails or hangs.
         expr: >-
-          count by (instance, host, database) (
+          count without (query, datname) (
             sql_exporter_last_scrape_failed{query="outbox_health_status"} == 1
             or changes(outbox_queried_at_seconds[5m]) == 0)
         for: 5m
