@@ -46,7 +46,8 @@ step(sub {
 	chomp(my $leader = $servers[0]->tool('leader', 'OUTBOX'));
 	$case->{replay} = start_replay($node, $db, q{target_stream => 'OUTBOX', rate => 50});
 	wait_for_query($node, $db, 'SELECT done > 0 FROM outbox.replays') or die 'the replay does not begin';
-	$_->restart foreach grep { $_->{name} eq $leader } @servers;
+	($case->{restarted}) = grep { $_->{name} eq $leader } @servers;
+	$case->{restarted}->restart;
 });
 
 step(sub {
@@ -60,9 +61,12 @@ step(sub {
 step(sub {
 	my ($case, $node, $first) = @_;
 	my ($port, $nowhere) = map { PostgreSQL::Test::Cluster::get_free_port() } 1 .. 2;
+	my $caught_up = sub { ($first->try_tool('leader', 'OUTBOX', 2))[0] == 0 };
 
 	wait_for_query($node, $db, q{SELECT state = 'active' AND position IS NOT NULL FROM outbox.subscriptions}) or die 'the subscription does not begin';
-	wait_until(60, sub { ($first->try_tool('leader', 'OUTBOX', 2))[0] == 0 }) or die 'the replicas do not catch up';
+	# After a restart, a replica of nats-server 2.10 can stay behind. The next steps need all three.
+	$case->{restarted}->restart if never_within(30, $caught_up);
+	wait_until(60, $caught_up) or die 'the replicas do not catch up';
 	# One replica comes back cut off from the others, and misses what follows.
 	$first->write_config(config => "cluster { name: test, listen: 127.0.0.1:$port, routes: [ nats-route://127.0.0.1:$nowhere ] }");
 	$first->restart;
