@@ -273,6 +273,37 @@ CALL outbox.copy_comments('outbox.events', 'outbox.inserted_events');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);
 
+-- ---- sql/install/enqueue/lastval.sql
+
+CREATE FUNCTION outbox.lastval_notice(target regclass)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    key_sequence regclass;
+BEGIN
+    -- The sequence of an identity depends on its column. A default, such as that of a serial, depends on its sequence.
+    WITH used (attnum, relation) AS (
+        SELECT d.refobjsubid, d.objid FROM pg_depend d
+        WHERE d.classid = 'pg_class'::regclass AND d.refclassid = d.classid AND d.refobjid = target AND d.deptype = 'i'
+        UNION ALL
+        SELECT a.adnum, d.refobjid FROM pg_attrdef a
+        JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid
+        WHERE a.adrelid = target AND d.refclassid = 'pg_class'::regclass)
+    SELECT s.seqrelid INTO key_sequence
+    FROM used u
+    JOIN pg_sequence s ON s.seqrelid = u.relation
+    JOIN pg_constraint k ON k.conrelid = target AND k.contype = 'p' AND u.attnum = ANY (k.conkey)
+    ORDER BY u.attnum LIMIT 1;
+    IF FOUND THEN
+        RAISE NOTICE 'lastval() cannot be used for the id of a new row of table %', target USING
+            DETAIL = 'Each event changes lastval(), which Doctrine and PDO''s lastInsertId() can use.',
+            HINT = format('Use INSERT ... RETURNING, as most ORMs do, or currval(%L). See docs/drivers.md.',
+                          key_sequence);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.lastval_notice(regclass) IS
+'gives a notice that events change lastval(), if the table''s primary key has a sequence';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'lastval_notice', NULL, '1.5.0');
+
 -- ---- sql/install/enqueue/adopt_presets.sql
 
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
@@ -289,6 +320,145 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoptio
 
 CALL outbox.fix_settings('outbox.adoption_marking');
 CALL outbox.fix_settings('outbox.adoption_install');
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taking text;
+    marking text;
+    deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
+    taken bigint;
+    selected bigint;
+    marked bigint;
+    is_known boolean;
+    expiry text;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
+    expiry := CASE preset WHEN 'wolverine' THEN outbox.adoption_column("table", 'deliverby') END;
+    IF expiry IS NOT NULL THEN
+        call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
+    END IF;
+    PERFORM outbox.adoption_advise("table", preset, condition = known.condition);
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog: ''false'' takes none of the existing rows, and ''true'' takes all.';
+                END IF;
+            END IF;
+            taking := format(
+                'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                call, "table", backlog, coalesce(sort, 'ctid'));
+            marking := outbox.adoption_marking("table", mark, backlog);
+            -- Expired rows are marked too, but don't count as taken.
+            IF expiry IS NOT NULL THEN
+                EXECUTE format('SELECT count(*) FROM %s r WHERE %s', "table", backlog) INTO selected;
+            END IF;
+            IF outbox.library_fits() THEN
+                taken := outbox.count_giving_way(taking);
+                SELECT outbox.count_giving_way(marking) INTO marked WHERE marking IS NOT NULL;
+            ELSE
+                EXECUTE taking INTO taken;
+                EXECUTE coalesce(marking, 'SELECT LIMIT 0');
+                GET DIAGNOSTICS marked = ROW_COUNT;
+            END IF;
+            IF marked > coalesce(selected, taken) THEN
+                RAISE invalid_parameter_value USING
+                    MESSAGE = format('the backlog of table %s changed while it was enqueued', "table"),
+                    DETAIL = 'Some rows would be marked as forwarded without an event.',
+                    HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
+            END IF;
+            EXIT;
+        EXCEPTION WHEN deadlock_detected THEN
+            IF NOT has_table THEN
+                RAISE;
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
+                RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Transactions that held its aggregates or rows kept waiting for this one.',
+                    HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    PERFORM outbox.lastval_notice("table");
+    RETURN taken;
+END $$;
 CALL outbox.fix_settings('outbox.adopt');
 CALL outbox.fix_settings('outbox.unadopt');
 COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
@@ -834,6 +1004,86 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'projection_is_closed', NU
 
 -- ---- sql/install/capture/capture.sql
 
+CREATE OR REPLACE FUNCTION outbox.capture(
+    target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
+    insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
+    condition text DEFAULT NULL, changed text[] DEFAULT NULL,
+    columns text[] DEFAULT NULL, except_columns text[] DEFAULT NULL, projection text DEFAULT NULL,
+    old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
+    subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
+    on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
+DECLARE
+    type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
+    all_events  boolean := insert_event IS NULL AND update_event IS NULL AND delete_event IS NULL;
+    partitioned boolean;
+    key         pg_catalog.text[];
+    function    pg_catalog.oid;
+    row_type    pg_catalog.regtype;
+    settings    pg_catalog.jsonb;
+    rule_id     bigint;
+    op          pg_catalog.record;
+BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
+    key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
+        pg_catalog.array_cat(changed, columns), except_columns),
+        pg_catalog.array_cat(ARRAY[subject_column, version_column],
+                             ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
+                                                                                THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF projection IS NOT NULL THEN
+        -- The name of a table such as "line" means a built-in type, unless it has its schema.
+        SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, row_type));
+        IF function IS NULL THEN
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, row_type, row_type
+                USING ERRCODE = 'undefined_function',
+                      HINT = 'A projection takes the operation, the old row and the new row.';
+        END IF;
+    END IF;
+    IF on_truncate IS NULL THEN
+        on_truncate := CASE WHEN truncate_event IS NOT NULL OR outbox.capture_has_truncate_event(target, name) THEN 'event' ELSE 'error' END;
+    END IF;
+    settings := pg_catalog.jsonb_build_object(
+        'target', target::pg_catalog.oid, 'aggregate_type', type, 'key_columns', key,
+        'insert_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.created') ELSE insert_event END,
+        'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
+        'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
+        'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
+        'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
+        'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
+        'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
+        'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+    PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
+    IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
+        settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
+            (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
+            (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
+    END IF;
+    rule_id := outbox.rule_save('capture', target, name, settings);
+
+    partitioned := (SELECT c.relkind OPERATOR(pg_catalog.=) 'p' FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target);
+    FOR op IN SELECT o.name, o.events, o.condition
+              FROM (VALUES ('insert', 'INSERT', condition), ('update', 'UPDATE', condition), ('delete', 'DELETE', condition),
+                           ('cross', 'INSERT OR DELETE', NULL)) o (name, events, condition)
+              WHERE CASE WHEN o.name OPERATOR(pg_catalog.=) 'cross' THEN partitioned
+                    ELSE settings OPERATOR(pg_catalog.->>) pg_catalog.concat(o.name, '_event') IS NOT NULL END
+    LOOP
+        EXECUTE pg_catalog.format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION outbox.%I(%L)',
+            pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name), op.events, target,
+            CASE WHEN op.condition IS NOT NULL THEN pg_catalog.concat('WHEN (', op.condition, ')') END,
+            CASE WHEN op.name OPERATOR(pg_catalog.=) 'cross' THEN 'capture_cross' ELSE 'capture_row' END, rule_id);
+        IF replicated THEN
+            EXECUTE pg_catalog.format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target,
+                                      pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
+        END IF;
+    END LOOP;
+    PERFORM outbox.lastval_notice(target);
+    PERFORM outbox.capture_check_condition(
+        target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
+END $$;
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
