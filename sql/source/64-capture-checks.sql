@@ -101,7 +101,7 @@ DECLARE
 BEGIN
     SELECT bool_and(a.attnotnull) INTO is_not_null
     FROM pg_index i
-    CROSS JOIN unnest((i.indkey::int2[])[:i.indnkeyatts - 1]) k (attnum)
+    CROSS JOIN unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) k (attnum)
     JOIN pg_attribute a ON a.attrelid = target AND a.attnum = k.attnum
     WHERE i.indrelid = target AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL
     GROUP BY i.indexrelid HAVING bool_and(a.attname = ANY (aggregate_id))

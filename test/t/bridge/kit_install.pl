@@ -22,6 +22,7 @@ like(error_of('owner', $kit), qr/in use for something else/, "it refuses somebod
 owner('DROP TABLE outbox.inbox; GRANT ALL ON SCHEMA outbox TO PUBLIC');
 like(error_of('app', $kit), qr/belongs to role "owner"/, "and an empty one of another role's");
 unlike($kit, qr/[?]|\$\{/, 'it has nothing that Knex or Flyway would take for a placeholder');
+is(join("\n", $kit =~ /^.*(?:(?<![:\w]):[\w\$]|\\:).*/mg), '', 'nor a colon that SQLAlchemy would take for its own');
 run_kit($source);
 is( owner(
 		q{SELECT count(*) FROM (SELECT nspowner, nspacl FROM pg_namespace WHERE nspname = 'outbox'
@@ -80,6 +81,19 @@ is(($source->psql('copy', $truncate))[2], '', 'and a clean-up finds nothing to h
 run_kit($source, 'copy');
 is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source_version, outbox.source_settings', 'copy'),
 	'2|1000000', 'and the kit brings them back');
+
+# Alembic hands a script to SQLAlchemy and psycopg2, and each looks for its own placeholders.
+SKIP:
+{
+	skip('no Alembic', 2) if grep { !-e "/usr/lib/python3/dist-packages/$_" } qw(alembic psycopg2);
+	my @alembic = ('/usr/bin/python3', "$ENV{OUTBOX_CHECKOUT}/test/drivers/with_alembic.py");
+	my $functions = q{SELECT md5(string_agg(d, '' ORDER BY d))
+		FROM pg_proc, pg_get_functiondef(oid) d WHERE pronamespace = to_regnamespace('outbox')};
+
+	$source->safe_psql('postgres', 'CREATE DATABASE migrated OWNER owner');
+	command_ok([ @alembic, source_conninfo($source, 'owner', 'migrated'), kit_file() ], 'Alembic installs it');
+	is(source_sql($source, 'owner', $functions, 'migrated'), owner($functions), 'with the same functions as psql');
+}
 
 # Two instances migrate at once, and the second has looked for the kit before it waits.
 source_sql($source, 'owner', "BEGIN; $kit PREPARE TRANSACTION 'first'", 'race');
