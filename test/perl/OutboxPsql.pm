@@ -227,6 +227,16 @@ sub has_answer
 	return $self->{input} ne '' || $self->_read_more;
 }
 
+# Whether finish() would return at once. A query can send a warning, and then wait for a lock.
+sub has_finished
+{
+	my ($self) = @_;
+
+	local $self->{deadline} = 0;
+	1 while $self->_read_more;
+	return !$self->{timed_out} || $self->{input} =~ /Z\0\0\0\x05[ITE]\z/;
+}
+
 # Waits for the query. Returns its output, and its error or ''.
 sub finish
 {

@@ -23,7 +23,7 @@ use OutboxTest;
 use Test::More;
 
 our @EXPORT = qw(start_sides end_sides seeds mask lines rows_of columns_of verdicts message_item without_context
-  differences is_alike);
+  differences wrong_keys spoiled_keys is_alike);
 
 my (@sides, %needed);
 
@@ -229,6 +229,28 @@ sub differences
 		push @differences, _describe($topic, release => $old, checkout => $new);
 	}
 	return @differences;
+}
+
+sub _differ_at { my ($key, $one, $other) = @_; return ($one->{$key} // '') ne ($other->{$key} // '') }
+
+# A consumer is { copy, right }: the hash that it has built from messages, and the one that its table calls for.
+sub wrong_keys
+{
+	my ($consumer) = @_;
+	my ($copy, $right) = @$consumer{qw(copy right)};
+
+	return grep { _differ_at($_, $copy, $right) } uniq sort(keys %$copy, keys %$right);
+}
+
+# The keys at which the release's consumer is right and the checkout's is wrong. The list has no say in this.
+# If both copies have faults, only rows that are the same in both tables can be compared.
+sub spoiled_keys
+{
+	my ($old, $new) = @_;
+	my %was_wrong = map { $_ => 1 } wrong_keys($old);
+
+	return wrong_keys($new) if !%was_wrong;
+	return grep { !$was_wrong{$_} && !_differ_at($_, $old->{right}, $new->{right}) } wrong_keys($new);
 }
 
 # A test point. If there are differences, it prints the first ones and the history, which is a script for psql.

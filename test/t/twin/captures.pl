@@ -1,5 +1,6 @@
 # Drawn applications write a captured table under the last release and under this tree. Both give the same answers,
 # send the same messages in each aggregate's order, and end with the same table, captures and verdicts.
+# Two concurrent writers wait alike, and no row of a consumer's copy is right only under the release.
 #
 # TWIN_SEED, TWIN_SCALE and TWIN_RELEASE choose another run. A failure prints its history.
 
@@ -8,16 +9,19 @@ use warnings;
 
 use List::Util qw(first);
 use OutboxApplication qw(one_of chance);
-use OutboxAudit;
+use OutboxInterleaving;
 use OutboxPsql;
 use OutboxTest;
 use OutboxTwin;
+use OutboxTwinApplication;
+use OutboxTwinOrders;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $ROLES = <<'SQL';
 CREATE ROLE owner IN ROLE pg_read_server_files; CREATE ROLE writer IN ROLE pg_read_server_files;
 GRANT CREATE ON DATABASE postgres TO owner; SELECT outbox.grant_producer('owner');
+GRANT SET ON PARAMETER deadlock_timeout TO owner, writer;
 SQL
 
 my @sides = my ($release, $checkout) = start_sides(initdb => [ '--encoding=UTF8', '--locale=C' ],
@@ -28,7 +32,7 @@ my ($superuser, $version) = split(/\|/,
 my $file = PostgreSQL::Test::Utils::tempdir() . '/rows';
 append_to_file($file, join('', map { join("\t", $_, $_ % 3, $_ % 2, $_ + 1) . "\n" } 0 .. 7));
 
-my ($app, $audit, @history, @scenes, %count);
+my ($app, @history, @scenes, %has_diverged, %count);
 
 # -------------------------------------------------------------------- sessions
 
@@ -53,10 +57,12 @@ sub ask
 }
 
 # The context of a report is left out, because it has the lines of the extension's own functions.
+# A deadlock's detail has process ids, so the aggregate that its victim has waited for takes its place.
 sub report_text
 {
 	my ($report) = @_;
 
+	($report->{D}) = ($report->{W} // '') =~ /\Awhile waiting .* (aggregate ".*)/ if $report->{C} eq '40P01';
 	return join(' | ', map { s/\n/ /gr } grep { defined } @$report{qw(S C M D H)});
 }
 
@@ -83,6 +89,43 @@ sub step
 	return !$errors[0];
 }
 
+sub turn_item
+{
+	my ($side, $turn) = @_;
+	my @outcome = $turn->{waits_for} ? "waits for $turn->{waits_for}"
+	  : ('ends', split(/\n/, $turn->{out}), map { report_text($_) } @{ $turn->{reports} });
+
+	return { text => mask($side, join(' | ', "step $turn->{step} of $turn->{writer}", @outcome)) };
+}
+
+# Runs the statements of two writers on both sides, in one drawn order. The facts are for the list of differences.
+# Sides that wait or answer differently have diverged: their copies are judged, but not their messages and tables.
+sub race
+{
+	my ($statements, %facts) = @_;
+	my @turns = draw_turns(%$statements);
+	my @traces;
+
+	foreach my $turn (@turns)
+	{
+		$turn->{step} = @history + 1;
+		push @history, "/* $turn->{step}, $turn->{writer}, concurrent */ $turn->{query};";
+	}
+	foreach my $side (@sides)
+	{
+		my %writers = map { $_ => session($side, $_) } keys %$statements;
+		my @items = map { turn_item($side, $_) } interleave(\%writers, session($side, 'judge'), @turns);
+
+		$side->{view}{ sprintf('step %03d: two writers', scalar @history) } = [ map { +{ %$_, %facts } } @items ];
+		push @traces, join("\n", map { $_->{text} } @items);
+	}
+	$count{races}++;
+	$count{'races with a wait'}++ if $traces[1] =~ /waits for/;
+	$count{'races with a deadlock'}++ if $traces[1] =~ /40P01/;
+	$has_diverged{ scalar @history } = 1 if $traces[0] ne $traces[1];
+	return;
+}
+
 # ---------------------------------------------------------------------- scenes
 
 sub one_statement { return step(one_of(qw(a b)), $app->statement($file)) }
@@ -101,14 +144,7 @@ sub transaction
 	return step($name, q{PREPARE TRANSACTION 'p'}) && step($name, q{COMMIT PREPARED 'p'});
 }
 
-sub define
-{
-	my ($call) = @_;
-	my $is_taken = step('owner', $call);
-
-	$audit->read_captures;
-	return $is_taken;
-}
+sub define { my ($call) = @_; return step('owner', $call) }
 
 sub capture { return define($app->capture(@{ $app->{tables} })) }
 
@@ -144,7 +180,21 @@ sub write_beside_a_shadow
 	return;
 }
 
+sub two_writers { return race({ map { $_ => $app->concurrent_transaction($file) } qw(a b) }) }
+
+sub ship_orders
+{
+	my @orders = $app->new_orders;
+
+	step('owner', $app->placement($_)) or die "an order is refused\n" foreach @orders;
+	return race({ $app->shipments(@orders) }, has_one_aggregate => @orders == 1);
+}
+
 # ------------------------------------------------------------------- histories
+
+sub right_copy { my ($side) = @_; return { map { split(/\|/) } split(/\n/, ask($side, $app->right_copy)) } }
+
+sub last_position { my ($side) = @_; return ask($side, 'SELECT coalesce(max(position), 0) FROM outbox.events') }
 
 sub set_up
 {
@@ -152,28 +202,26 @@ sub set_up
 	ask($_, 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT', 'holder') foreach @sides;
 	step('owner', $_) or die "the schema is refused\n" foreach 'SET ROLE owner', $app->schema;
 	step('owner', "INSERT INTO t ($OutboxApplication::COLUMNS) VALUES " . join(', ', map { $app->row($_) } 1 .. 4));
+	$_->{first_copy} = right_copy($_) foreach @sides;
 	step('owner', $_) foreach $app->triggers;
 	step($_, 'SET ROLE ' . one_of(qw(writer writer owner NONE))) foreach qw(a b);
 	step('a', q{SET TimeZone = 'Asia/Tokyo'}) if chance(0.7);
 	step('a', 'CREATE TEMP TABLE ' . ($app->refuses_shadows ? 'scratch' : 'staging') . ' ()') if chance(0.7);
-	$audit = OutboxAudit->new($app, sub { ask($checkout, @_) });
 	return;
 }
 
 # Plays a scene, and notes how far each log has come, so that a message is compared with those of its own scene.
-# The audit decides no test here. It tells the list of differences whether the checkout's events are accounted for.
 sub play_scene
 {
 	my ($scene) = @_;
 
 	$scene->();
-	push @scenes, { step => scalar @history, is_audited => scalar eval { $audit->judge; 1 },
-		captures => $audit->{captures},
-		map { $_->{name} => ask($_, 'SELECT coalesce(max(position), 0) FROM outbox.events') } @sides };
+	push @scenes, { step => scalar @history,
+		map { $_->{name} => { position => last_position($_), right => right_copy($_), events => [] } } @sides };
 	return;
 }
 
-sub play
+sub play_application
 {
 	my @choices = ((\&one_statement) x 14, (\&transaction) x 6, \&migration, \&migrate_secrets,
 		$app->{has_copy} ? (\&capture, \&backfill) : ());
@@ -186,6 +234,19 @@ sub play
 	define($app->transition) if chance(0.2);
 	play_scene(one_of(@choices)) foreach 1 .. 25;
 	play_scene(\&write_beside_a_shadow) if chance(0.3);
+	foreach (1 .. 4)
+	{
+		play_scene(\&two_writers) if !%has_diverged;
+	}
+	return;
+}
+
+# Each scene has its own orders, so the history goes on after the sides have diverged.
+sub play_orders
+{
+	step('owner', $_) or die "the schema is refused\n" foreach 'SET ROLE owner', $app->schema;
+	step($_, 'SET ROLE writer') foreach qw(a b);
+	play_scene(\&ship_orders) foreach 1 .. 15;
 	return;
 }
 
@@ -200,12 +261,15 @@ SQL
 	foreach my $message (%events ? $side->{nats}->dump('OUTBOX') : ())
 	{
 		my ($id, $position, $time) = @{ $events{ $message->{msg_id} } // die "a message is of no event\n" };
-		my $scene = first { $position <= $_->{ $side->{name} } } @scenes or next;
+		my $scene = first { $position <= $_->{ $side->{name} }{position} } @scenes or next;
 		my $aggregate = join('/', map { attribute($message, $_) // '' } qw(aggregatetype subject));
 
+		push @{ $scene->{ $side->{name} }{events} }, { position => $position, type => attribute($message, 'type'),
+			aggregate_id => attribute($message, 'subject'), payload => $message->{payload} };
+		next if $has_diverged{ $scene->{step} };
 		local $side->{names} = { $id => '<its id>', $time => '<its time>' };
 		push @{ $side->{view}{ sprintf('step %03d: messages of %s', $scene->{step}, $aggregate) } },
-		  { %{ message_item($side, $message, $position) }, type => attribute($message, 'type'), scene => $scene };
+		  message_item($side, $message, $position);
 		$count{messages}++;
 	}
 	return;
@@ -218,9 +282,36 @@ sub note_state
 	my $backfills = columns_of('postgres', 'outbox.backfills', qw(id pid rate time_left));
 
 	$side->{view} = { %{ $side->{view} }, verdicts($side, 'postgres'),
-		table => [ rows_of($side, 'postgres', 'SELECT t::text FROM app.t') ],
+		table => [ %has_diverged ? () : rows_of($side, 'postgres', 'SELECT t::text FROM app.t') ],
 		captures => [ rows_of($side, 'postgres', "SELECT $captures FROM outbox.captures") ],
 		backfills => [ rows_of($side, 'postgres', "SELECT $backfills FROM outbox.backfills") ] };
+	return;
+}
+
+# Lets a consumer on each side apply the messages. Returns in words the first scene after which a row of its copy is
+# right only in the release. To judge only the final copy would miss what a later write happens to repair.
+sub spoiled_copy
+{
+	my %consumers = map { $_->{name} => { copy => $_->{first_copy} } } @sides;
+
+	foreach my $scene (@scenes)
+	{
+		foreach my $name (keys %consumers)
+		{
+			# A truncation has an aggregate of its own, so only its position says which events it follows.
+			my @events = sort { $a->{position} <=> $b->{position} } @{ $scene->{$name}{events} };
+
+			$app->consume($consumers{$name}{copy}, $_) foreach @events;
+			$consumers{$name}{right} = $scene->{$name}{right};
+		}
+		my ($copy, $right) = @{ $consumers{checkout} }{qw(copy right)};
+
+		$count{ wrong_keys($consumers{release}) ? 'wrong copies' : 'right copies' }++ if %$right;
+		my @keys = spoiled_keys(@consumers{qw(release checkout)}) or next;
+
+		return join("\n  ", "step $scene->{step}: the consumer's copy is right only in the release",
+			map { "key $_ has " . ($copy->{$_} // 'nothing') . ' instead of ' . ($right->{$_} // 'nothing') } @keys);
+	}
 	return;
 }
 
@@ -234,13 +325,15 @@ sub clean_up
 	return;
 }
 
-foreach my $seed (seeds(40))
+sub compare_history
 {
+	my ($kind, $seed) = @_;
+
 	srand($seed);
-	($app, $audit, @history) = OutboxApplication->draw($version);
-	@scenes = ();
-	$_->{view} = {} foreach @sides;
-	my $is_whole = eval { play(); 1 };
+	$app = $kind eq 'orders' ? OutboxTwinOrders->new($seed) : OutboxTwinApplication->draw($version, $kind);
+	@history = @scenes = %has_diverged = ();
+	@$_{qw(view first_copy)} = ({}, {}) foreach @sides;
+	my $is_whole = eval { $kind eq 'orders' ? play_orders() : play_application(); 1 };
 
 	die $@ if !$is_whole && $@ ne "parted\n";
 	foreach my $side (@sides)
@@ -248,20 +341,28 @@ foreach my $seed (seeds(40))
 		$side->{sessions} = {};
 		ask($side, q{ROLLBACK PREPARED 'p'}) if ask($side, 'SELECT count(*) FROM pg_prepared_xacts');
 		wait_published($side->{node}, 'postgres') or die "the $side->{name} does not publish";
-		ask($side, 'DROP SCHEMA IF EXISTS witness CASCADE');
 		note_messages($side);
 		note_state($side) if $is_whole;
 	}
 	my $script = join("\n", "${ROLES}SET search_path = app; -- in each session", @history);
-	my $facts = { app => $app, captures => $audit->{captures}, history => $script };
+	my $facts = { app => $app, history => $script };
+	my @differences = (spoiled_copy(), differences('captures', $release->{view}, $checkout->{view}, $facts));
 
-	is_alike("seed $seed", [ differences('captures', $release->{view}, $checkout->{view}, $facts) ], $script);
+	is_alike("seed $seed of kind $kind", \@differences, $script);
 	$count{ $is_whole ? 'whole' : 'parted' }++;
 	clean_up($_) foreach @sides;
+	return;
 }
+
+compare_history('any', $_) foreach seeds(40);
+compare_history('filtered', $_) foreach seeds(3);
+compare_history('renumbered', $_) foreach seeds(3);
+compare_history('orders', $_) foreach seeds(4);
 note(join(', ', map { "$_: $count{$_}" } sort keys %count));
 cmp_ok($count{taken}, '>', $count{refused} // 0, 'most steps succeed');
 cmp_ok($count{messages}, '>', 0, 'messages were compared');
+cmp_ok($count{'races with a wait'}, '>', 0, 'writers have waited for each other');
+cmp_ok($count{'right copies'}, '>', $count{'wrong copies'} // 0, 'most copies are right in the release');
 
 end_sides();
 done_testing();

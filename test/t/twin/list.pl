@@ -31,4 +31,15 @@ is(scalar differences('captures', view(qw(a b)), view(qw(a b b)), {}), 1, 'a rep
 is(scalar differences('captures', view('a'), {}, {}), 1, 'so is a topic that only the release has');
 is(scalar differences('captures', {}, view('a'), {}), 1, 'or only the checkout');
 
+sub spoiled
+{
+	my @copies = @_;
+
+	return join(' ', spoiled_keys(map { +{ copy => $_, right => { a => 1, b => 2 } } } @copies));
+}
+
+is(spoiled({ a => 1, b => 2 }, { a => 9, c => 3 }), 'a b c', 'a stale, a missing and a surplus row spoil a copy');
+is(spoiled({ a => 1 }, { a => 9 }), 'a', 'a row that was wrong in the release excuses no other');
+is(spoiled({ a => 9 }, { a => 1, b => 2 }), '', 'a copy may become right');
+
 done_testing();

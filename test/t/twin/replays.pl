@@ -95,7 +95,6 @@ sub play
 	name_events($side, $history);
 	my @records = { name => "history $seed", view => view_of_history($side, $history), text => $history->{text} };
 	my $replays = '';
-	my %notes;
 
 	foreach my $stream (map { "r${seed}_$_" } 1 .. ($history->{is_volatile} ? 6 : 22))
 	{
@@ -107,12 +106,10 @@ sub play
 		push @records, { name => "$stream, $case->{by} from $case->{source}", view => $view, facts => $case,
 			text => $history->{text} . $text };
 		$replays .= $text;
-		$notes{ $case->{db}{name} }++ if $case->{note} && $case->{by} eq 'sql';
 		end_replay($case);
 	}
 	push @records, map {
-		+{ name => "the verdicts of $_", view => view_of_verdicts($side, $_), text => $history->{text} . $replays,
-			facts => { notes => $notes{$_} } }
+		+{ name => "the verdicts of $_", view => view_of_verdicts($side, $_), text => $history->{text} . $replays }
 	} map { $_->{name} } @{ $history->{databases} };
 	end_history($history);
 	return @records;
@@ -128,7 +125,6 @@ foreach my $record (@{ $checkout->{records} })
 {
 	my $of_release = shift(@{ $release->{records} }) // { view => {} };
 
-	$record->{facts}{of_release} = $of_release->{view};
 	is_alike($record->{name},
 		[ differences('replays', $of_release->{view}, $record->{view}, $record->{facts}) ], $record->{text});
 }
