@@ -18,7 +18,19 @@ use warnings;
 use File::Basename qw(dirname);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
-our @LIST = ();
+our @LIST = (
+	{ changelog => 'give a notice about `lastval()`',
+		part => 'captures', topic => qr/answer to owner$/, apply => \&_notices_of_lastval });
+
+# -------------------------------------------------------------------- captures
+
+sub _notices_of_lastval
+{
+	my ($old, $new, $facts) = @_;
+
+	return if $facts->{history} !~ /AS IDENTITY PRIMARY KEY|PRIMARY KEY \(code\b/;
+	return grep { $_->{query} =~ /outbox\.capture\(/ && $_->{text} =~ /^NOTICE \| 00000 \| lastval\(\) cannot/ } @$new;
+}
 
 # --------------------------------------------------------------- the changelog
 
