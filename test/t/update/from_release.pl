@@ -55,6 +55,10 @@ SQL
 GRANT USAGE ON SCHEMA outbox TO by_hand;
 GRANT SELECT ON outbox.events, outbox.pauses TO by_hand;
 GRANT EXECUTE ON FUNCTION outbox.health() TO by_hand;
+-- An update grants nothing to a role that lacks a privilege of its kind.
+SELECT outbox.grant_producer('by_hand_owner');
+REVOKE INSERT ON outbox.events FROM by_hand_owner;
+GRANT CREATE ON SCHEMA public TO by_hand_owner;
 CREATE TABLE orders (id int PRIMARY KEY, v text);
 SELECT outbox.capture('orders', 'order'), outbox.guard('orders', 'order');
 CREATE TABLE legacy (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text, aggregateid text, type text, payload jsonb);
@@ -88,11 +92,13 @@ SQL
 }
 
 # A query for what users have stored, by the columns that the release has.
+# In a restore, CREATE EXTENSION adds a row of its own to outbox.lineage.
 sub stored_query
 {
 	my ($db) = @_;
+	my $now = sql_in($db, 'SELECT now()');
 
-	return sql_in($db, <<'SQL');
+	return sql_in($db, <<'SQL') =~ s/outbox\.lineage\K/ WHERE named_at < '$now'/r;
 SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
 	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), c.relname), ' UNION ALL ') || ' ORDER BY 1'
 FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
@@ -158,6 +164,18 @@ INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VA
 SELECT count(*) FROM outbox.events WHERE aggregate_type <> 'view';
 ROLLBACK;
 SQL
+	# Since 1.3.0, adopt() needs these two.
+	$server->safe_psql($db, 'GRANT EXECUTE ON FUNCTION outbox.lock_table, outbox.lock_table_tree TO by_hand_owner')
+	  if $release lt '1.3.0';
+	unlike(($server->psql($db, <<'SQL'))[2], qr/ERROR/, "$name: single grants suffice to capture and adopt");
+BEGIN;
+SET ROLE by_hand_owner;
+CREATE TABLE own (id serial PRIMARY KEY);
+SELECT outbox.capture('own');
+SELECT outbox.adopt('own', aggregate_type => 'id', aggregate_id => 'id', event_type => 'id', payload => 'id::text');
+INSERT INTO own DEFAULT VALUES;
+ROLLBACK;
+SQL
 	return;
 }
 
@@ -213,7 +231,7 @@ SQL
 ##########################################################################
 # The release.
 
-sql_in('postgres', join('', map { "CREATE ROLE $_;" } 'by_hand', 'has_all', map { "a_$_" } @kinds));
+sql_in('postgres', join('', map { "CREATE ROLE $_;" } qw(by_hand by_hand_owner has_all), map { "a_$_" } @kinds));
 $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(library_first sql_first dumped upgraded);

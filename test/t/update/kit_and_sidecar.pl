@@ -12,7 +12,7 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my @updates = map { ([ $_, qw(kit sidecar) ], [ $_, qw(sidecar kit) ]) } qw(1.2.0 1.3.0);
+my @updates = map { ([ $_, qw(kit sidecar) ], [ $_, qw(sidecar kit) ]) } qw(1.2.0 1.3.0 1.4.0);
 my @installs = map { release_install($_->[0]) } @updates, ['1.3.0'];
 my $source = new_source('source', kit => 0);
 my ($bin) = run_command([ 'pg_config', '--bindir' ]);
@@ -54,6 +54,49 @@ sub capture_rows
 		CALL outbox.backfill('t'); DELETE FROM t; SELECT outbox.uncapture('t'); DROP TABLE t});
 	push @written, map { [ $_, 'order' ] }
 	  split(/\n/, owner(q{SELECT event_id FROM outbox.source_event WHERE event_type LIKE 'order.%' ORDER BY n}));
+	return;
+}
+
+sub keeper { return source_sql($source, 'keeper', $_[0], $db) }
+
+# Leaves a capture of the release, and a backfill that has stopped at a row that is too large.
+# Their owner lacks a privilege of producers, so the update grants it nothing.
+sub begin_copy
+{
+	owner(q{SELECT outbox.grant_producer('keeper'); REVOKE ALL ON FUNCTION outbox.enqueue_many FROM keeper;
+		CREATE SCHEMA stock; GRANT ALL ON SCHEMA stock TO keeper});
+	sidecar(q{SELECT outbox.route('item', 'ITEMS')});
+	keeper(q{CREATE TABLE stock.items (id serial PRIMARY KEY, v text, secret text);
+		INSERT INTO stock.items (v) VALUES ('a'), (repeat('x', 1100000)), ('c');
+		SELECT outbox.capture('stock.items', 'item', columns => '{id,v}')});
+	my (undef, undef, $error) =
+	  $source->psql($db, q{CALL outbox.backfill('stock.items', batch_size => 1)}, extra_params => [qw(-U keeper)]);
+
+	like($error, qr/too large/, "$db: the release's backfill stops");
+	sidecar_says(q{SELECT count(published_at) FROM outbox.events WHERE aggregate_type = 'item'}, 1)
+	  or die 'no snapshot';
+	return;
+}
+
+sub finish_copy
+{
+	my @expected = (
+		'item.snapshot {"id":1,"v":"a"}', 'item.deleted {"id":1,"v":"a"}',
+		'item.updated {"id":2,"v":"b"}', 'item.snapshot {"id":2,"v":"b"}',
+		'item.snapshot {"id":3,"v":"c"}',
+		'item.created {"id":4,"v":"d"}', 'item.deleted {"id":4}');
+
+	keeper(q{UPDATE stock.items SET v = 'b' WHERE id = 2; CALL outbox.backfill('stock.items');
+		DELETE FROM stock.items WHERE id = 1; INSERT INTO stock.items (v) VALUES ('d')});
+	unlike(owner('SELECT * FROM outbox.health()'), qr/items/, "$db: health() accepts the release's capture");
+	keeper(q{SELECT outbox.capture('stock.items', 'item', columns => '{id}'); DELETE FROM stock.items WHERE id = 4;
+		SELECT outbox.uncapture('stock.items'); DROP TABLE stock.items});
+	wait_until(60, sub { $nats->info('ITEMS')->{messages} >= @expected }) or die 'the copy is incomplete';
+	my @found = map { attribute($_, 'type') . " $_->{payload}" } $nats->dump('ITEMS');
+
+	is_deeply([ map { my $id = $_; grep { /"id":$id/ } @found } 1 .. 4 ], \@expected,
+		"$db: the release's capture and backfill go on, and its grants suffice for a new capture");
+	owner(q{DROP SCHEMA stock; SELECT outbox.revoke_producer('keeper')});
 	return;
 }
 
@@ -140,6 +183,7 @@ my $accept = q{SELECT outbox.inbox_accept('billing', '00000000-0000-0000-0000-00
 my $stored = q{SELECT (SELECT string_agg(r::text, ' ') FROM outbox.routing r),
 	(SELECT string_agg(concat(event_id, position, publish_state), ' ' ORDER BY position) FROM outbox.events WHERE position <= %d)};
 
+$source->safe_psql('postgres', 'CREATE ROLE keeper LOGIN');
 run_kit($source);
 source_sql($source, 'owner', $grants);
 
@@ -148,6 +192,7 @@ foreach my $update (@updates)
 	my ($from, @order) = @$update;
 	my $release = "$ENV{OUTBOX_RELEASES}/$from";
 	my $has_protocol_1 = $from eq '1.2.0';
+	my $has_captures = $from ge '1.4.0';
 	# Such an update must cope with lost answers, and with copies of the volume.
 	my $is_disturbed = $has_protocol_1 && $order[0] eq 'kit';
 
@@ -174,6 +219,7 @@ foreach my $update (@updates)
 	sidecar(q{SELECT outbox.erase('paused', '3')});
 	# In the log, this looks like an event of the source.
 	sidecar(q{SELECT outbox.enqueue('paused', '4', 'own', '1', event_id => gen_random_uuid(), occurred_at => now())});
+	begin_copy() if $has_captures;
 	lose_answers() if $is_disturbed;
 	my $copy = "$data.copy";
 	my $query = sprintf($stored, sidecar('SELECT max(position) FROM outbox.events'));
@@ -205,6 +251,7 @@ foreach my $update (@updates)
 				"$db: events wait, and the next step is named");
 			next;
 		}
+		finish_copy() if $step eq 'kit' && $has_captures;
 		capture_rows() if $step eq 'kit';
 		events_flow("$db, with the new $step");
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
