@@ -14,6 +14,7 @@
 #include "tcop/utility.h"
 #include "utils/guc.h"
 
+#include "capture/table_queries.h"
 #include "control/command_locks.h"
 #include "control/events_view.h"
 #include "control/give_way.h"
@@ -152,6 +153,8 @@ _PG_init(void)
 	if (process_shared_preload_libraries_in_progress)
 		outbox_config_collect_start();
 	outbox_settings_define();
+	/* Captures also work without the preloaded library. */
+	outbox_table_queries_install();
 	if (!process_shared_preload_libraries_in_progress)
 	{
 		/* Loaded by a session: the settings that size shared memory don't exist. */

@@ -110,6 +110,7 @@ typedef struct OutboxCaptured
 	int			count;
 	int			removals;		/* so many of the first events say that the old row is gone */
 	OutboxNewEvent *events;
+	bool		used_tables;	/* the projection has queried a table */
 } OutboxCaptured;
 
 /* capture_rule.c */

@@ -21,6 +21,7 @@
 #include "utils/lsyscache.h"
 #include "utils/regproc.h"
 
+#include "capture/table_queries.h"
 #include "log/catalog.h"
 #include "runtime/compat.h"
 
@@ -164,6 +165,7 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	OutboxCapture *capture = rule->detail;
 	MemoryContext caller = CurrentMemoryContext;
 	OutboxSavedRole writer;
+	uint64		queries;
 
 	if (OidIsValid(MyProc->tempNamespaceId) && !is_closed(rule, capture))
 	{
@@ -173,7 +175,10 @@ outbox_capture_project(const OutboxRule *rule, OutboxOperation operation, const 
 	outbox_capture_become_owner(rule, NULL, &writer);
 	outbox_spi_connect();
 	prepare(rule, capture);
+	queries = outbox_table_queries();
 	call(rule, operation, old, new);
+	if (outbox_table_queries() != queries)
+		out->used_tables = true;
 	MemoryContextSwitchTo(caller);
 	outbox_capture_reserve(out, SPI_processed);
 	for (uint64 i = 0; i < SPI_processed; i++)

@@ -51,10 +51,10 @@ outbox_borrow(const char *aggregate_type, const char *one_id, const char *other_
 	return borrowed;
 }
 
-/* With has_events, the aggregates stay locked until the transaction ends. */
+/* With keep, the aggregates stay locked until the transaction ends. */
 void
-outbox_give_back(const OutboxBorrowed *borrowed, bool has_events)
+outbox_give_back(const OutboxBorrowed *borrowed, bool keep)
 {
 	for (int i = borrowed->count - 1; i >= 0; i--)
-		outbox_aggregate_lock_give_back(borrowed->keys[i], has_events);
+		outbox_aggregate_lock_give_back(borrowed->keys[i], keep);
 }

@@ -94,6 +94,6 @@ typedef struct OutboxBorrowed
 
 /* borrow.c */
 extern OutboxBorrowed outbox_borrow(const char *aggregate_type, const char *one_id, const char *other_id);
-extern void outbox_give_back(const OutboxBorrowed *borrowed, bool has_events);
+extern void outbox_give_back(const OutboxBorrowed *borrowed, bool keep);
 
 #endif							/* OUTBOX_EVENT_H */

@@ -555,6 +555,28 @@ outbox_aggregate_lock_borrow(uint64 key)
 	return true;
 }
 
+/* Counts the borrowed keys that the current transaction has kept in the lock manager, where no callback runs. */
+static int *
+kept_in_lock_manager(void)
+{
+	static FullTransactionId counted_in;
+	static int count;
+
+	if (!FullTransactionIdEquals(counted_in, GetTopFullTransactionId()))
+		count = 0;
+	counted_in = GetTopFullTransactionId();
+	return &count;
+}
+
+/* Whether a borrowed key may be kept without an event. Half of the table is left for keys with events. */
+bool
+outbox_aggregate_lock_has_room(void)
+{
+	if (table == NULL)
+		return *kept_in_lock_manager() < RESERVED_KEYS;
+	return held_count <= RESERVED_KEYS || table->used <= (uint32) outbox_max_open_aggregates / 2;
+}
+
 static bool
 is_over_limit(void)
 {
@@ -572,7 +594,10 @@ outbox_aggregate_lock_give_back(uint64 key, bool keep)
 
 	/* Without the table, the queue is the lock itself, and an enqueue has taken it once more. */
 	if (table == NULL && keep)
+	{
+		(*kept_in_lock_manager())++;
 		return;
+	}
 	if (table != NULL && !keep && entries[held_last].key == key && !TransactionIdIsCurrentTransactionId(entries[held_last].enqueuer))
 		release_last();
 	else if (table != NULL && is_over_limit())

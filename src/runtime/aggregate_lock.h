@@ -22,6 +22,7 @@ extern bool outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 										  const char *(*describe)(void *arg, int index), void *arg);
 extern bool outbox_aggregate_lock_try(uint64 key, bool wait);
 extern bool outbox_aggregate_lock_borrow(uint64 key);
+extern bool outbox_aggregate_lock_has_room(void);
 extern void outbox_aggregate_lock_give_back(uint64 key, bool keep);
 extern OutboxLockMark outbox_aggregate_lock_mark(void);
 extern bool outbox_aggregate_lock_overtaken(OutboxLockMark mark);

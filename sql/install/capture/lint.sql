@@ -86,7 +86,8 @@ BEGIN
     RETURN QUERY
     SELECT c.captured::text, format('capture "%s" has the VOLATILE projection %s', c.name, c.projection),
            'It runs under the lock of the row''s aggregate, so even a write without an event can wait or deadlock.',
-           format('If it has no side effects: ALTER FUNCTION %s STABLE;', p.oid::regprocedure), 'info'
+           format('If it has no side effects, and other rows never decide whether it makes an event: '
+                  'ALTER FUNCTION %s STABLE;', p.oid::regprocedure), 'info'
     FROM outbox.captures c JOIN pg_class t ON t.oid = c.captured
          JOIN pg_proc p ON p.pronargs = 3 AND p.proargtypes[0] = 'text'::regtype
                        AND p.proargtypes[1] = t.reltype AND p.proargtypes[2] = t.reltype

@@ -120,6 +120,7 @@ sub two_writers
 }
 
 # A write that makes no event leaves its aggregates to other writers. A trial tells whether it makes one.
+# The alarms are volatile projections that query a table, so they may keep the aggregates of their own type.
 sub write_without_event
 {
 	my $write = 'UPDATE t SET ' . one_of('n = n', 'n = n + 1', 'editor = NULL') . ' WHERE id > 100';
@@ -130,11 +131,15 @@ sub write_without_event
 	my ($before, $after) = split(/\n/, must('postgres', 'c', "BEGIN; $events; $write; $events; ROLLBACK"));
 
 	return if $after != $before;
+	my $kept = must('postgres', 'judge',
+		q{SELECT ARRAY(SELECT aggregate_type FROM outbox.captures WHERE projection ~ 'alarm')});
+
 	in_both('c', "BEGIN; $write");
 	die "a write without an event keeps a lock\n" if error_in('postgres', 'd', <<"SQL");
 BEGIN; SET LOCAL lock_timeout = '1s';
-SELECT outbox.enqueue('t', concat_ws(':', $app->{key}), 'probe', '{}'), outbox.enqueue('deal', id::text, 'probe', '{}')
-FROM t WHERE id > 100; ROLLBACK
+SELECT outbox.enqueue(a.type, a.key, 'probe', '{}')
+FROM t, LATERAL (VALUES ('t', concat_ws(':', $app->{key})), ('deal', id::text)) a (type, key)
+WHERE id > 100 AND a.type <> ALL ('$kept'); ROLLBACK
 SQL
 	$count{'writes without an event'}++;
 	return in_both('c', 'COMMIT');

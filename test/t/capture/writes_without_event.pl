@@ -1,5 +1,5 @@
 # A volatile projection runs under its aggregate's lock. If it makes no event, the write meets no limit of
-# enqueueing and keeps no lock, with and without the preloaded library.
+# enqueueing. It keeps the lock only if it has queried a table, with and without the preloaded library.
 
 use strict;
 use warnings;
@@ -17,10 +17,15 @@ my $user = sql('SELECT user');
 sql(<<'SQL');
 CREATE TABLE lines (id int PRIMARY KEY, basket int, n int DEFAULT 0, note text);
 INSERT INTO lines SELECT i, i / 2 FROM generate_series(0, 59999) i;
+CREATE SEQUENCE numbers;
 CREATE FUNCTION project(text, old lines, new lines) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM pg_advisory_lock_shared(new.id), pg_advisory_unlock_shared(new.id) WHERE new.note = 'slow';
     PERFORM outbox.enqueue('basket', new.basket::text, 'own', '{}') WHERE new.note = 'enqueues';
+    PERFORM nextval('public.numbers') WHERE new.note = 'a';
+    IF new.note = 'reads' THEN
+        PERFORM FROM public.lines WHERE id = 0;
+    END IF;
     RETURN CASE WHEN new.n <> old.n THEN to_jsonb(new.n) END;
 END $$;
 SELECT outbox.capture('lines', 'basket', '{basket}', projection => 'project');
@@ -58,6 +63,8 @@ sub check_locks
 
 	is(error_in($writer, 'UPDATE lines SET note = random()'), '', "$server: a bulk update without events succeeds");
 
+	# Beside a temporary table, the first call also makes the extension itself query the catalog.
+	error_in($writer, 'CREATE TEMP TABLE scratch ()');
 	error_in($writer, q{BEGIN; UPDATE lines SET note = 'a' WHERE id = 0; UPDATE lines SET basket = 7 WHERE id = 2});
 	ok(!is_locked(0) && !is_locked(1) && !is_locked(7), '... a write without an event keeps no lock');
 	error_in($writer, q{UPDATE lines SET n = n + 1 WHERE id = 0; UPDATE lines SET note = 'b' WHERE id = 1});
@@ -84,27 +91,63 @@ sub check_locks
 	return;
 }
 
-check_locks('preloaded');
-
-# The manual's way for a projection that must also see the writes that made no event.
 sql(<<'SQL');
-CREATE TABLE orders (id int PRIMARY KEY);
-CREATE TABLE parts (id int PRIMARY KEY, order_id int, shipped boolean DEFAULT false);
+CREATE TABLE orders (id int PRIMARY KEY, unshipped int);
+CREATE TABLE parts (id int PRIMARY KEY, order_id int, shipped boolean);
 INSERT INTO orders VALUES (1);
-INSERT INTO parts VALUES (1, 1), (2, 1);
-CREATE FUNCTION complete(text, old parts, new parts) RETURNS jsonb LANGUAGE sql
+INSERT INTO parts VALUES (1, 1), (2, 1), (3, 1);
+CREATE FUNCTION looks(text, old parts, new parts) RETURNS jsonb LANGUAGE sql
 AS $$ SELECT 'true'::jsonb FROM public.parts WHERE order_id = new.order_id HAVING bool_and(shipped) $$;
-SELECT outbox.capture('parts', 'order', '{order_id}', projection => 'complete');
+CREATE FUNCTION counts_down(text, old parts, new parts) RETURNS jsonb LANGUAGE sql AS $$
+    UPDATE public.orders SET unshipped = unshipped - 1 WHERE id = new.order_id
+    RETURNING CASE unshipped WHEN 0 THEN 'true'::jsonb END $$;
 SQL
-my @shippers = map { session() } 1, 2;
-my $ship = 'BEGIN; SELECT FROM orders WHERE id = 1 FOR NO KEY UPDATE; UPDATE parts SET shipped = true WHERE id =';
-error_in($shippers[0], "$ship 1");
-$shippers[1]->start("$ship 2; COMMIT");
-wait_for_waiters(1) or die 'the second writer does not wait';
-error_in($shippers[0], 'COMMIT');
-$shippers[1]->finish;
-is(sql(q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'order'}), 1,
-	'writers that lock their order first complete it once');
+
+# One writer ships the first and the last part of an order, and another one ships the second in between.
+sub check_completion
+{
+	my ($projection) = @_;
+	my ($writer, $other) = map { session() } 1, 2;
+	my $ship = 'UPDATE parts SET shipped = true WHERE id =';
+	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'order'};
+	my $before = sql($events);
+
+	sql(qq{SELECT outbox.uncapture('parts'); UPDATE parts SET shipped = false; UPDATE orders SET unshipped = 3;
+		SELECT outbox.capture('parts', 'order', '{order_id}', projection => '$projection')});
+	my $errors = error_in($writer, "BEGIN; $ship 1");
+	$other->start("BEGIN; $ship 2");
+	wait_until(30, sub { $other->has_answer || sql('SELECT count(*) FROM pg_locks WHERE NOT granted') })
+	  or die 'the second writer neither waits nor ends';
+	$errors .= error_in($writer, "$ship 3; COMMIT");
+	$errors .= ($other->finish)[1];
+	$errors .= error_in($other, 'COMMIT');
+	is($errors, '', "... two writers of an order take turns in the projection $projection()");
+	is(sql($events) - $before, 1, '... and complete it once');
+	return;
+}
+
+sub check_bulk_update
+{
+	my $writer = OutboxPsql::session($node, user => $user, database => 'postgres');
+
+	error_in($writer, q{LOAD 'outbox'});
+	foreach my $round (1, 2)
+	{
+		error_in($writer, q{BEGIN; UPDATE lines SET note = 'reads' WHERE id = 100;
+			UPDATE lines SET note = 'reads' WHERE id > 50000; UPDATE lines SET note = 'reads' WHERE id = 200});
+		is(join(', ', map { "$_->{S} $_->{C}" } $writer->reports), 'WARNING 53200',
+			'... a bulk update whose projection reads tables succeeds with one warning');
+		ok(is_locked(50) && !is_locked(100), '... keeps only its first locks');
+		is(error_in(session(), 'BEGIN; UPDATE lines SET n = n + 1 WHERE id BETWEEN 1000 AND 1900; ROLLBACK'), '',
+			'... and leaves room for the events of others');
+		error_in($writer, 'ROLLBACK');
+	}
+	return;
+}
+
+check_locks('preloaded');
+check_completion($_) foreach qw(looks counts_down);
+check_bulk_update();
 
 like(error_of('UPDATE lines SET n = n + 1'), qr/too many aggregates/, 'writes with events still meet the limit');
 is(error_of(q{BEGIN; UPDATE lines SET n = n + 1 WHERE id < 2000; UPDATE lines SET note = 'd' WHERE id > 59000; COMMIT}),
@@ -124,6 +167,8 @@ is(sql("BEGIN; $remedy $finding; ROLLBACK"), '', 'lint() lists a volatile projec
 $node->append_conf('postgresql.conf', "shared_preload_libraries = ''");
 $node->restart;
 check_locks('not preloaded');
+check_completion($_) foreach qw(looks counts_down);
+check_bulk_update();
 
 check_no_crash($node);
 done_testing();
