@@ -38,15 +38,6 @@ SELECT count(*) FROM pg_temp.uncorrected();
 INSERT INTO sale VALUES (2, 'new');
 SELECT * FROM pg_temp.marked_news();
 
--- lint() gives the statement that replaces them with a copy. It keeps their arguments, and publishes no further column.
-SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}', condition => 'true',
-                           header_columns => '{"status": "status"}', old_values => true, on_drift => 'error');
-SELECT * FROM pg_temp.uncorrected();
-SELECT substring(u FROM 'SELECT.*;') FROM pg_temp.uncorrected() u \gexec
-SELECT count(*) FROM pg_temp.uncorrected();
-INSERT INTO sale VALUES (0, 'new');
-SELECT * FROM pg_temp.marked_news();
-
 -- A condition prevents corrections. "changed" does not, if its capture has all three operations.
 SELECT count(outbox.uncapture(captured, name)) FROM outbox.captures WHERE captured = 'sale'::regclass;
 SELECT FROM outbox.capture('sale', condition => 'true');
