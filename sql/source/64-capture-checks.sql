@@ -139,7 +139,7 @@ BEGIN
                    WHERE i.indrelid = target AND i.indpred IS NULL AND a.attname = ANY (copy_key)) THEN
         RAISE WARNING 'table % has no index that begins with its aggregate id', target USING
             DETAIL = 'The capture reads a whole index for each deleted row.',
-            HINT = 'Create such an index, and call outbox.capture() again.';
+            HINT = 'Create such an index, and repeat this call.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_keys IS 'the columns by which a capture finds a row again';

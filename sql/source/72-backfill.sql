@@ -44,6 +44,7 @@ RETURNS outbox.backfill_job LANGUAGE plpgsql AS $$
 DECLARE
     capture outbox.source_capture := outbox.source_backfill_capture(target, name);
     job outbox.backfill_job;
+    missing text;
 BEGIN
     event_type := coalesce(event_type, capture.aggregate_type || '.snapshot');
     IF condition IS NOT NULL THEN
@@ -62,6 +63,16 @@ BEGIN
                   WHERE i.inhparent = target AND NOT c.relispartition) THEN
         RAISE WARNING 'the backfill leaves out the rows of tables that inherit from %', target
             USING HINT = 'Capture and backfill each of them.';
+    END IF;
+
+    SELECT string_agg(quote_ident(listed), ', ') INTO missing FROM unnest(capture.columns) listed
+    WHERE NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attname = listed);
+    IF missing IS NOT NULL THEN
+        RAISE WARNING undefined_column USING
+            MESSAGE = format('capture "%s" lists columns that table %s no longer has: %s', name, target, missing),
+            DETAIL = 'The events of this backfill lack them.',
+            HINT = 'Call outbox.capture() again, with the arguments in outbox.captures and the present names of the '
+                   'columns. Then repeat the backfill.';
     END IF;
 
     INSERT INTO outbox.source_own_job VALUES (target, name, event_type) ON CONFLICT DO NOTHING;

@@ -54,17 +54,21 @@ like(messages('other', "INSERT INTO outbox.source_own_$_"), qr/check option/, "a
 my $warm = 'BEGIN; INSERT INTO t VALUES (0, 0); DELETE FROM t; ROLLBACK';
 foreach my $case (
 	[ qq{RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1); $capture},
-		'u', '{"id":1,"v":2}' ],
+		'u', '{"id":1,"v":2}', 'table public.t has taken its former name' ],
 	[ 'ALTER id TYPE bigint, ALTER v TYPE text', 't', '{"id":1,"v":"2"}' ],
-	[ 'RENAME v TO w', 't', '{"id":1}' ],
-	[ 'DROP v, ADD secret int', 't', '{"id":1}' ])
+	[ 'RENAME v TO w', 't', '{"id":1}', 'a listed column was renamed or dropped' ],
+	[ 'DROP v, ADD secret int', 't', '{"id":1}', 'a listed column was renamed or dropped' ])
 {
-	my ($change, $table, $row) = @$case;
+	my ($change, $table, $row, $problem) = @$case;
 	my $said = messages('app',
 		"$fresh; $warm; ALTER TABLE t $change; INSERT INTO $table VALUES (1, 2); DELETE FROM $table");
 
-	is($said . problem() . events(), "created$row deleted$row", "events go on after $change");
+	is($said . events(), "created$row deleted$row", "events go on after $change");
+	is(problem() =~ s/^capture "main" of table public.$table: //r, $problem // '', 'and health() names what is wrong');
 }
+like(messages('app', q{CALL outbox.backfill('t')}), qr/WARNING: .* no longer has: v$/m,
+	'a backfill warns of a listed column that is missing');
+unlike(messages('app', "$fresh; CALL outbox.backfill('t')"), qr/WARNING/, 'and of no other');
 
 app($fresh);
 my $conninfo = source_conninfo($source, 'app');
@@ -138,7 +142,8 @@ is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captu
 my $swap = 'CREATE TABLE copy (LIKE t INCLUDING ALL); ALTER TABLE t RENAME TO u; ALTER TABLE copy RENAME TO t';
 app("SELECT outbox.uncapture('u'); $fresh; $swap");
 like(problem(), qr/public.t has no capture/, 'health() reports a table that was swapped in');
-is(app($capture) . problem(), '', 'until it is captured');
+like(app($capture) . problem(), qr/^capture "main" of table public.u: [^;]*$/, 'then only the old table');
+is(app(q{SELECT outbox.uncapture('u')}) . problem(), 't', 'until that is uncaptured');
 app("$fresh; $swap; DROP TABLE u");
 like(problem(), qr/public.t has no capture/, 'also when the former table is gone');
 is(app(q{SELECT outbox.uncapture('t')}) . problem(), 'f', 'unless uncapture() says that this is meant');
