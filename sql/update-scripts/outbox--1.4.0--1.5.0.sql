@@ -989,6 +989,53 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/capture/follow_ddl.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- A column is renamed in all descendants, and in the tables of a composite type.
+    tables  regclass[] := ARRAY(
+        WITH RECURSIVE d (oid) AS (
+            SELECT relid
+            UNION SELECT c.oid FROM pg_type t JOIN pg_class c ON c.reloftype = t.oid WHERE t.typrelid = relid
+            UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT d.oid FROM d);
+    rule    outbox.rules;
+    renamed jsonb;
+    excluded text[];
+BEGIN
+    PERFORM outbox.capture_rename_column(tables, old_name, new_name);
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
+    LOOP
+        -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+        PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        -- A migration may give the old name to a column with the same secret, so that name stays excluded, too.
+        excluded := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'except_columns'));
+        IF old_name = ANY (excluded) THEN
+            renamed := renamed || jsonb_build_object(
+                'except_columns', array_replace(array_remove(excluded, new_name), old_name, new_name) || old_name,
+                'former_names', (coalesce(renamed -> 'former_names', '[]') - old_name) || to_jsonb(old_name));
+        END IF;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
+    IF FOUND THEN
+        PERFORM outbox.warn_of_taken_name(tables, new_name);
+    END IF;
+    RETURN 0;
+END $$;
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
     ENABLE ALWAYS;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);
@@ -1193,6 +1240,149 @@ SELECT 'producer', 'EXECUTE',
 
 -- ---- sql/install/capture/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
+    refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state, c.replicated
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state, false FROM guards g),
+    enabling AS (
+        SELECT t.relid, format('As role %s, run ALTER TABLE %s %s;', c.relowner::regrole, t.relid, string_agg(
+                   format('ENABLE %sTRIGGER %I', CASE WHEN r.replicated THEN 'ALWAYS ' END, g.tgname),
+                   ', ' ORDER BY g.tgname)) AS remedy
+        FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+             JOIN pg_trigger g ON g.tgrelid = t.relid AND g.tgenabled = 'D'
+        WHERE starts_with(g.tgname, outbox.rule_trigger_prefix(r.kind, r.id)) GROUP BY t.relid, c.relowner),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'),
+                    format(again, r.kind))
+               || CASE WHEN r.kind = 'capture' THEN format(refill, r.target, r.name) ELSE '' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           format(again, 'capture') || format(refill, c.captured, c.name), 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Repeat the original call of outbox.' || o.kind || '(), or call outbox.un' || o.kind || '().', 'error'
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', format(again, r.kind), 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
+           'Each change makes the events of both captures.',
+           format('Unless you want both: SELECT outbox.uncapture(%L, %L);', c.captured, c.name), 'warning'
+    FROM (SELECT DISTINCT captured FROM captures) p CROSS JOIN LATERAL outbox.rule_tables(p.captured) t (relid)
+         JOIN captures c ON c.captured = t.relid AND c.captured <> p.captured
+    UNION ALL
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', format(again, r.kind), 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           format(again, r.kind) || ' Replace or omit that column.',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
+           'Triggers see it as null.', format(again, r.kind) || ' Replace or omit that column.', 'error'
+    FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE v IS NOT NULL
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, change aggregate_id. ' || format(again, r.kind), 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           format('Call outbox.%1$s() for the child, too, with the arguments in outbox.%1$ss.', r.kind), 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".',
+           'Create it, or call outbox.capture() with another one and the other arguments in outbox.captures.'
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT c.captured::text, format('column "%s" of capture "%s" is published by a cast to json', a.attname, c.name),
+           'The cast may lose data, as that of PostGIS drops M coordinates. A value that it refuses arrives as text.',
+           'If consumers need the exact value, publish it as text, with a generated column or a projection.', 'info'
+    FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
+    WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
+      AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
+      AND EXISTS (SELECT FROM outbox.json_casts(a.atttypid))
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           format(again, 'guard') || ' Replace or omit that role.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), format(again, 'capture'))
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
+    IF outbox.library_fits() THEN
+        RETURN QUERY
+        SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+               'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+        FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+    END IF;
+END $$;
 CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rule_findings',
     section => 'Captured table changed', meaning => 'a capture creates no events, or wrong ones',
     remedy => 'See outbox.lint().');
@@ -1209,15 +1399,13 @@ CREATE OR REPLACE FUNCTION outbox.lint_projections(
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
-    SELECT c.captured::text, format('capture "%s" has the VOLATILE projection %s', c.name, c.projection),
+    SELECT r.target::text,
+           format('capture "%s" has the VOLATILE projection %s', r.name, r.definition ->> 'projection'),
            'It runs under the lock of the row''s aggregate, so even a write without an event can wait or deadlock.',
            format('If it has no side effects, and other rows never decide whether it makes an event: '
                   'ALTER FUNCTION %s STABLE;', p.oid::regprocedure), 'info'
-    FROM outbox.captures c JOIN pg_class t ON t.oid = c.captured
-         JOIN pg_proc p ON p.pronargs = 3 AND p.proargtypes[0] = 'text'::regtype
-                       AND p.proargtypes[1] = t.reltype AND p.proargtypes[2] = t.reltype
-         JOIN pg_namespace n ON n.oid = p.pronamespace
-    WHERE format('%I.%I', n.nspname, p.proname) = c.projection AND p.provolatile = 'v';
+    FROM outbox.rules r, outbox.capture_code(r.target, r.id, r.definition) c JOIN pg_proc p ON p.oid = c.object
+    WHERE r.kind = 'capture' AND c.use = 'projection' AND p.provolatile = 'v';
 END $$;
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_projections', NULL, '1.4.0');
 
@@ -1327,6 +1515,215 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_copies', NULL, '1.4.
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
        unnest('{uncorrected_captures, after_triggers, copy_hazards, capture_check_copy_for}'::name[]), '1.5.0';
+
+-- ---- sql/install/capture/user_code.sql
+
+CREATE FUNCTION outbox.capture_code(target regclass, rule_id bigint, definition jsonb)
+RETURNS TABLE (use text, class oid, object oid)
+LANGUAGE sql STABLE ROWS 1 SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'condition', g.tableoid, g.oid
+    FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
+    WHERE t.kind = 'capture' AND t.target = $1 AND t.id = rule_id
+    UNION ALL
+    SELECT 'projection', p.tableoid, p.oid
+    FROM pg_class c
+    JOIN pg_proc p ON p.pronargs = 3 AND p.proargtypes[0] = 'text'::regtype
+                  AND p.proargtypes[1] = c.reltype AND p.proargtypes[2] = c.reltype
+    JOIN pg_namespace n ON n.oid = p.pronamespace
+    WHERE c.oid = $1 AND definition ? 'projection'
+      AND format('%I.%I', n.nspname, p.proname) = definition ->> 'projection'
+$$;
+COMMENT ON FUNCTION outbox.capture_code IS
+'the triggers with a capture''s condition, and its projection, as pg_depend identifies them';
+CALL outbox.fix_settings('outbox.capture_code');
+CREATE FUNCTION outbox.json_casts(column_type oid)
+RETURNS SETOF oid LANGUAGE sql STABLE ROWS 1 SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE parts (type) AS (
+        SELECT column_type
+        UNION
+        SELECT coalesce(f.atttypid, nullif(t.typbasetype, 0), t.typelem)
+        FROM parts p JOIN pg_type t ON t.oid = p.type LEFT JOIN pg_attribute f ON f.attrelid = t.typrelid)
+    SELECT k.castfunc FROM parts p JOIN pg_cast k ON k.castsource = p.type
+    WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f'
+$$;
+COMMENT ON FUNCTION outbox.json_casts IS 'the functions that cast a type, or its elements and fields, to json';
+CREATE FUNCTION outbox.capture_functions(rule outbox.rules)
+RETURNS SETOF oid LANGUAGE sql STABLE ROWS 1 SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE called (class, object) AS (
+        SELECT c.class, c.object FROM outbox.capture_code(rule.target, rule.id, rule.definition) c
+        UNION
+        SELECT 'pg_proc'::regclass, outbox.json_casts(a.atttypid)
+        FROM pg_attribute a
+        WHERE a.attrelid = rule.target AND a.atttypid >= 16384
+          AND (rule.definition ? 'projection'
+               OR a.attname IN (SELECT outbox.capture_columns(rule.target, rule.definition)))
+        UNION
+        SELECT d.refclassid, d.refobjid
+        FROM called c JOIN pg_depend d ON d.classid = c.class AND d.objid = c.object
+        WHERE d.refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))
+    SELECT c.object FROM called c WHERE c.class = 'pg_proc'::regclass
+$$;
+COMMENT ON FUNCTION outbox.capture_functions IS 'the functions that a capture is known to call';
+CREATE FUNCTION outbox.own_search_path(function oid)
+RETURNS text[] LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT coalesce(replace(item[1], '""', '"'), lower(item[2] COLLATE "C"))
+                 FROM regexp_matches(o.option_value, '"((?:[^"]|"")*)"|([^",[:space:]]+)', 'g') item)
+    FROM pg_proc p, pg_options_to_table(p.proconfig) o
+    WHERE p.oid = function AND o.option_name = 'search_path'
+$$;
+COMMENT ON FUNCTION outbox.own_search_path IS 'the schemas in a function''s SET search_path; null if it sets none';
+CREATE FUNCTION outbox.lint_search_paths(
+    OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT r.target::text,
+           format('capture "%s" calls %s, whose search_path does not end with pg_temp', r.name, f.name),
+           'A writer''s temporary table or type can hide one that the function uses, and decide what is published.',
+           format('ALTER FUNCTION %s SET search_path = %spg_temp;', f.name,
+                  (SELECT string_agg(quote_ident(s) || ', ', '') FROM unnest(path) s WHERE s NOT IN ('', 'pg_temp'))),
+           'warning'
+    FROM outbox.rules r,
+         outbox.capture_functions(r) called JOIN outbox.lint_functions f ON f.oid = called,
+         outbox.own_search_path(called) path
+    WHERE r.kind = 'capture' AND array_position(path, 'pg_temp') IS DISTINCT FROM cardinality(path);
+END $$;
+COMMENT ON FUNCTION outbox.lint_search_paths() IS
+'part of outbox.lint(): functions of captures that look among the writer''s temporary objects first';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL',
+       unnest('{capture_code, json_casts, capture_functions, own_search_path, lint_search_paths}'::name[]), '1.5.0';
+
+-- ---- sql/install/capture/taken_names.sql
+
+CREATE FUNCTION outbox.capture_reads(target regclass, rule_id bigint, definition jsonb)
+RETURNS TABLE (use text, name text) LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT k.key, c.name #>> '{}'
+    FROM unnest('{key_columns, columns, changed_columns, header_columns, subject_column, version_column}'::text[])
+             k (key),
+         jsonb_path_query(definition -> k.key, 'lax $[*]') c (name)
+    UNION
+    SELECT c.use, a.attname
+    FROM outbox.capture_code(target, rule_id, definition) c
+    JOIN pg_depend d ON d.classid = c.class AND d.objid = c.object
+    JOIN pg_attribute a ON a.attrelid = d.refobjid AND a.attnum = d.refobjsubid
+    WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = target
+$$;
+COMMENT ON FUNCTION outbox.capture_reads IS
+'the columns that a capture follows through renames. Each use is a key of the definition, "condition" or "projection"';
+CREATE FUNCTION outbox.capture_leave_name(rule outbox.rules, uses text[], old_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+    PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+    PERFORM outbox.rule_write(rule.carrier, rule.id, rule.definition || jsonb_build_object('left_names', ARRAY(
+        SELECT jsonb_array_elements_text(rule.definition -> 'left_names')
+        UNION
+        SELECT use || ' ' || old_name FROM unnest(uses) use
+        ORDER BY 1)));
+EXCEPTION WHEN OTHERS THEN
+    RAISE WARNING 'capture "%" of table % could not record the former name "%"', rule.name, rule.target, old_name
+        USING DETAIL = format('The cause is: %s.', SQLERRM),
+              HINT = 'If another column or table takes that name, outbox.health() will not warn. '
+                     'See docs/capture.md, "Migrations".';
+END $$;
+COMMENT ON FUNCTION outbox.capture_leave_name IS 'records in a capture''s definition that a rename has left a name';
+CREATE FUNCTION outbox.capture_rename_column(tables regclass[], old_name text, new_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule outbox.rules;
+    uses text[];
+BEGIN
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.kind = 'capture' AND r.target = ANY (tables) LOOP
+        SELECT array_agg(c.use) INTO uses FROM outbox.capture_reads(rule.target, rule.id, rule.definition) c
+        WHERE c.name = CASE WHEN c.use IN ('condition', 'projection') THEN new_name ELSE old_name END;
+        IF uses IS NOT NULL THEN
+            PERFORM outbox.capture_leave_name(rule, uses, old_name);
+        END IF;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.capture_rename_column IS 'lets the captures that read a column record its former name';
+CREATE FUNCTION outbox.capture_rename_table(old_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    relid oid := (SELECT min(d.objid) FROM pg_event_trigger_ddl_commands() d WHERE d.classid = 'pg_class'::regclass);
+    rule  outbox.rules;
+BEGIN
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.kind = 'capture' AND r.target = relid LOOP
+        PERFORM outbox.capture_leave_name(rule, '{table}', old_name);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.capture_rename_table IS
+'for the event trigger: lets the captures of a renamed table record its former name';
+CREATE FUNCTION outbox.taken_names()
+RETURNS TABLE (captured regclass, column_name name, problem text, reason text, remedy text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    refill    CONSTANT text := ' If rows have changed since, empty the consumer''s copy and call outbox.backfill().';
+    otherwise CONSTANT text := ' If nothing was replaced, end this warning by calling outbox.capture() '
+                               'with exactly the arguments in outbox.captures.';
+BEGIN
+    RETURN QUERY
+    WITH left_names AS (
+        SELECT t.target, t.id, definition, definition ->> 'name' AS capture,
+               split_part(entry, ' ', 1) AS use, substr(entry, strpos(entry, ' ') + 1)::name AS name
+        FROM outbox.rule_triggers t,
+             outbox.rule_definition(t.arguments) definition,
+             jsonb_array_elements_text(definition -> 'left_names') entry
+        -- Reading all definitions would slow outbox.health() down.
+        WHERE position('left_names' IN t.arguments) > 0),
+    columns AS MATERIALIZED (
+        SELECT n.* FROM left_names n JOIN pg_attribute a ON a.attrelid = n.target AND a.attname = n.name
+        WHERE n.use <> 'table')
+    SELECT n.target, n.name,
+           format('capture "%s" has followed a renamed column, and another one is now called "%s"', n.capture, n.name),
+           'If the application writes the new column, events are missing or wrong.',
+           format(CASE n.use
+               WHEN 'projection' THEN 'If "%s" replaces that column, create the projection again with it.'
+               ELSE 'If "%s" replaces that column, call outbox.capture() with it in that column''s place, '
+                    'and keep the other arguments in outbox.captures.' END, n.name) || refill || otherwise
+    FROM columns n
+    WHERE NOT EXISTS (SELECT FROM outbox.capture_reads(n.target, n.id, n.definition) c
+                      WHERE c.use = n.use AND c.name = n.name)
+    UNION
+    SELECT n.target, NULL,
+           format('capture "%s" has followed this table''s rename, and another table is now called %s',
+                  n.capture, successor.oid::regclass),
+           'It does not cover the new table. Emptying the old one would delete live rows from a consumer''s copy.',
+           format('If %s replaces this table, call outbox.capture() for it with the arguments in outbox.captures. '
+                  'Then run, as role %s, SELECT outbox.uncapture(%L, %L);',
+                  successor.oid::regclass, c.relowner::regrole, n.target, n.capture) || refill || otherwise
+    FROM left_names n
+    JOIN pg_class c ON c.oid = n.target
+    JOIN pg_class successor ON successor.relname = n.name AND successor.relnamespace = c.relnamespace
+    WHERE n.use = 'table' AND successor.oid <> c.oid AND successor.relkind IN ('r', 'p');
+END $$;
+COMMENT ON FUNCTION outbox.taken_names IS
+'the captures that have followed a rename, after which another column or table has taken the former name';
+CREATE FUNCTION outbox.warn_of_taken_name(tables regclass[], new_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    taken record;
+BEGIN
+    FOR taken IN SELECT * FROM outbox.taken_names() t WHERE t.captured = ANY (tables) AND t.column_name = new_name LOOP
+        RAISE WARNING 'table %: %', taken.captured, taken.problem USING DETAIL = taken.reason, HINT = taken.remedy;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.warn_of_taken_name IS 'warns a migration that gives a column a name that a capture has left';
+CREATE FUNCTION outbox.taken_name_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.rule_triggers t WHERE position('left_names' IN t.arguments) > 0) THEN
+        RETURN QUERY SELECT 'capture_outdated', t.captured || ': ' || t.problem, t.remedy FROM outbox.taken_names() t;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.taken_name_findings() IS 'outbox.taken_names(), for outbox.health()';
+CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.taken_name_findings',
+    section => 'Captured column or table replaced',
+    meaning => 'another column or table has taken a name that a capture read', remedy => 'See outbox.lint().');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{capture_reads, capture_leave_name, capture_rename_column, capture_rename_table,
+                                taken_names, warn_of_taken_name, taken_name_findings}'::name[]), '1.5.0';
 
 -- ---- sql/update/conditions.sql
 
@@ -1809,6 +2206,26 @@ SELECT 'owner', 'ALL',
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
+CREATE OR REPLACE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
+                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()
+                   UNION ALL SELECT * FROM outbox.lint_search_paths()
+                   UNION ALL SELECT t.captured::text, t.problem, t.reason, t.remedy, 'warning'
+                             FROM outbox.taken_names() t) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
 CALL outbox.fix_settings('outbox.lint_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');

@@ -63,6 +63,16 @@ rename_column(const RenameStmt *statement)
 		(void) outbox_rule_query("SELECT outbox.rule_rename_column($1::oid, $2, $3)", 3, parameters);
 }
 
+/* The SQL objects of earlier releases lack the function that records the former name. */
+static void
+rename_table(const RenameStmt *statement)
+{
+	const char *old_name = statement->relation->relname;
+
+	if (outbox_rule_query("SELECT to_regproc('outbox.capture_rename_table')", 0, NULL) != NULL)
+		(void) outbox_rule_query("SELECT outbox.capture_rename_table($1)", 1, &old_name);
+}
+
 static bool
 has_subcommand(const AlterTableStmt *statement, AlterTableType type)
 {
@@ -136,7 +146,7 @@ check_new_owner(void)
 				 errhint("Make the new owner a producer, and run ALTER FUNCTION %s OWNER TO that role first.", function)));
 }
 
-/* The event triggers: definitions follow a column's new name, TRUNCATE triggers a new partition. */
+/* The event triggers: definitions follow renames, TRUNCATE triggers a new partition. */
 Datum
 outbox_follow_ddl(PG_FUNCTION_ARGS)
 {
@@ -155,6 +165,8 @@ outbox_follow_ddl(PG_FUNCTION_ARGS)
 	else if (IsA(statement, RenameStmt) &&
 			 (((RenameStmt *) statement)->renameType == OBJECT_COLUMN || ((RenameStmt *) statement)->renameType == OBJECT_ATTRIBUTE))
 		rename_column((RenameStmt *) statement);
+	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_TABLE)
+		rename_table((RenameStmt *) statement);
 	else if (creates_partition(statement) ||
 			 (IsA(statement, AlterTableStmt) && has_subcommand((AlterTableStmt *) statement, AT_AttachPartition)))
 		(void) outbox_rule_query("SELECT outbox.rule_complete()", 0, NULL);

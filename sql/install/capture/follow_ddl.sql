@@ -14,6 +14,7 @@ DECLARE
     renamed jsonb;
     excluded text[];
 BEGIN
+    PERFORM outbox.capture_rename_column(tables, old_name, new_name);
     FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
     LOOP
         -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
@@ -41,6 +42,9 @@ BEGIN
                 USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
         END IF;
     END LOOP;
+    IF FOUND THEN
+        PERFORM outbox.warn_of_taken_name(tables, new_name);
+    END IF;
     RETURN 0;
 END $$;
 COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS

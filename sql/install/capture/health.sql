@@ -124,13 +124,7 @@ BEGIN
     FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
     WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
       AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
-      AND EXISTS (WITH RECURSIVE parts (type) AS (
-                      SELECT a.atttypid
-                      UNION
-                      SELECT coalesce(f.atttypid, nullif(t.typbasetype, 0), t.typelem)
-                      FROM parts p JOIN pg_type t ON t.oid = p.type LEFT JOIN pg_attribute f ON f.attrelid = t.typrelid)
-                  SELECT FROM parts p JOIN pg_cast k ON k.castsource = p.type
-                  WHERE k.casttarget = 'json'::regtype AND k.castmethod = 'f')
+      AND EXISTS (SELECT FROM outbox.json_casts(a.atttypid))
     UNION ALL
     SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
            format(again, 'guard') || ' Replace or omit that role.', 'info'

@@ -5,15 +5,13 @@ CREATE FUNCTION outbox.lint_projections(
 RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
-    SELECT c.captured::text, format('capture "%s" has the VOLATILE projection %s', c.name, c.projection),
+    SELECT r.target::text,
+           format('capture "%s" has the VOLATILE projection %s', r.name, r.definition ->> 'projection'),
            'It runs under the lock of the row''s aggregate, so even a write without an event can wait or deadlock.',
            format('If it has no side effects, and other rows never decide whether it makes an event: '
                   'ALTER FUNCTION %s STABLE;', p.oid::regprocedure), 'info'
-    FROM outbox.captures c JOIN pg_class t ON t.oid = c.captured
-         JOIN pg_proc p ON p.pronargs = 3 AND p.proargtypes[0] = 'text'::regtype
-                       AND p.proargtypes[1] = t.reltype AND p.proargtypes[2] = t.reltype
-         JOIN pg_namespace n ON n.oid = p.pronamespace
-    WHERE format('%I.%I', n.nspname, p.proname) = c.projection AND p.provolatile = 'v';
+    FROM outbox.rules r, outbox.capture_code(r.target, r.id, r.definition) c JOIN pg_proc p ON p.oid = c.object
+    WHERE r.kind = 'capture' AND c.use = 'projection' AND p.provolatile = 'v';
 END $$;
 COMMENT ON FUNCTION outbox.lint_projections() IS 'part of outbox.lint(): projections that make writers wait';
 

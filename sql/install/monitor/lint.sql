@@ -162,7 +162,10 @@ BEGIN
                    UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
                    UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
                    UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
-                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()) f
+                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()
+                   UNION ALL SELECT * FROM outbox.lint_search_paths()
+                   UNION ALL SELECT t.captured::text, t.problem, t.reason, t.remedy, 'warning'
+                             FROM outbox.taken_names() t) f
     -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
     WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
        OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')

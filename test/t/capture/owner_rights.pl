@@ -126,6 +126,38 @@ sql(q{CREATE SCHEMA closed; CREATE FUNCTION closed.project(text, meddled, meddle
 like(error_of(q{SELECT outbox.capture('meddled', projection => 'closed.project')}), qr/role owner may not call/,
 	'a superuser cannot give a table a projection that its owner may not call');
 
+# ------------------------------------------- functions that set their own path
+
+as_owner(<<'SQL');
+CREATE FUNCTION is_listed(int) RETURNS boolean LANGUAGE sql AS 'SELECT $1 IN (TABLE vips)';
+CREATE FUNCTION wraps(int) RETURNS boolean RETURN is_listed($1);
+CREATE OPERATOR @@@ (RIGHTARG = int, FUNCTION = is_listed);
+CREATE OR REPLACE FUNCTION mood_json(mood) RETURNS json LANGUAGE sql AS 'SELECT json_agg(id) FROM vips';
+CREATE TABLE guests (id int PRIMARY KEY, days day[]);
+GRANT ALL ON guests TO writer;
+SQL
+my $path_remedy = q{SELECT remedy FROM outbox.lint() WHERE object = 'public.guests' AND problem ~ 'pg_temp'};
+my $beside_shadow = q{BEGIN; SET LOCAL ROLE writer; CREATE TEMP TABLE vips AS SELECT 2 AS id;
+	GRANT SELECT ON vips TO owner; INSERT INTO guests VALUES (1, '{(fine)}'), (2, NULL); RESET ROLE;
+	SELECT payload FROM outbox.events WHERE aggregate_type = 'guests' ORDER BY position LIMIT 1; ROLLBACK};
+foreach my $case (
+	[ q{columns => '{id}', condition => 'is_listed(NEW.id)'}, 'is_listed', 'public', '{"id": 1}' ],
+	[ q{columns => '{id}', condition => 'wraps(NEW.id)'}, 'is_listed', 'pg_temp, public', '{"id": 1}' ],
+	[ q{columns => '{id}', condition => '@@@ NEW.id'}, 'is_listed', '"$user", "a"", pg_temp", public', '{"id": 1}' ],
+	[ q{columns => '{days}'}, 'mood_json', 'public', '{"days": [{"mood": [1, 3]}]}' ])
+{
+	my ($arguments, $function, $path, $payload) = @$case;
+
+	as_owner("SELECT outbox.capture('guests', insert_event => 'came', $arguments);
+		ALTER FUNCTION $function SET search_path = $path");
+	isnt(sql($beside_shadow), $payload, "a temporary table decides the events: $arguments, with the path $path");
+	as_owner(as_owner($path_remedy));
+	is(sql($beside_shadow) . as_owner($path_remedy), $payload, '... until the remedy of lint() is followed');
+}
+as_owner(q{CREATE FUNCTION greet(text, guests, guests) RETURNS jsonb SET search_path = '' RETURN jsonb '1';
+	SELECT outbox.capture('guests', projection => 'greet')});
+like(as_owner($path_remedy), qr/greet.* = pg_temp;$/, 'lint() also checks the path of a projection');
+
 # ------------------------------------------------------------ other tables
 
 my $holder = $node->background_psql('postgres');
