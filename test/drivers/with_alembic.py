@@ -10,7 +10,8 @@ from psycopg2.extensions import parse_dsn
 from sqlalchemy import create_engine
 
 conninfo, kit = sys.argv[1:]
-engine = create_engine("postgresql+psycopg2://", connect_args=parse_dsn(conninfo))
+arguments = parse_dsn(conninfo)
+engine = create_engine("postgresql+psycopg2://", connect_args=arguments)
 
 with engine.connect() as connection:
     context = MigrationContext.configure(connection)
