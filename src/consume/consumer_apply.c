@@ -18,6 +18,7 @@
 #include "storage/proc.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
+#include "utils/plancache.h"
 #include "utils/timeout.h"
 #include "utils/varlena.h"
 
@@ -139,6 +140,23 @@ transact(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, Consumer
 	if (error == NULL)
 		acknowledge(consumer, &try->tally);
 	return error;
+}
+
+/*
+ * The same for work that calls the handler. PL/pgSQL keeps its plan for a record's field after a migration has changed
+ * that field's type. That is not the message's fault, so a type mismatch counts only if it recurs with new plans.
+ */
+static ErrorData *
+try_handler(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, ConsumerTry *))
+{
+	ConsumerTry untried = *try;
+	ErrorData *error = transact(consumer, try, work);
+
+	if (error == NULL || error->sqlerrcode != ERRCODE_DATATYPE_MISMATCH)
+		return error;
+	ResetPlanCache();
+	*try = untried;
+	return transact(consumer, try, work);
 }
 
 /* The same for work without the handler. If that cannot be done, the process ends. */
@@ -321,7 +339,7 @@ void
 outbox_consumer_apply(Consumer *consumer, QueuedMessage *first)
 {
 	ConsumerTry try = {.first = first, .checked = first->alone || consumer->batch_size == 1, .items = palloc(consumer->batch_limit * sizeof(Handled))};
-	ErrorData *error = transact(consumer, &try, handle_batch);
+	ErrorData *error = try_handler(consumer, &try, handle_batch);
 
 	/* Batches shrink when they end early, so that a slow or failing handler wastes little work. */
 	if (try.done < try.count && try.count > 1)
@@ -394,7 +412,7 @@ outbox_consumer_retry_parked(Consumer *consumer)
 
 		if (!outbox_consumer_next_retry(consumer, &try))
 			return;
-		error = consumer_verdict(CAUSE_DEATH, &try.history, &consumer->policy).place == PLACE_PARKED ? &death : transact(consumer, &try, handle_stored);
+		error = consumer_verdict(CAUSE_DEATH, &try.history, &consumer->policy).place == PLACE_PARKED ? &death : try_handler(consumer, &try, handle_stored);
 		LockReleaseSession(DEFAULT_LOCKMETHOD);
 		if (error != NULL)
 			fail(consumer, &try, error);
