@@ -29,6 +29,7 @@ struct BrokerConsumer
 	jsCtx	   *js;
 	jsOptions	bounds;
 	bool		recovering;		/* messages of an earlier connection are still to be fetched again */
+	bool		is_at_limit;	/* the server has refused a configuration because of max_consumers */
 	uint64_t	accounted;		/* removals up to this sequence raise no doubt any more */
 	uint64_t	last_at_look;	/* the stream's last sequence at the previous look; 0: there was none */
 	uint64_t	backlog;		/* what waited in the stream at the previous look; 0: nothing, or not known */

@@ -63,6 +63,7 @@ broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, boo
 		else
 			status = js_AddConsumer(&info, consumer->js, stream, wanted, &consumer->bounds, &code);
 	} while (status != NATS_OK && ask_for_less(wanted, status, code));
+	consumer->is_at_limit = status != NATS_OK && code == JSMaximumConsumersLimitErr;
 	if (status != NATS_OK)
 		return broker_consume_complain(error, exists ? "update consumer" : "create consumer", wanted->Durable, status, code);
 	learn(consumer, info->Config);

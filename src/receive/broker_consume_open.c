@@ -468,6 +468,25 @@ begin_consumer(BrokerConsumer *consumer, char *error)
 		replace_consumer(consumer, false, error);
 }
 
+/*
+ * Gives the owner's configuration to a durable consumer that has no unacknowledged messages. A cluster of nats-server
+ * 2.9 counts an update as one more consumer, so at max_consumers it is replaced instead. That is not possible in an
+ * interest stream, which has no room for the keeper either.
+ */
+static bool
+adjust_or_replace(BrokerConsumer *consumer, char *error)
+{
+	consumer->is_at_limit = false;
+	if (broker_consume_adjust(consumer, consumer->config.ack_wait_ms, error))
+		return true;
+	if (!consumer->is_at_limit || consumer->stream.facts.interest_retention)
+		return false;
+	pthread_mutex_lock(&consumer->lock);
+	consumer->last_delivery = 0;
+	pthread_mutex_unlock(&consumer->lock);
+	return replace_consumer(consumer, true, error);
+}
+
 /* Deals with a durable consumer that is there. */
 static bool
 take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
@@ -503,7 +522,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 		return replace_consumer(consumer, true, error);
 	if (consumer->stream.extent.consumers > 1 && !delete_stray_keeper(consumer, error))
 		return false;
-	return consumer->recovering || broker_consume_adjust(consumer, consumer->config.ack_wait_ms, error);
+	return consumer->recovering || adjust_or_replace(consumer, error);
 }
 
 /* Leaves a consumer that begins behind the position. */
