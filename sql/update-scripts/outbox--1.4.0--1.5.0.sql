@@ -1803,6 +1803,36 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/views.sql
 
+CREATE OR REPLACE VIEW outbox.subscriptions WITH (security_barrier) AS
+SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
+       CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at > '-infinity' AND m.waits) f
+           ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       -- Until a worker has begun after a rewind, a zero is the former worker's.
+       greatest(CASE WHEN p.rewound IS NULL OR g.lag > '0' THEN g.lag END,
+                (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                 FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                 ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
+       g.rate
+FROM outbox.subscription s
+LEFT JOIN (SELECT * FROM outbox.known_progress() WHERE outbox.library_fits() OFFSET 0) g ON g.id = s.id
+LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
@@ -1920,6 +1950,22 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 
 -- ---- sql/install/consume/missed.sql
 
+CREATE OR REPLACE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE WHEN l.missed > 0 THEN 'messages_missed' ELSE 'messages_in_doubt' END,
+               format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
+                      CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
+                          ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               format('Unless a repair has sent all events again, backfill() a capture, or follow "A consumer needs '
+                      'old events again" in docs/replay.md. Replayed events arrive after newer ones, and overwrite '
+                      'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '
+                      'partial rewind: rebuild as in "From a replay" in docs/read-models.md instead. When the '
+                      'events are handled, end this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
+END $$;
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
     remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');

@@ -595,6 +595,20 @@ lacks_mark(const BrokerConsumer *consumer)
 	return mark > 0 && (mark <= extent->base_sequence || mark > extent->last_sequence);
 }
 
+/*
+ * Returns whether the owner has knowingly rewound a stream that lacks its beginning. Such a stream is usually at its
+ * limit, and goes on removing messages that were handled before the rewind. Those are not missed. The caller must
+ * have ruled out a replaced stream, in which the same sequences belong to other messages.
+ */
+static bool
+rewinds_trimmed_stream(const BrokerConsumer *consumer)
+{
+	const BrokerConsumeConfig *config = &consumer->config;
+
+	return config->rewinds && !config->expects_all && consumer->status.history == BROKER_HISTORY_TRIMMED &&
+		config->rewound_from <= (uint64_t) consumer->stream.extent.last_sequence;
+}
+
 /* Prepares the durable consumer, and says where the owner's account of messages begins. */
 static bool
 prepare(BrokerConsumer *consumer, char *error)
@@ -620,6 +634,8 @@ prepare(BrokerConsumer *consumer, char *error)
 	pthread_mutex_lock(&consumer->lock);
 	if (config->rewinds && lacks_mark(consumer))
 		consumer->status.rewritten_from = 1;
+	else if (rewinds_trimmed_stream(consumer))
+		consumer->accounted = config->rewound_from;
 	consumer->status.reached = consumer->accounted;
 	consumer->exhausted = true;
 	pthread_mutex_unlock(&consumer->lock);

@@ -25,8 +25,10 @@ BEGIN
                           ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
                format('Unless a repair has sent all events again, backfill() a capture, or follow "A consumer needs '
                       'old events again" in docs/replay.md. Replayed events arrive after newer ones, and overwrite '
-                      'them unless the handler already uses inbox_accept_version(). When they are handled, end '
-                      'this alarm with SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+                      'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '
+                      'partial rewind: rebuild as in "From a replay" in docs/read-models.md instead. When the '
+                      'events are handled, end this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription;
 END $$;
 COMMENT ON FUNCTION outbox.loss_findings() IS 'messages that subscriptions have missed, for outbox.health()';

@@ -50,9 +50,11 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
        s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
-       greatest(g.lag, (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
-                        FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
-                        ORDER BY m.taken_at LIMIT 1)) AS lag,
+       -- Until a worker has begun after a rewind, a zero is the former worker's.
+       greatest(CASE WHEN p.rewound IS NULL OR g.lag > '0' THEN g.lag END,
+                (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                 FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                 ORDER BY m.taken_at LIMIT 1)) AS lag,
        coalesce(w.pending + w.held, 0)
            + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits) AS waiting,
        g.rate

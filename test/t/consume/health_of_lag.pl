@@ -108,6 +108,8 @@ shows(q{lag = '0'}, 'until it goes on');
 $nats->stop;
 shows(q{state = 'not connected' AND lag IS NULL}, 'without a connection, nobody knows whether messages wait');
 like(as_role('watcher', 'SELECT outbox.report_html()'), qr/data-l="Lag"[^>]*>unknown</, 'which the report says');
+($screen) = run_command([ "$bindir/outbox-top", '-i', '0.1', '-v', 'subscriptions', $node->connstr('postgres') ]);
+like($screen, qr/^S\/d +not connected +- +0 /m, 'and outbox-top shows no lag');
 
 check_no_crash($node);
 done_testing();

@@ -55,7 +55,9 @@ rebuild() foreach 1 .. 3;
 ok(handled(200), 'after several rewinds, each message has one effect');
 is(sql('SELECT consumer FROM outbox.inbox_version'), 'other', 'its own versions are forgotten, and no others');
 is(sql(q{SELECT retention FROM outbox.inbox_consumers WHERE consumer = 'S/d'}), '90 days', 'the retention stays');
-sql("BEGIN; $rewind; ROLLBACK");
+shows(q{lag = '0'}, 'the subscription is idle');
+like(sql("BEGIN; $rewind; SELECT lag IS NULL FROM outbox.subscriptions; ROLLBACK"), qr/^t$/m,
+	'a rewind makes its lag unknown, although the former worker still runs');
 $node->restart;
 publish('s.a');
 shows('(position, applied, duplicates, missed, doubts) = (201, 1, 0, 0, 0)', 'a rollback or a restart rewinds nothing');
@@ -149,6 +151,43 @@ rebuild($partial);
 $nats->api('STREAM.PURGE.S', '{"keep": 2}');
 sql("UPDATE gate SET open_up_to = NULL; $resume");
 shows('missed = 8', 'a partial rewind does not forgive messages that were received and never handled');
+end_case();
+
+# Rewinds a stream of 200 messages, and adds so many while the handler is held back.
+sub overtake_rebuild
+{
+	my ($count) = @_;
+
+	rebuild("$partial; $resume; UPDATE gate SET open_up_to = 0");
+	shows('held = 64', 'a rebuild has received its first messages');
+	publish(('s.a') x $count);
+	sql('UPDATE gate SET open_up_to = NULL');
+	return handled(64 + 200) || die 'the rest is not handled';
+}
+
+foreach my $subject (undef, 's.a')
+{
+	begin_with(200, '"max_msgs": 200', $subject);
+	publish('s.a');
+	shows('position = 201', 'a stream is at its limit');
+	overtake_rebuild(200);
+	shows('missed = 0 AND doubts = 0', 'messages that were handled before a partial rewind may go during it');
+	sql(q{SELECT outbox.forget_missed('S', 'd')});
+	overtake_rebuild(201);
+	shows(defined $subject ? 'doubts > 0' : 'missed = 1', 'but one that was never handled raises the alarm');
+	end_case();
+}
+
+begin_with(200, '"max_msgs": 200');
+overtake_rebuild(200);
+shows('missed = 200 - 64', 'all losses count if the stream was whole at the rewind');
+pause();
+sql(q{SELECT outbox.forget_missed('S', 'd')});
+$nats->tool('delete', 'S');
+$nats->api('STREAM.CREATE.S', '{"name": "S", "subjects": ["s.>"], "max_msgs": 200}');
+publish(('s.a') x 400);
+overtake_rebuild(200);
+shows('missed = 200 - 64', 'or if it was replaced');
 end_case();
 
 # The rewind comes before the subscription has seen the new stream, which is empty, longer, or begins later.

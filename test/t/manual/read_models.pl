@@ -12,6 +12,7 @@ my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$template\noutbox.retry_max_delay = 200ms");
 my @blocks = map { $_->{text} } blocks('docs/read-models.md');
+my ($caught_up) = splice(@blocks, 2, 1);
 my $orders = 0;
 use_node($node);
 
@@ -27,12 +28,19 @@ sub change_orders
 	return wait_published($node, 'postgres') || die 'not published';
 }
 
+sub catch_up
+{
+	my ($stream) = @_;
+	my $now = sql('SELECT now()');
+
+	return becomes($caught_up =~ s/'\d{4}-[^']+'/'$now'/r =~ s/OUTBOX/$stream/r) || die "$stream is not handled";
+}
+
 sub is_right
 {
 	my ($name) = @_;
-	my $last = $nats->info('OUTBOX')->{last_seq};
 
-	becomes("SELECT position = $last FROM outbox.subscriptions") or die 'the subscription does not catch up';
+	catch_up('OUTBOX');
 	is(sql('SELECT id::int, total FROM order_totals ORDER BY 1'), sql('TABLE orders ORDER BY 1'), $name);
 	ok(becomes(q{SELECT bool_and(verdict = 'ok') FROM outbox.health()}), 'and health is ok')
 	  or diag(sql('SELECT * FROM outbox.health()'));
@@ -55,20 +63,27 @@ is_right('a rewind rebuilds the read model');
 $nats->api('STREAM.PURGE.OUTBOX', '{"keep": 10}');
 ok(wait_until(60, sub { error_of($rewind =~ s/COMMIT/ROLLBACK/r) =~ /backfill or a replay/ }),
 	'it refuses a stream that has lost its beginning');
-next_block() foreach 1, 2;
+next_block();
+catch_up('OUTBOX');
+next_block();
 change_orders();
 is_right('a backfill rebuilds it then');
+
+# The next rebuild also has to mend what the manual warns of.
+like(page_text("docs/$_.md"), qr/replay nothing from before a partial rewind.{0,300}#from-a-replay/is,
+	"$_.md warns of events that the inbox has forgotten") foreach qw(read-models replay failures);
+sql(q{SELECT outbox.replay(to_position => 2, target_stream => 'OUTBOX')});
+ok(becomes(q{SELECT id::int NOT IN (SELECT id FROM orders) FROM order_totals WHERE id = '101'}),
+	'a replay of such an event brings back a deleted row');
 
 $nats->api('STREAM.PURGE.OUTBOX', '{"keep": 10}');
 next_block();
 change_orders();
 next_block();
-becomes(q{SELECT state = 'done' FROM outbox.replays}) or die 'the replay is not done';
+becomes(q{SELECT bool_and(state = 'done') FROM outbox.replays}) or die 'the replay is not done';
 change_orders();
 next_block();
-my $replayed = $nats->info('REBUILD')->{last_seq};
-becomes("SELECT position = $replayed FROM outbox.subscriptions WHERE stream = 'REBUILD'")
-  or die 'the replay is not handled';
+catch_up('REBUILD');
 next_block();
 $nats->tool('delete', 'REBUILD');
 change_orders();

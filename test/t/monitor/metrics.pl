@@ -226,6 +226,11 @@ ok(!(grep { $_ eq 'OutboxStuck' } alerts()), 'and nothing is stuck');
 $nats->stop;
 ok(wait_until(60, sub { grep { $_ eq 'OutboxStuck' } alerts() }), 'without a broker, OutboxStuck fires');
 ok(wait_until(60, sub { grep { $_ eq 'OutboxSubscriptionStopped' } alerts() }), 'and an alert for the subscription');
+ok(wait_until(60, sub { grep { $_->{value}[1] eq 'NaN' } @{ ask('outbox_subscription_lag_seconds') // [] } }),
+	'its unknown lag is not exported as zero');
+ok(wait_until(60, sub { get($sql_port, 'metrics') =~ /^sql_outbox_subscription_lag_seconds\{.*\} NaN$/m }),
+	'nor by sql-exporter');
+ok(!(grep { $_ eq 'OutboxSubscriptionLate' } alerts()), 'and does not count as late');
 $nats->restart;
 ok(wait_until(60, sub { !grep { $_ eq 'OutboxStuck' } alerts() }), 'and is over with it');
 

@@ -118,6 +118,8 @@ foreach my $case ([ messages_missed => '1, 0' ], [ messages_in_doubt => '0, 1' ]
 {
 	sql("INSERT INTO outbox.subscription_loss SELECT id, $case->[1], 1, 1 FROM outbox.subscription");
 	like(remedy($case->[0]), qr/repair.*backfill.*inbox_accept_version.*forget_missed/, 'it warns of old events');
+	like(remedy($case->[0]), qr/nothing from before a partial rewind.*"From a replay" in docs.read-models/,
+		'and of those that the inbox has forgotten');
 	cure($case->[0]);
 }
 as_app(q{SELECT outbox.unsubscribe('OUTBOX', 'it''s', forget => true)});
