@@ -133,7 +133,12 @@ my $count = 'SELECT count(*) FROM outbox.source_event';
 is($node->safe_psql('restored', $count), $node->safe_psql('shop', $count), 'a restore makes no events');
 is(outcome('restored', $probe), $expected, 'and keeps the captures');
 
-$node->safe_psql('shop', map { $_->{text} } grep { $_->{text} =~ /outbox_kit/ } blocks('docs/upgrading.md'));
+my ($move) = map { $_->{text} } grep { $_->{text} =~ /outbox_kit/ } blocks('docs/upgrading.md');
+outcome('restored', q{SELECT outbox.capture('users', columns => '{id,email}'); ALTER TABLE users RENAME email TO mail});
+like(($node->psql('restored', $move, on_error_die => 1))[2], qr/WARNING: .*users lists a column that was renamed/,
+	'the move to the extension warns of a listed column that it leaves out');
+
+$node->safe_psql('shop', $move);
 is(outcome('shop', $probe), $expected, 'after the move to the extension, each change has the same events');
 $node->safe_psql('shop', 'DROP SCHEMA outbox_kit CASCADE');
 is(outcome('shop', "SELECT proname FROM pg_proc WHERE proname ~ '^outbox_capture'; $probe"), $expected,
