@@ -193,10 +193,11 @@ sub migrate_secrets
 	return map { step('owner', $app->spell($_)) } $app->secret_migration;
 }
 
-# The capture needs no new call. The rows that the consumer has get their new columns by a backfill.
+# Events go on, and only a missing listed column needs a new call. The consumer's rows get their columns by a backfill.
 sub migrate_payload
 {
 	my ($kind, $name) = (one_of(qw(add rename rename drop)), 'c' . fresh_id());
+	my $columns_before = @{ $app->{columns} };
 
 	if ($kind eq 'add')
 	{
@@ -216,7 +217,9 @@ sub migrate_payload
 		$app->leave_out_of_payload('twice');
 	}
 	expect_working_capture();
-	return backfill();
+	return backfill() if $app->{payload} ne 'columns' || @{ $app->{columns} } == $columns_before;
+	die "a listed column is missing, and health() is silent\n" if !health_asks_for_capture();
+	return repair();
 }
 
 # Writes go on. One that makes no event warns, and health() says what to do.
