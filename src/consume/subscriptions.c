@@ -45,7 +45,7 @@ PG_FUNCTION_INFO_V1(outbox_dismiss_subscriber);
 #define LOOK_US INT64CONST(5000000)
 #define RETRY_US INT64CONST(1000000)
 
-/* An idle consumer shows every 5 seconds that it is alive. */
+/* An idle consumer shows every 5 seconds that it is alive. The margin for "caught up" in docs/read-models.md is above this. */
 #define FROZEN_US INT64CONST(12000000)
 
 /* outbox.subscription_states() has only the first 12. */

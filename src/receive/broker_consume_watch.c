@@ -128,7 +128,7 @@ may_be_gone(const BrokerStream *stream, uint64_t after, uint64_t last)
 /*
  * Notes what the owner needs to tell its lag. nats-server 2.9 does not say what time it is, but every version says when
  * it has last delivered. If there was a delivery since the previous look, that is within a second of its time.
- * The query for "caught up" in docs/read-models.md relies on that bound. The caller holds the lock.
+ * The caller holds the lock.
  */
 static void
 note_backlog(BrokerConsumer *consumer, const jsConsumerInfo *info)

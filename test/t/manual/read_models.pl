@@ -12,7 +12,8 @@ my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$template\noutbox.retry_max_delay = 200ms");
 my @blocks = map { $_->{text} } blocks('docs/read-models.md');
-my ($caught_up) = splice(@blocks, 2, 1);
+# caught_up.pl tests the margin for stalls.
+my $caught_up = splice(@blocks, 2, 1) =~ s/interval '\d+ s'/interval '2 s'/r;
 my $orders = 0;
 use_node($node);
 
