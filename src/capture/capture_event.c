@@ -324,7 +324,7 @@ may_keep_lock(const OutboxCapture *capture, const OutboxBorrowed *borrowed)
 		ereport(WARNING,
 				(errcode(ERRCODE_OUT_OF_MEMORY),
 				 errmsg("projection %s cannot keep more aggregates locked", capture->projection),
-				 errdetail("If another transaction changes one of the further aggregates, an event that depends on both changes is not made."),
+				 errdetail("If another transaction changes an aggregate that is left unlocked, an event that depends on both changes is not made."),
 				 errhint("Use smaller transactions, or raise \"outbox.max_open_aggregates\"."
 						 " If other rows never decide whether there is an event, and the function writes nothing, declare it STABLE.")));
 	warned_in = GetTopFullTransactionId();

@@ -3,6 +3,7 @@
 -- A capture follows a renamed column or table, but the application goes by names. They part when something else takes
 -- the former name. So each rename adds an entry to the definition's left_names: a use, a space, and the former name.
 -- The use is "table", or one of those of outbox.capture_reads().
+-- A rename back to a former name counts too, because that is how a migration undoes a swap.
 
 CREATE FUNCTION outbox.capture_reads(target regclass, rule_id bigint, definition jsonb)
 RETURNS TABLE (use text, name text) LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -69,11 +70,12 @@ END $$;
 COMMENT ON FUNCTION outbox.capture_rename_table IS
 'for the event trigger: lets the captures of a renamed table record its former name';
 
-CREATE FUNCTION outbox.taken_names()
+CREATE FUNCTION outbox.taken_names(tables regclass[] DEFAULT NULL)
 RETURNS TABLE (captured regclass, column_name name, problem text, reason text, remedy text)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
-    refill    CONSTANT text := ' If rows have changed since, empty the consumer''s copy and call outbox.backfill().';
+    refill    CONSTANT text := ' If rows have changed since, empty the consumer''s copy and call outbox.backfill(), '
+                               'with the capture''s name, and with a condition if the capture has one.';
     otherwise CONSTANT text := ' If nothing was replaced, end this warning by calling outbox.capture() '
                                'with exactly the arguments in outbox.captures.';
 BEGIN
@@ -85,7 +87,7 @@ BEGIN
              outbox.rule_definition(t.arguments) definition,
              jsonb_array_elements_text(definition -> 'left_names') entry
         -- Reading all definitions would slow outbox.health() down.
-        WHERE position('left_names' IN t.arguments) > 0),
+        WHERE position('left_names' IN t.arguments) > 0 AND (tables IS NULL OR t.target = ANY (tables))),
     columns AS MATERIALIZED (
         SELECT n.* FROM left_names n JOIN pg_attribute a ON a.attrelid = n.target AND a.attname = n.name
         WHERE n.use <> 'table')
@@ -93,9 +95,9 @@ BEGIN
            format('capture "%s" has followed a renamed column, and another one is now called "%s"', n.capture, n.name),
            'If the application writes the new column, events are missing or wrong.',
            format(CASE n.use
-               WHEN 'projection' THEN 'If "%s" replaces that column, create the projection again with it.'
-               ELSE 'If "%s" replaces that column, call outbox.capture() with it in that column''s place, '
-                    'and keep the other arguments in outbox.captures.' END, n.name) || refill || otherwise
+               WHEN 'projection' THEN 'If the application now writes "%s", create the projection again for that column.'
+               ELSE 'If the application now writes "%s", call outbox.capture() with the arguments in outbox.captures, '
+                    'but name "%1$s" instead of the renamed column.' END, n.name) || refill || otherwise
     FROM columns n
     WHERE NOT EXISTS (SELECT FROM outbox.capture_reads(n.target, n.id, n.definition) c
                       WHERE c.use = n.use AND c.name = n.name)
@@ -104,8 +106,8 @@ BEGIN
            format('capture "%s" has followed this table''s rename, and another table is now called %s',
                   n.capture, successor.oid::regclass),
            'It does not cover the new table. Emptying the old one would delete live rows from a consumer''s copy.',
-           format('If %s replaces this table, call outbox.capture() for it with the arguments in outbox.captures. '
-                  'Then run, as role %s, SELECT outbox.uncapture(%L, %L);',
+           format('Only if the application now writes %s instead of this table, call outbox.capture() for it with the '
+                  'arguments in outbox.captures, and then run, as role %s, SELECT outbox.uncapture(%L, %L);',
                   successor.oid::regclass, c.relowner::regrole, n.target, n.capture) || refill || otherwise
     FROM left_names n
     JOIN pg_class c ON c.oid = n.target
@@ -120,7 +122,7 @@ RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     taken record;
 BEGIN
-    FOR taken IN SELECT * FROM outbox.taken_names() t WHERE t.captured = ANY (tables) AND t.column_name = new_name LOOP
+    FOR taken IN SELECT * FROM outbox.taken_names(tables) t WHERE t.column_name = new_name LOOP
         RAISE WARNING 'table %: %', taken.captured, taken.problem USING DETAIL = taken.reason, HINT = taken.remedy;
     END LOOP;
 END $$;

@@ -62,9 +62,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
                   'captures that are no whole copy: ', u.names),
            'They get no corrections. If a trigger changes the table, or a row takes the key of another in one '
            'statement, a row''s last event can show an earlier state.',
-           concat('Business events need nothing. If a consumer keeps a copy, free a key in one statement and reuse it '
-                  'in the next, and let AFTER triggers change only their own row.',
-                  ' Such a trigger must fire after the captures: ' || t.renames),
+           concat('Business events need nothing. For a consumer''s copy, ',
+                  'rename your triggers so that they fire after the captures, in their present order: '
+                      || t.renames || ' Also ',
+                  'let no AFTER trigger change other rows of the table, and let no statement give a row the key that '
+                  'another one had.'),
            u.has_all_operations AND (t.renames IS NOT NULL OR k.is_deferrable)
     FROM outbox.uncorrected_captures(tables) u,
          outbox.after_triggers(u.captured) t,

@@ -43,6 +43,12 @@ foreach my $argument (q{columns => '{id}'}, q{columns => '{a b, c}'}, q{except_c
 		'', "$argument: this swap changes nothing for the capture, and raises no alarm");
 }
 
+warnings_of("$fresh; CREATE TABLE u (LIKE t INCLUDING ALL); SELECT outbox.capture('u', 't');
+	ALTER TABLE t RENAME TO aside; ALTER TABLE u RENAME TO t");
+is(sql($outdated), '', 'a copy that is captured before its swap raises no alarm');
+warnings_of('ALTER TABLE t RENAME TO u; ALTER TABLE aside RENAME TO t');
+like(sql($outdated), qr/^public.u: /, '... until a migration takes the swap back');
+
 warnings_of("$fresh; SELECT outbox.capture('t'); ALTER TABLE t RENAME TO u; CREATE TABLE t ()");
 reason('warning', 'capture_outdated', '^public.u: .* public.t$');
 is(sql(q{SET ROLE owner; SELECT severity FROM outbox.lint() WHERE object = 'public.u' AND problem ~ 'public.t$'}),

@@ -13,10 +13,12 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 my %EXCEPTIONS = (
-	'drop the table, and create it again' => 'extension',
-	'swap in a copy of the table, and drop the old one' => 'extension',
-	'swap in a copy of the table with `SET SCHEMA`' => 'extension',
-	'move the table, and drop its former schema with `CASCADE`' => 'kit');
+	'drop the table, and create it again' => 'the extension',
+	'swap in a copy of the table, and drop the old one' => 'the extension',
+	'swap in a copy of the table with `SET SCHEMA`' => 'the extension',
+	'move the table, and drop its former schema with `CASCADE`' => 'the kit',
+	'rename the table without calling `capture` again, and later swap in a copy' => 'the kit',
+	"swap in a copy of the table's schema" => 'both editions');
 
 my $CREATE = 'CREATE TABLE app.orders (id int PRIMARY KEY, total int, note text, secret text)';
 my $NEW_TOTAL = 'ALTER TABLE orders ADD total_new bigint; UPDATE orders SET total_new = total';
@@ -69,6 +71,11 @@ my @MIGRATIONS = (
 	[ 'drop the table, and create it again',
 		"CREATE TABLE saved AS TABLE orders; DROP TABLE orders; $CREATE; INSERT INTO orders TABLE saved",
 		warns => 'kit' ],
+	[ 'rename the table without calling `capture` again, and later swap in a copy',
+		'ALTER TABLE orders RENAME TO sales; ' . $SWAP_TABLE =~ s/orders/sales/gr,
+		table => 'sales', old_table => 'sales_old', warns => 'extension' ],
+	[ "swap in a copy of the table's schema", "DROP SCHEMA other; ALTER SCHEMA app RENAME TO other; CREATE SCHEMA app;
+		$CREATE; INSERT INTO orders TABLE other.orders", old_table => 'other.orders' ],
 	[ 'move the table to another schema', 'ALTER TABLE orders SET SCHEMA other' ],
 	[ 'move the table, and drop its former schema with `CASCADE`',
 		'ALTER TABLE orders SET SCHEMA other; DROP SCHEMA app CASCADE' ],
@@ -233,7 +240,7 @@ sub check
 	my $expected = $facts{warns} && $setup =~ $facts{warns} ? 'right after the remedy' : 'right';
 
 	return is(outcome_of($sql, %facts), $expected, "$setup: $name: $expected")
-	  if ($EXCEPTIONS{$name} // '') ne $edition_name;
+	  if ($EXCEPTIONS{$name} // '') !~ /$edition_name|both/;
 	is(outcome_of($sql, %facts), 'wrong without a warning', "$setup: $name: still an exception");
 	$sql .= "; SELECT outbox.uncapture('$facts{old_table}')" if $facts{old_table};
 	return is(outcome_of($sql, %facts, captures_again => 1), 'right', '... but right with the steps of the manual');
@@ -257,6 +264,6 @@ foreach my $edition_name (sort keys %EDITIONS)
 }
 
 my ($list) = slurp_file("$FindBin::Bin/../../../docs/capture.md") =~ /^#+ Migrations without a warning\n(.*?)^#/ms;
-is_deeply({ ($list // '') =~ /^\| (.*) \| the (\w+) \|$/mg }, \%EXCEPTIONS, 'the manual lists the same exceptions');
+is_deeply({ ($list // '') =~ /^\| (.*) \| (\w+ \w+) \|$/mg }, \%EXCEPTIONS, 'the manual lists the same exceptions');
 
 done_testing();
