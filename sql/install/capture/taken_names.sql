@@ -75,7 +75,7 @@ RETURNS TABLE (captured regclass, column_name name, problem text, reason text, r
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
     refill    CONSTANT text := ' If rows have changed since, empty the consumer''s copy and call outbox.backfill(), '
-                               'with the capture''s name, and with a condition if the capture has one.';
+                               'with the capture''s name, and with a WHERE condition if only some rows may be sent.';
     otherwise CONSTANT text := ' If nothing was replaced, end this warning by calling outbox.capture() '
                                'with exactly the arguments in outbox.captures.';
 BEGIN
@@ -94,10 +94,12 @@ BEGIN
     SELECT n.target, n.name,
            format('capture "%s" has followed a renamed column, and another one is now called "%s"', n.capture, n.name),
            'If the application writes the new column, events are missing or wrong.',
-           format(CASE n.use
-               WHEN 'projection' THEN 'If the application now writes "%s", create the projection again for that column.'
-               ELSE 'If the application now writes "%s", call outbox.capture() with the arguments in outbox.captures, '
-                    'but name "%1$s" instead of the renamed column.' END, n.name) || refill || otherwise
+           format('If the application now writes "%s", ', n.name)
+               -- A call of outbox.capture() ends all warnings of its capture, so this step is part of each.
+               || CASE WHEN n.definition ? 'projection' THEN 'create the projection again for that column. Then '
+                       ELSE '' END
+               || format('call outbox.capture() with the arguments in outbox.captures, '
+                         'but name "%s" instead of the renamed column.', n.name) || refill || otherwise
     FROM columns n
     WHERE NOT EXISTS (SELECT FROM outbox.capture_reads(n.target, n.id, n.definition) c
                       WHERE c.use = n.use AND c.name = n.name)

@@ -36,6 +36,11 @@ foreach my $argument (
 	is(sql($outdated), '', '... until the capture reads the new column');
 }
 
+warnings_of(qq{$fresh; SELECT outbox.capture('t', aggregate_id => '{a b}', projection => 'project');
+	ALTER TABLE t RENAME "a b" TO aside; ALTER TABLE t ADD "a b" int});
+like(sql($outdated =~ s/detail/remedy/r), qr/\A.*projection again.*outbox\.capture\(\).*\z/,
+	'a column of both the key and the projection has one remedy with both steps');
+
 my $swap = 'ALTER TABLE t RENAME "a b" TO aside; ALTER TABLE t RENAME c TO "a b"';
 foreach my $argument (q{columns => '{id}'}, q{columns => '{a b, c}'}, q{except_columns => '{a b}'})
 {
