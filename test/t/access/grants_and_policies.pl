@@ -161,6 +161,7 @@ my @calls = (
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},
 	q{GRANT SELECT ON trap.own TO north}, q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
+	q{SELECT outbox.capture_check_copy('trap.own')},
 	q{SELECT outbox.backfill_save(outbox.backfill_lock('trap.own', 'main', 'e', NULL)), outbox.backfill_backlog(), outbox.backfill_is_running('trap.own', 1)},
 	q{INSERT INTO trap.old VALUES ('00000000-0000-0000-0000-000000000002', 't', 'trap', 'e', '{}')},
 	q{SELECT outbox.inbox_configure('c', retention => '40 days')}, q{SELECT outbox.inbox_accept('c', '00000000-0000-0000-0000-000000000001')},
