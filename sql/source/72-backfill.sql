@@ -157,7 +157,14 @@ BEGIN
     PERFORM set_config('lc_monetary', outbox.money_locale(), true);
     PERFORM set_config('lock_timeout', ceil(least(CASE size WHEN 1 THEN 100 ELSE 2 END, deadlock_ms / 10))::text, true);
     BEGIN
-        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', outbox.backfill_source(job.target));
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', outbox.backfill_source(job.target));
+        EXCEPTION WHEN undefined_table THEN
+            -- The next check explains a rename that has committed during the wait.
+            IF (source <> outbox.backfill_source(job.target)) IS NOT TRUE THEN
+                RAISE;
+            END IF;
+        END;
         -- After a table swap, the old table's rows are out of date.
         IF source <> outbox.backfill_source(job.target) THEN
             RAISE object_not_in_prerequisite_state USING MESSAGE = format('the table was renamed to %s', job.target),

@@ -1198,6 +1198,63 @@ CALL outbox.fix_settings('outbox.backfill_require_owner');
 CALL outbox.fix_settings('outbox.backfill_basis');
 CALL outbox.fix_settings('outbox.backfill_capture');
 CALL outbox.fix_settings('outbox.backfill_start');
+CREATE OR REPLACE FUNCTION outbox.backfill_batch(
+    INOUT job outbox.backfill_job, source text, condition text, path text, batch_size integer, rate integer,
+    OUT events bigint)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
+DECLARE
+    stored      outbox.backfill_job := outbox.backfill_lock(job.target, job.name, job.event_type, condition);
+    deadlock_ms numeric := 1000 * extract(epoch FROM current_setting('deadlock_timeout')::interval);
+    room        integer;
+    new_rows    integer;
+BEGIN
+    job := stored;
+    events := 0;
+    IF job.state = 'done' THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('lock_timeout', ceil(least(100, deadlock_ms / 10))::text, true);
+    BEGIN
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE',
+                           coalesce(outbox.backfill_source(job.target), source));
+        EXCEPTION WHEN undefined_table THEN
+            -- The next check explains a rename that has committed during the wait.
+            IF (source <> outbox.backfill_source(job.target)) IS NOT TRUE THEN
+                RAISE;
+            END IF;
+        END;
+        -- After a table swap, the old table's rows are out of date.
+        IF source <> outbox.backfill_source(job.target) THEN
+            RAISE object_not_in_prerequisite_state USING MESSAGE = format('the table was renamed to %s', job.target),
+                HINT = 'Call outbox.backfill() for the table that the application writes.';
+        END IF;
+        IF job.basis IS DISTINCT FROM outbox.backfill_basis(job) THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('the backfill of %s cannot continue', job.target),
+                DETAIL = 'The capture or the table''s key has changed, or the outbox was reset.',
+                HINT = 'Check outbox.captures, and call outbox.backfill() again.';
+        END IF;
+        IF job.rows_estimated IS NULL THEN
+            SELECT * INTO job.end_value, job.rows_estimated FROM outbox.backfill_measure(job);
+        END IF;
+        room := outbox.backfill_room(job, batch_size, rate);
+        IF room = 0 THEN
+            job.state := 'waiting for backlog';
+        ELSE
+            IF job.state = 'waiting for locks' THEN
+                PERFORM outbox.backfill_queue(job);
+            END IF;
+            new_rows := CASE WHEN condition IS NULL THEN room ELSE batch_size END;
+            job := outbox.backfill_enqueue(job, outbox.backfill_query(job, condition, new_rows), path, new_rows, room);
+        END IF;
+    EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+        job := stored;
+        job.state := 'waiting for locks';
+    END;
+    events := job.events - stored.events;
+    PERFORM outbox.backfill_save(job);
+END $$;
 CALL outbox.fix_settings('outbox.backfill_batch');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE',

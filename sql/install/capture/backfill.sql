@@ -314,7 +314,15 @@ BEGIN
     END IF;
     PERFORM set_config('lock_timeout', ceil(least(100, deadlock_ms / 10))::text, true);
     BEGIN
-        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', coalesce(outbox.backfill_source(job.target), source));
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE',
+                           coalesce(outbox.backfill_source(job.target), source));
+        EXCEPTION WHEN undefined_table THEN
+            -- The next check explains a rename that has committed during the wait.
+            IF (source <> outbox.backfill_source(job.target)) IS NOT TRUE THEN
+                RAISE;
+            END IF;
+        END;
         -- After a table swap, the old table's rows are out of date.
         IF source <> outbox.backfill_source(job.target) THEN
             RAISE object_not_in_prerequisite_state USING MESSAGE = format('the table was renamed to %s', job.target),

@@ -70,6 +70,17 @@ like(error_of(q{CALL outbox.backfill('wide')}), qr/key \(2\) of table public.wid
 	'it names a row that is too large');
 like(error_of(q{UPDATE wide SET v = ''; CALL outbox.backfill('wide')}), qr/is done: 2 events/, 'until it is shorter');
 
+my $migration = $source->background_psql('shop');
+$migration->query_safe('BEGIN; ALTER TABLE wide RENAME TO retired');
+$call = start_backfill('wide');
+$migration->query_safe(q{DO $$ BEGIN
+	WHILE NOT EXISTS (SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '10 ms') LOOP
+		PERFORM pg_sleep(0.005);
+	END LOOP; END $$; COMMIT});
+$migration->quit;
+$call->finish;
+like($said, qr/ERROR: .*renamed to public.retired/, 'it explains a rename that it has waited for');
+
 $call = start_backfill('big');
 ok(reaches('big', q{state = 'waiting for backlog' AND events BETWEEN 4000 AND 6000 AND percent BETWEEN 1 AND 99}),
 	'without a sidecar, it stops enqueuing');

@@ -205,10 +205,13 @@ is(admin(q{SELECT max(created_at) - min(created_at) > '250 ms' OR min(created_at
 
 # The aggregate is held without a lock on the table.
 my $number = 0;
+my $until_awaited = q{DO 'BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation > 0 AND NOT granted) LOOP }
+  . q{PERFORM pg_sleep(0.005); END LOOP; END'};
 foreach my $case (
 	[ 'ALTER TABLE %s RENAME id TO number', qr/is done/ ],
 	[ 'ALTER TABLE %s ALTER id TYPE text', qr/ERROR: .*cannot continue/ ],
 	[ 'ALTER TABLE %s RENAME TO swapped', qr/ERROR: .*renamed/ ],
+	[ "ALTER TABLE %s RENAME TO awaited; $until_awaited", qr/ERROR: .*renamed/ ],
 	[ q{SELECT outbox.capture('%s', columns => '{id}')}, qr/ERROR: .*cannot continue/ ],
 	[ q{SELECT outbox.uncapture('%s')}, qr/ERROR: .*cannot continue/ ],
 	[ 'DROP TABLE %s', qr/ERROR: .*does not exist/ ])
