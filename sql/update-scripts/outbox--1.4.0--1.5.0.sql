@@ -1743,7 +1743,8 @@ BEGIN
                || CASE WHEN n.definition ? 'projection' THEN 'create the projection again for that column. Then '
                        ELSE '' END
                || format('call outbox.capture() with the arguments in outbox.captures, '
-                         'but name "%s" instead of the renamed column.', n.name) || refill || otherwise
+                         'but name "%s" instead of the renamed column. Leave except_columns as it is.', n.name)
+               || refill || otherwise
     FROM columns n
     WHERE NOT EXISTS (SELECT FROM outbox.capture_reads(n.target, n.id, n.definition) c
                       WHERE c.use = n.use AND c.name = n.name)
