@@ -75,9 +75,10 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     LOCK TABLE outbox.source_version IN EXCLUSIVE MODE;
     UPDATE outbox.source_identity i SET database = NULL, streams = '{}', original = coalesce(i.original, s.id)
-    FROM outbox.source_state s;
+    FROM outbox.source_state s WHERE true;
     UPDATE outbox.source_state
-    SET id = DEFAULT, had_protocol_1 = false, configured_at = NULL, configuration = NULL, marks = NULL, finding = NULL;
+    SET id = DEFAULT, had_protocol_1 = false, configured_at = NULL, configuration = NULL, marks = NULL, finding = NULL
+    WHERE true;
     -- The copy's first sidecar need not wait for the lease of the original's.
     UPDATE outbox.source_receipt r SET claim = 0
     WHERE r.id = (SELECT max(l.id) FROM outbox.source_receipt l) AND r.claim > 0;

@@ -65,7 +65,7 @@ END $$;
 
 -- The parts that follow name all privileges again.
 ALTER TABLE outbox.privileges DISABLE TRIGGER outbox_kept, REPLICA IDENTITY FULL;
-DELETE FROM outbox.privileges;
+DELETE FROM outbox.privileges WHERE true;
 ALTER TABLE outbox.privileges ENABLE ALWAYS TRIGGER outbox_kept;
 -- Functions that aren't in this list at the end are new.
 SELECT pg_catalog.set_config('outbox_update.functions', pg_catalog.array_agg(oid)::text, true)
@@ -155,7 +155,72 @@ UPDATE outbox.identity SET version = '1.5.0' WHERE version = '1.4.0';
 
 -- ---- sql/install/log/identity.sql
 
+CREATE OR REPLACE FUNCTION outbox.identify() RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM outbox.identity WHERE true;
+    INSERT INTO outbox.identity (database, system, major, version)
+    SELECT d.oid, s.system_identifier, current_setting('server_version_num')::integer / 10000,
+           (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox')
+    FROM pg_database d, pg_control_system() s WHERE d.datname = current_database();
+$$;
 CALL outbox.fix_settings('outbox.not_armed_because');
+CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    reason text;
+    writer name;
+    item record;
+    highest bigint;
+    keys bigint[];
+BEGIN
+    -- Waits for those who are just loading something.
+    LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
+    reason := outbox.not_armed_because();
+    IF reason IS NULL THEN
+        RETURN false;
+    END IF;
+    SELECT s.subname INTO writer FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid JOIN pg_class c ON c.oid = r.srrelid
+    WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
+    END IF;
+    -- Numbers that are in use: sequences aren't replicated.
+    FOR item IN
+        SELECT s.oid::regclass AS sequence, t.oid::regclass AS "table", a.attname AS "column"
+        FROM pg_class s JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'
+        JOIN pg_class t ON t.oid = d.refobjid JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
+        WHERE s.relkind = 'S' AND s.relnamespace = 'outbox'::regnamespace
+        UNION ALL SELECT 'outbox.position'::regclass, 'outbox.log'::regclass, 'position'
+    LOOP
+        EXECUTE format('SELECT max(%I) FROM %s', item."column", item."table") INTO highest;
+        CONTINUE WHEN highest <= coalesce(pg_sequence_last_value(item.sequence), 0) IS NOT FALSE;
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', item."table");
+        PERFORM setval(item.sequence, greatest(highest, pg_sequence_last_value(item.sequence)));
+    END LOOP;
+    -- A data-only restore disables all triggers, and then enables them in another way.
+    FOR item IN SELECT g.tgrelid::regclass AS "table", g.tgname FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE c.relnamespace = 'outbox'::regnamespace AND g.tgname IN ('outbox_loaded', 'outbox_replicated', 'outbox_changed', 'outbox_kept') AND g.tgenabled <> 'A'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', item."table", item.tgname);
+    END LOOP;
+    -- A dump of an earlier version has no grants on what is new.
+    PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
+    WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
+    WHERE state IN ('queued', 'running');
+    -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
+    WITH inherited AS (DELETE FROM outbox.id_key WHERE true RETURNING key)
+    SELECT array_agg(i.key) INTO keys FROM inherited i;
+    INSERT INTO outbox.id_key
+    SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.branch_lineage();
+    PERFORM outbox.identify(), outbox.tell_armed();
+    RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
+        DETAIL = format('It was not armed before, because %s.', reason);
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
@@ -223,6 +288,17 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
 -- ---- sql/install/log/citus.sql
 
+CREATE OR REPLACE FUNCTION outbox.citus_commit_in_two_phases()
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF pg_trigger_depth() > 0 AND NOT citus_is_coordinator() THEN
+        RETURN false;
+    ELSIF NOT EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = to_regclass('outbox_citus.two_phase')) THEN
+        RETURN false;
+    END IF;
+    DELETE FROM outbox_citus.two_phase WHERE true;
+    RETURN true;
+END $$;
 CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.citus_findings',
     section => 'Citus', meaning => 'a crash can lose the events of distributed writes',
     remedy => 'As a superuser on the coordinator, run SELECT outbox.use_citus();');
@@ -731,6 +807,14 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_exit_error', NULL, 
 
 -- ---- sql/install/retention/clock.sql
 
+CREATE OR REPLACE FUNCTION outbox.record_clock() RETURNS timestamptz LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH history AS MATERIALIZED (
+             SELECT * FROM (SELECT DISTINCT ON (c.since, c.shift) * FROM outbox.clock_history() c ORDER BY c.since, c.shift, c.is_current DESC, c.until DESC) h
+             ORDER BY h.is_current DESC, h.until > h.since DESC, h.until DESC LIMIT 200),
+         old AS (DELETE FROM outbox.clock_spans WHERE true),
+         new AS (INSERT INTO outbox.clock_spans SELECT h.boot, h.booted, h.since, h.until, h.shift FROM history h)
+    SELECT h.until FROM history h WHERE h.is_current
+$$;
 CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_findings',
     section => 'Clock jumped', meaning => 'the system''s clock was set within the last hour',
     remedy => 'Check the system''s clock and its time source. The warning ends when the clock is set back, or after '
@@ -740,6 +824,12 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/retention/dumps.sql
 
+CREATE OR REPLACE FUNCTION outbox.await_dumps() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    DELETE FROM outbox.awaited_dumps WHERE true;
+    INSERT INTO outbox.awaited_dumps SELECT d.pid, d.started FROM outbox.running_dumps() d;
+    RETURN FOUND;
+END $$;
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
 -- ---- sql/install/retention/stream_checks.sql
@@ -2100,6 +2190,45 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/bridge/configuration.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_configure(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    base jsonb := (SELECT s.configuration FROM outbox.bridge_saved s);
+    loaded jsonb := outbox.from_hex(answer->>'configuration');
+    source text := outbox.event_source();
+    changed text;
+BEGIN
+    IF loaded IS NULL AND base IS NOT NULL THEN
+        RETURN;
+    END IF;
+    loaded := coalesce(loaded, jsonb_build_object('source', '/outbox/' || outbox.percent_encoded(
+        coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
+    -- While the receipt is valid, only this sidecar can have saved it.
+    base := CASE WHEN answer ? 'valid' THEN loaded ELSE coalesce(base, '{}') END;
+    DELETE FROM outbox.bridge_saved WHERE true;
+    INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
+    IF source <> outbox.event_source() THEN
+        PERFORM outbox.restart_workers();
+    END IF;
+    FOR changed IN
+        SELECT k FROM outbox.bridge_configuration() own, jsonb_object_keys(base || loaded) k
+        WHERE loaded->k IS DISTINCT FROM base->k AND own->k IS NOT DISTINCT FROM base->k
+    LOOP
+        DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
+        DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
+        DELETE FROM outbox.stream_loss l WHERE changed = concat('loss ', l.life, ' ', l.stream);
+        IF changed ^@ 'route ' AND loaded ? changed THEN
+            INSERT INTO outbox.routing SELECT * FROM jsonb_populate_record(NULL::outbox.routing, loaded->changed);
+            PERFORM outbox.check_route(jsonb_populate_record(NULL::outbox.routing, loaded->changed));
+        ELSIF changed ^@ 'pause ' AND loaded ? changed THEN
+            INSERT INTO outbox.pauses SELECT * FROM jsonb_populate_record(NULL::outbox.pauses, loaded->changed);
+        ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
+            INSERT INTO outbox.stream_loss
+            SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
+        END IF;
+        PERFORM outbox.tell_relays();
+    END LOOP;
+END $$;
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
@@ -2108,12 +2237,49 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/bridge/outcomes.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_drop() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    IF EXISTS (SELECT FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished') THEN
+        PERFORM outbox.restart_workers();
+        WITH dropped AS (SELECT o.position FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished'),
+             requests AS (DELETE FROM outbox.request q WHERE q.position IN (TABLE dropped)),
+             attempts AS (DELETE FROM outbox.delivery d WHERE d.position IN (TABLE dropped))
+        DELETE FROM outbox.log l WHERE l.position IN (TABLE dropped);
+    END IF;
+    DELETE FROM outbox.bridge_event WHERE true;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lease text := outbox.lease_state();
+    unpublished bigint;
+BEGIN
+    PERFORM outbox.tell_relays();
+    -- This comes first, because the worker stores no further page once the row is locked.
+    WITH removed AS (DELETE FROM outbox.bridge_source WHERE true RETURNING 1)
+    INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF lease = 'held' THEN
+        unpublished := (SELECT count(*) FROM outbox.bridge_outcomes() o WHERE o.outcome = 'unfinished');
+        PERFORM outbox.bridge_drop();
+        IF unpublished > 0 THEN
+            RAISE WARNING USING MESSAGE = format('unpublished events left to the next sidecar: %s', unpublished),
+                DETAIL = 'They were removed from this log, so only the source has them.',
+                HINT = 'Keep the source until outbox.source_waiting(1) counts no event there.';
+        END IF;
+    ELSE
+        PERFORM outbox.bridge_withhold();
+    END IF;
+    RETURN true;
+END $$;
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS

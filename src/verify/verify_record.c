@@ -77,7 +77,7 @@ outbox_verify_record(OutboxVerify *verify)
 	outbox_replay_begin();
 	/* Without the lock, the findings of two runs that end together would both stay. */
 	outbox_spi_run("LOCK TABLE outbox.verify_finding IN SHARE ROW EXCLUSIVE MODE", 0, NULL, NULL);
-	outbox_spi_run("DELETE FROM outbox.verify_finding", 0, NULL, NULL);
+	outbox_spi_run("DELETE FROM outbox.verify_finding WHERE true", 0, NULL, NULL);
 	for (int i = 0; i < verify->finding_count; i++)
 		record_finding(verify, &verify->findings[i], "");
 	outbox_spi_run("UPDATE outbox.verify_runs SET (checked, missing, expired, unverifiable, duplicated, out_of_order, repaired, replayed, unpublished)"

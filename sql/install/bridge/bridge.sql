@@ -93,7 +93,7 @@ DECLARE
 BEGIN
     PERFORM outbox.tell_relays();
     -- This comes first, because the worker stores no further page once the row is locked.
-    WITH removed AS (DELETE FROM outbox.bridge_source RETURNING 1)
+    WITH removed AS (DELETE FROM outbox.bridge_source WHERE true RETURNING 1)
     INSERT INTO outbox.removed_bridge SELECT clock_timestamp() FROM removed;
     IF NOT FOUND THEN
         RETURN false;

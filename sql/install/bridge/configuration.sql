@@ -63,7 +63,7 @@ BEGIN
         coalesce(outbox.from_hex(answer->>'database'), current_database()), true)));
     -- While the receipt is valid, only this sidecar can have saved it.
     base := CASE WHEN answer ? 'valid' THEN loaded ELSE coalesce(base, '{}') END;
-    DELETE FROM outbox.bridge_saved;
+    DELETE FROM outbox.bridge_saved WHERE true;
     INSERT INTO outbox.bridge_saved VALUES (coalesce(answer->>'configured_at', '-infinity')::timestamptz, loaded);
     IF source <> outbox.event_source() THEN
         PERFORM outbox.restart_workers();

@@ -38,7 +38,7 @@ BEGIN
              attempts AS (DELETE FROM outbox.delivery d WHERE d.position IN (TABLE dropped))
         DELETE FROM outbox.log l WHERE l.position IN (TABLE dropped);
     END IF;
-    DELETE FROM outbox.bridge_event;
+    DELETE FROM outbox.bridge_event WHERE true;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_drop IS
 'for the bridge''s worker: removes the source''s unfinished events from the log';

@@ -70,7 +70,7 @@ BEGIN
     ELSIF NOT EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = to_regclass('outbox_citus.two_phase')) THEN
         RETURN false;
     END IF;
-    DELETE FROM outbox_citus.two_phase;
+    DELETE FROM outbox_citus.two_phase WHERE true;
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.citus_commit_in_two_phases() IS

@@ -16,7 +16,7 @@ ALTER TABLE outbox.identity REPLICA IDENTITY FULL;
 COMMENT ON TABLE outbox.identity IS 'the database that events may be published from; one that finds another row here, or more than its own, is a copy: see outbox.arm()';
 
 CREATE FUNCTION outbox.identify() RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    DELETE FROM outbox.identity;
+    DELETE FROM outbox.identity WHERE true;
     INSERT INTO outbox.identity (database, system, major, version)
     SELECT d.oid, s.system_identifier, current_setting('server_version_num')::integer / 10000,
            (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox')
@@ -101,7 +101,8 @@ BEGIN
     UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
     WHERE state IN ('queued', 'running');
     -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
-    WITH inherited AS (DELETE FROM outbox.id_key RETURNING key) SELECT array_agg(i.key) INTO keys FROM inherited i;
+    WITH inherited AS (DELETE FROM outbox.id_key WHERE true RETURNING key)
+    SELECT array_agg(i.key) INTO keys FROM inherited i;
     INSERT INTO outbox.id_key
     SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
     -- The next event lets the sequence of positions jump.

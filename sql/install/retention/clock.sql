@@ -69,7 +69,7 @@ CREATE FUNCTION outbox.record_clock() RETURNS timestamptz LANGUAGE sql VOLATILE 
     WITH history AS MATERIALIZED (
              SELECT * FROM (SELECT DISTINCT ON (c.since, c.shift) * FROM outbox.clock_history() c ORDER BY c.since, c.shift, c.is_current DESC, c.until DESC) h
              ORDER BY h.is_current DESC, h.until > h.since DESC, h.until DESC LIMIT 200),
-         old AS (DELETE FROM outbox.clock_spans),
+         old AS (DELETE FROM outbox.clock_spans WHERE true),
          new AS (INSERT INTO outbox.clock_spans SELECT h.boot, h.booted, h.since, h.until, h.shift FROM history h)
     SELECT h.until FROM history h WHERE h.is_current
 $$;

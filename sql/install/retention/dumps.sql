@@ -29,7 +29,7 @@ COMMENT ON FUNCTION outbox.dump_trouble() IS 'which dump keeps all ranges from b
 
 CREATE FUNCTION outbox.await_dumps() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    DELETE FROM outbox.awaited_dumps;
+    DELETE FROM outbox.awaited_dumps WHERE true;
     INSERT INTO outbox.awaited_dumps SELECT d.pid, d.started FROM outbox.running_dumps() d;
     RETURN FOUND;
 END $$;
