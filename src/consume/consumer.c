@@ -509,8 +509,6 @@ OutboxConsumerMain(Datum main_arg)
 
 		MemoryContextSwitchTo(loop_context);
 		MemoryContextReset(loop_context);
-		/* Nothing is under way that could be cancelled. */
-		QueryCancelPending = false;
 		outbox_worker_check(0);
 		if (outbox_worker_reload_is_due())
 			reload_settings();

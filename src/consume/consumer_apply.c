@@ -120,11 +120,14 @@ transact(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, Consumer
 	{
 		outbox_consumer_begin(consumer, true);
 		consumer->is_trying = true;
+		outbox_lock_waits_allow_cancel(true);
 		work(consumer, try);
 		outbox_consumer_commit();
+		outbox_lock_waits_allow_cancel(false);
 	}
 	PG_CATCH();
 	{
+		outbox_lock_waits_allow_cancel(false);
 		if (outbox_lock_waits_timed_out())
 			PG_RE_THROW();
 		disable_timeout(STATEMENT_TIMEOUT, false);

@@ -30,7 +30,7 @@
 /* The launcher tries an awaited lock at this interval. */
 #define PAUSE_US INT64CONST(500000)
 
-static bool is_cancellable;
+static volatile sig_atomic_t is_cancellable;
 static volatile sig_atomic_t is_limited;
 static volatile sig_atomic_t has_timed_out;
 static OutboxAwaitedLock awaited;
@@ -73,12 +73,20 @@ leave(int code, Datum dboid)
 
 /* Call this before connecting, which takes locks too. */
 void
-outbox_lock_waits_begin(Oid dboid, bool cancellable)
+outbox_lock_waits_begin(Oid dboid)
 {
-	is_cancellable = cancellable;
 	pqsignal(SIGINT, handle_cancel);
 	before_shmem_exit(leave, ObjectIdGetDatum(dboid));
 	outbox_lock_waits_limit(true);
+}
+
+/* A worker ignores a cancel, except while it allows one here. The caller must then catch the error. */
+void
+outbox_lock_waits_allow_cancel(bool allow)
+{
+	is_cancellable = allow;
+	if (!allow)
+		QueryCancelPending = false;
 }
 
 /* Without the limit, the lock_timeout of the worker's role applies. */

@@ -10,7 +10,8 @@
 #include "runtime/shmem.h"
 
 /* In a worker. */
-extern void outbox_lock_waits_begin(Oid dboid, bool cancellable);
+extern void outbox_lock_waits_begin(Oid dboid);
+extern void outbox_lock_waits_allow_cancel(bool allow);
 extern void outbox_lock_waits_limit(bool limit);
 extern bool outbox_lock_waits_timed_out(void);
 

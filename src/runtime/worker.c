@@ -138,14 +138,13 @@ pin_session(void)
 
 /*
  * Connects a worker that has set its handlers for SIGTERM and SIGHUP. Without a role
- * it is a superuser's session with fixed settings, which ignores a cancel; with one,
- * it has that role's settings.
+ * it is a superuser's session with fixed settings; with one, it has that role's settings.
  */
 void
 outbox_worker_connect(Oid dboid, Oid role)
 {
 	pg_atomic_write_u64(&outbox_shared->postmaster_loaded_at, PgReloadTime);
-	outbox_lock_waits_begin(dboid, OidIsValid(role));
+	outbox_lock_waits_begin(dboid);
 	BackgroundWorkerUnblockSignals();
 	BackgroundWorkerInitializeConnectionByOid(dboid, role, 0);
 	pgstat_report_appname(MyBgworkerEntry->bgw_type);

@@ -71,6 +71,12 @@ shows('d', q{state = 'active' AND applied = 1 AND last_error IS NULL}, 'the stre
 my $pid = shown('d', 'pid');
 relay_keeps_nothing_open($node, 'd', $pid, 'idle');
 
+# Each reload makes the worker read its settings from the catalog, with no handler running.
+$node->safe_psql('d', "SET client_min_messages = error; SET log_min_messages = error;
+	SELECT count(pg_cancel_backend($pid)), count(CASE WHEN n % 5000 = 1 THEN pg_reload_conf() END)
+	FROM generate_series(1, 200000) n");
+is(shown('d', 'pid'), $pid, 'a cancel that meets no handler does not end the worker');
+
 # Everything was acknowledged: a new consumer has nothing to do over.
 $node->safe_psql('d', "SELECT pg_terminate_backend($pid)");
 shows('d', "state = 'active' AND pid <> $pid AND duplicates = 0 AND applied = 1", 'terminated: another one goes on');
