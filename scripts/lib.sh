@@ -172,7 +172,7 @@ build_releases() {
 	[ -z "${OUTBOX_RELEASES:-}" ] || return 0
 	while read -r version commit; do
 		if ! git -C "$ROOT" cat-file -e "$commit" 2>/dev/null; then
-			say "tests of the update and the twin skip: the history has no commit of release $version"
+			go_on_without "the commit of release $version in the history, for the tests of updates and the twin"
 			return 0
 		fi
 		folder=$WORK/releases/$version

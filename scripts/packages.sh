@@ -173,7 +173,7 @@ find_nats() {
 		if ! mirror=$(configured_mirror) ||
 			! unpack_from_debian "$mirror" "$release" nats-server >"$log" 2>&1 ||
 			! "$program" --version >>"$log" 2>&1 || ! nats_fits "$program" "$from" "$below"; then
-			say "tests of $what skip: no fitting nats-server in Debian $release${mirror:+, $(tail -n 1 "$log")}"
+			go_on_without "the nats-server of Debian $release, for the tests of $what${mirror:+: $(tail -n 1 "$log")}"
 			return 0
 		fi
 	fi

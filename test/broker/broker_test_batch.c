@@ -205,7 +205,7 @@ test_batches(void)
 		takes = test_any_server();
 	}
 	if (!takes)
-		printf("# skipped: no nats-server here takes batches (2.12 or newer)\n");
+		ok(true, "batches # SKIP no nats-server here takes them (2.12 or newer)");
 	else
 	{
 		server_api(&server, "$JS.API.STREAM.UPDATE.OUTBOX",

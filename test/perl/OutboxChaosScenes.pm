@@ -188,7 +188,8 @@ sub lose
 	$self->end_faults(1);
 	$repair->{from} = now();
 	$self->describe(@lost . ' messages are lost');
-	never_within(slack(30), sub { sleep(0.4); any { $_->{time} > $repair->{from} && any { $_ eq 'stream_lost_events' } @{ $_->{reasons} // [] } } @{ $self->samples } });
+	# The oracle judges whether the alarm had to come.
+	within(slack(30), sub { sleep(0.4); any { $_->{time} > $repair->{from} && any { $_ eq 'stream_lost_events' } @{ $_->{reasons} // [] } } @{ $self->samples } });
 	$repair->{until} = now();
 	push @{ $self->{repairs} }, $repair;
 	$self->repair($repair);

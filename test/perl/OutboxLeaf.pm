@@ -117,7 +117,7 @@ END
 {
 	foreach my $line (map { $_->oversized } $$ == $owner ? @hubs : ())
 	{
-		Test::More::diag("a promise is broken: the link of a leaf node was closed: $line");
+		Test::More::diag("the link of a leaf node was closed: $line");
 		$? ||= 1;
 	}
 }

@@ -26,9 +26,9 @@ sub wait_replay
 {
 	my ($node, $db, $id, $state, %opt) = @_;
 
-	return 1 if wait_for_query($node, $db, "SELECT state FROM outbox.replays WHERE batch_id = '$id'", expected => $state, %opt);
-	diag($node->safe_psql($db, "SELECT * FROM outbox.replays WHERE batch_id = '$id'"));
-	return 0;
+	return wait_for_query($node, $db, "SELECT state FROM outbox.replays WHERE batch_id = '$id'",
+		expected => $state, %opt,
+		explain => sub { diag($node->safe_psql($db, "SELECT * FROM outbox.replays WHERE batch_id = '$id'")) });
 }
 
 # What the messages of a replay have against those that it should repeat, in words.

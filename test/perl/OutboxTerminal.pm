@@ -17,6 +17,7 @@ use Carp;
 use Encode qw(decode);
 use IO::Pty;
 use IO::Select;
+use OutboxTest qw(ran_out);
 use POSIX qw(:sys_wait_h :termios_h);
 use Time::HiRes qw(time);
 
@@ -114,7 +115,7 @@ sub wait_screen
 	while (1)
 	{
 		return 1 if $self->screen =~ $pattern;
-		return 0 if time() > $end || !$self->_read(0.2);
+		return ran_out() if time() > $end || !$self->_read(0.2);
 	}
 }
 
@@ -146,7 +147,7 @@ sub _read
 	return 1;
 }
 
-# Waits for the end: the exit code, or -signal, or undef if it doesn't end.
+# Waits for the end: the exit code, or -signal.
 sub finish
 {
 	my ($self, $timeout) = @_;
@@ -162,7 +163,7 @@ sub finish
 		$self->{pid} = undef;
 		return $status & 127 ? -($status & 127) : $status >> 8;
 	}
-	return undef;
+	croak 'the program does not end';
 }
 
 sub DESTROY

@@ -131,7 +131,7 @@ sub await_cluster
 
 	foreach my $try (1 .. 5)
 	{
-		return if !OutboxTest::never_within(20, sub { _all_know_leader(@waiting) && _places_a_stream(@waiting) });
+		return if OutboxTest::within(20, sub { _all_know_leader(@waiting) && _places_a_stream(@waiting) });
 		$_->kill9 foreach @cluster;
 		remove_tree(map { $_->store_dir } @cluster);
 		$_->restart foreach @cluster;
@@ -146,7 +146,7 @@ sub await_leader
 
 	foreach my $try (1 .. 5)
 	{
-		return if !OutboxTest::never_within(30, sub { ($servers[0]->try_tool('leader', 'OUTBOX'))[0] == 0 });
+		return if OutboxTest::within(30, sub { ($servers[0]->try_tool('leader', 'OUTBOX'))[0] == 0 });
 		$_->restart foreach @servers;
 	}
 	croak 'the NATS cluster elects no leader';
@@ -334,7 +334,7 @@ sub stop
 
 	$self->_kill('TERM');
 	$self->_kill('CONT');
-	$ended = $self->wait_until(30, sub { waitpid($self->{pid}, WNOHANG) != 0 });
+	$ended = OutboxTest::within(30, sub { waitpid($self->{pid}, WNOHANG) != 0 });
 	return $self->kill9 unless $ended;
 	$self->{pid} = undef;
 	return;
@@ -542,13 +542,14 @@ use Carp;
 use Exporter 'import';
 use List::Util qw(max min);
 use OutboxCluster;
+use OutboxStacks qw(stacks);
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 use Time::HiRes qw(sleep time);
 
 our @EXPORT = qw(new_cluster wait_published wait_for_query psql_if_up check_no_crash crash_lines check_order
-  own_status wait_state wait_until never_within slack sqlstates attribute);
+  own_status wait_state wait_until ran_out never_within within slack sqlstates attribute);
 
 # PostgreSQL::Test::Cluster needs pg_regress, which "make prove_installcheck"
 # of PGXS names in the environment and a bare "prove" does not.
@@ -624,30 +625,23 @@ sub wait_for_query
 	} while (time() < $end);
 
 	diag("waited in vain for \"$expected\" from: $query\nlast result: " . ($out // '') . "\nlast error: " . ($err // ''));
-	return _timed_out();
+	return ran_out($opt{explain});
 }
 
-# Tells test/t/run in which statements a wait has timed out, and returns false. Only
-# if all failed checks of a file stand in such statements is the file repeated.
-sub _timed_out
-{
-	my $places = '';
+my $has_shown_stacks;
 
-	for (my $level = 0; my (undef, $file, $line) = caller($level); $level++)
-	{
-		$places .= " $file line $line;";
-	}
-	diag("a wait timed out:$places");
+# Every wait ends with "return ran_out()" when its time is over. That is a failed check, whatever the caller does with
+# the result. In void context the file also dies, because its next lines rely on the wait. $explain may print more.
+sub ran_out
+{
+	my ($explain) = @_;
+
+	fail('a wait ran out');
+	diag(Carp::longmess('it waited') =~ s/\(.*\) called at/ at/gr);
+	diag(stacks($ENV{TESTDIR})) if $ENV{TESTDIR} && !$has_shown_stacks++;
+	$explain->() if $explain;
+	croak 'a wait ran out' if !defined wantarray;
 	return 0;
-}
-
-# Tells test/t/run of a loss or a wrong order, which no second run makes good. Returns the findings.
-sub _broken
-{
-	my @findings = @_;
-
-	diag("a promise is broken: $findings[0]") if @findings;
-	return @findings;
 }
 
 # Waits until at least $count events are published; without a count, until none
@@ -661,9 +655,8 @@ sub wait_published
 	  ? "count(*) FILTER (WHERE publish_state = 'published') >= $count"
 	  : "count(*) FILTER (WHERE publish_state IN ('pending', 'processing')) = 0";
 
-	return 1 if wait_for_query($node, $db, "SELECT $condition FROM outbox.events", %opt);
-	_print_status($node, $db);
-	return 0;
+	return wait_for_query($node, $db, "SELECT $condition FROM outbox.events", %opt,
+		explain => sub { _print_status($node, $db) });
 }
 
 sub _print_status
@@ -690,26 +683,35 @@ sub slack
 	return $seconds * ($ENV{OUTBOX_TEST_SLACK} // 1);
 }
 
-# Polls a condition in Perl; returns whether it came true in time, see slack().
+# Polls a condition in Perl; returns whether it came true in time, see slack() and ran_out().
 sub wait_until
 {
-	my ($seconds, $condition) = @_;
+	my ($seconds, $condition, $explain) = @_;
 
-	return !never_within(slack($seconds), $condition) || _timed_out();
+	return within(slack($seconds), $condition) || ran_out($explain);
 }
 
 # Whether a condition didn't come true for so long.
 sub never_within
 {
 	my ($seconds, $condition) = @_;
+
+	croak 'the result of never_within() is ignored' if !defined wantarray;
+	return !within($seconds, $condition);
+}
+
+# Whether a condition came true within so long. Use it only where both answers are right.
+sub within
+{
+	my ($seconds, $condition) = @_;
 	my $start = time();
 
 	while (time() < $start + $seconds)
 	{
-		return 0 if $condition->();
+		return 1 if $condition->();
 		_pause($start, 0.02);
 	}
-	return !$condition->();
+	return !!$condition->();
 }
 
 # Most polls start a session. A long wait polls less often, to leave the cores to the other files.
@@ -737,9 +739,8 @@ sub wait_state
 {
 	my ($node, $db, $state, %opt) = @_;
 
-	return 1 if wait_until($opt{timeout} // 10, sub { (own_status($node, $db)->{state} // '') eq $state });
-	_print_status($node, $db);
-	return 0;
+	return wait_until($opt{timeout} // 10, sub { (own_status($node, $db)->{state} // '') eq $state },
+		sub { _print_status($node, $db) });
 }
 
 # Runs statements that should fail, each undone, in one session. Yields a
@@ -825,7 +826,7 @@ sub check_order
 		  if defined $before && $sequence <= $before;
 		$last{$type}{$subject} = $sequence if !defined $before || $sequence > $before;
 	}
-	return _broken(@violations);
+	return @violations;
 }
 
 ##########################################################################
@@ -891,29 +892,29 @@ sub relay_pid
 	return defined $pid && $pid =~ /^\d+$/ ? $pid : undef;
 }
 
-# Waits for an active relay (a state of "active") and returns its process id, or undef.
+# Waits for an active relay (a state of "active") and returns its process id. It dies if none comes.
 sub wait_relay
 {
 	my ($node, $db, %opt) = @_;
 
-	return wait_state($node, $db, 'active', %opt) ? relay_pid($node, $db) : undef;
+	wait_state($node, $db, 'active', %opt);
+	return relay_pid($node, $db);
 }
 
-# Waits for an active relay that isn't process $old; undef if there is none in time.
+# The same for one that isn't process $old.
 sub wait_new_relay
 {
 	my ($node, $db, $old, %opt) = @_;
 	my $status = {};
 
-	return $status->{pid}
-	  if wait_until(
+	wait_until(
 		$opt{timeout} // 15,
 		sub {
 			$status = own_status($node, $db);
 			return ($status->{state} // '') eq 'active' && $status->{pid} ne '' && $status->{pid} != $old;
-		});
-	_print_status($node, $db);
-	return undef;
+		},
+		sub { _print_status($node, $db) });
+	return $status->{pid};
 }
 
 # Waits until the relays have nothing left to do, cheaply, and then for what
@@ -922,9 +923,9 @@ sub wait_drained
 {
 	my ($node, $db, %opt) = @_;
 
-	return wait_for_query($node, $db,
-		q{SELECT bool_and(state = 'active') AND sum(backlog) = 0 FROM outbox.status() WHERE database = current_database()}, %opt)
-	  && wait_published($node, $db, undef, %opt);
+	wait_for_query($node, $db,
+		q{SELECT bool_and(state = 'active') AND sum(backlog) = 0 FROM outbox.status() WHERE database = current_database()}, %opt);
+	return wait_published($node, $db, undef, %opt);
 }
 
 # What the stream and outbox.events of a database say that contradicts the
@@ -970,7 +971,7 @@ sub stream_differences
 		push @differences, "position $position: $state" if $state ne 'published' && !$opt{pending};
 		push @differences, "position $position: published, but not in the stream" if $state eq 'published' && !$stored{$id};
 	}
-	return _broken(@differences);
+	return @differences;
 }
 
 1;

@@ -401,7 +401,7 @@ sub erase
 	my @events = events_of(@aggregate);
 	$_->{optional} = 1 foreach @events;
 	$operator->start(sprintf($ERASE, @aggregate));
-	never_within($commits eq 'during' ? 0.5 : 8, sub { $operator->has_answer }) if $commits ne 'before';
+	within($commits eq 'during' ? 0.5 : 8, sub { $operator->has_answer }) if $commits ne 'before';
 	run($writer, 'COMMIT') if $commits ne 'before';
 	my ($result, $error) = $operator->finish;
 	die "erase: $error" if $error;

@@ -36,11 +36,10 @@ owner(q{BEGIN; LOCK outbox.inbox; PREPARE TRANSACTION 'inbox'});
 bridge_to($node, 'postgres', $node);
 wait_for_query($node, 'postgres', q{SELECT progress->'sweep'->>'pruned' IS NOT NULL FROM outbox.bridge_source});
 put($node, 1, 'c');
-wait_logged($node, 'postgres', 'a b c');
-pass('a locked inbox does not hold up events');
+ok(wait_logged($node, 'postgres', 'a b c'), 'a locked inbox does not hold up events');
 owner(q{COMMIT PREPARED 'inbox'});
-wait_for_query($node, 'shop', q{SELECT string_agg(consumer, ' ') FROM outbox.inbox}, expected => 'new');
-pass('the sidecar prunes the inbox');
+ok(wait_for_query($node, 'shop', q{SELECT string_agg(consumer, ' ') FROM outbox.inbox}, expected => 'new'),
+	'the sidecar prunes the inbox');
 ok(wait_until(60, sub { health() eq 'ok||' }), 'all is published');
 
 $nats->stop;

@@ -72,7 +72,7 @@ my @actions = (
 	[ 'a relay is killed', sub { kill('KILL', relay()) } ],
 	[ 'the broker is frozen for longer than the ack timeout', sub {
 		$nats->freeze;
-		never_within(3, sub { keep_writing(); 0 });
+		within(3, sub { keep_writing(); 0 });
 		$nats->thaw; } ],
 	[ 'the broker is killed', \&broker_killed ],
 );

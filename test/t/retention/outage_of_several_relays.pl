@@ -38,7 +38,7 @@ wait_for_query($node, $db, 'SELECT count(*) = 1 FROM outbox.stream_mark WHERE se
 sql(q{BEGIN; SELECT count(*) FROM outbox.events; SELECT FROM outbox.purge('0'); COMMIT});
 $nats->stop;
 await_relays('not connected');
-never_within(4, \&is_empty_after_reload);
+within(4, \&is_empty_after_reload);
 is(sql('SELECT count(*) FROM outbox.events'), 1, 'a due event stays while NATS is down');
 
 alter_system($node, 'outbox.workers = 1');

@@ -54,21 +54,21 @@ closed_range($_) foreach qw(order invoice);
 marked($nats, $_) foreach qw(OUTBOX BILLING);
 $nats->stop;
 await_outage();
-never_within(2, \&is_empty_after_reload);
+within(2, \&is_empty_after_reload);
 is(logged(), 20, 'due events stay while NATS is down') or die 'there is nothing left to test';
 reason('warning', 'retention_held_up', 'cannot check stream OUTBOX');
 ok(wait_until(60, sub { sql('SELECT kept_because FROM outbox.ranges()') =~ /stream OUTBOX.*\n.*stream BILLING/ }),
 	'each range names its stream');
 
 $node->restart;
-never_within(2, \&is_empty_after_reload);
+within(2, \&is_empty_after_reload);
 is(logged(), 20, 'they stay after a restart of PostgreSQL');
 
 $nats->{jetstream} = 0;
 $nats->write_config;
 $nats->restart;
 wait_state($node, $db, 'stream unavailable', timeout => 60) or die 'the relay does not connect';
-never_within(2, \&is_empty_after_reload);
+within(2, \&is_empty_after_reload);
 is(logged(), 20, 'and while NATS answers without JetStream');
 
 $nats->{jetstream} = 1;

@@ -205,7 +205,7 @@ SQL
 	attempt($name, 'BEGIN', 'SELECT outbox.arm()', "SELECT outbox.enqueue('order', '$name', 'placed', '{}')", q{UPDATE outbox.replay_job SET state = 'queued', position_reached = 0},
 		q{UPDATE outbox.delivery SET state = 'r'}, 'UPDATE outbox.parked_message SET retry = true', @changes, 'COMMIT');
 	# Some rows rightly keep a worker from its job, so only the round without changes insists.
-	never_within(@changes ? 1 : slack(30), sub { ($workers = (psql_if_up($node, $name, $done))[1] // '') eq 'relay replay consumer' });
+	within(@changes ? 1 : slack(30), sub { ($workers = (psql_if_up($node, $name, $done))[1] // '') eq 'relay replay consumer' });
 	$workers .= join('', attempt($name, @changes ? () : 'RESET statement_timeout', (map { $_->{usual} } grep { $_->{reads} && $_->{is_exposed} } @calls), 'SELECT outbox.health()',
 		q{SELECT ' verify' FROM outbox.verify(repair => true) HAVING count(*) >= 0}, q{SELECT ' cleaner' FROM outbox.purge('0') HAVING count(*) >= 0}) =~ /^( verify| cleaner)$/mg);
 	run("DROP DATABASE $name");

@@ -1,4 +1,4 @@
-# test/t/run: what it repeats and what it never repeats, what runs alone, and the
+# test/t/run: what fails a file and what is shown of it, what runs alone, and the
 # order in which files start.
 
 use strict;
@@ -8,6 +8,7 @@ use File::Basename qw(dirname);
 use File::Path qw(make_path);
 use FindBin;
 use IPC::Run;
+use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
@@ -24,10 +25,7 @@ my ($folder, $name) = $0 =~ m{(.*)/t/(.+)\.pl$};
 my $first = slurp_file("$folder/events") !~ /^start $name$/m;
 append_to_file("$folder/events", "start $name\n");
 END { append_to_file("$folder/events", "end $name\n") }
-sub message { return { seq => $_[0], msg_id => "id$_[0]", headers => { 'ce-aggregatetype' => 't', 'ce-subject' => 's', 'ce-sequence' => $_[1] } } }
 PERL
-
-my $TIMEOUT = q{ok(wait_until(0.01, sub { !$first }), 'a wait');} . "\n";
 
 # Runs files with these bodies. Returns the exit code, the output, and the starts and ends in their order.
 sub run_files
@@ -52,12 +50,9 @@ sub runs_of
 	return scalar(() = $events =~ /^start $name$/mg);
 }
 
-my ($code, $out, $events) = run_files(2, slow => $TIMEOUT, good => 'pass();', skips => q{plan skip_all => 'not here';},
+my ($code, $out, $events) = run_files(2, good => 'pass();', skips => q{plan skip_all => 'not here';},
 	still => "# Needs a quiet machine: it says so.\npass();");
-is($code, 0, 'a wait that timed out beside other files is forgiven') or diag($out);
-is(runs_of('slow', $events), 2, 'after a second run');
-like($events, qr/^start slow\nend slow\n\z/m, 'in which it was alone');
-like($out, qr/^slow +FAILED.*^repeated after a timeout: slow\n3 passed, 0 failed\n\z/ms, 'both runs are reported');
+is($code, 0, 'files that pass or skip make a run that passes') or diag($out);
 like($out, qr/^skips +skipped: not here$/m, 'a file that skips says why');
 like($events, qr/\Astart still\nend still\n/, 'a file that needs a quiet machine runs alone from the start');
 
@@ -66,48 +61,55 @@ is(scalar(() = $out =~ /^partly +skipped a part: needs root$/mg), 1, 'a file tha
 like($out, qr/\(1 of 2\)\n(?s:.*)\(2 of 2\)$/m, 'the output shows how many files have ended');
 
 # Each of these would pass in a second run.
-my %never = (
-	result => $TIMEOUT . q{is($first ? 1 : 2, 2, 'a result');},
-	after => qq{wait_until(0.01, sub { 0 });\n} . q{is($first ? '2,1' : '1,2', '1,2', 'an order, after a wait that is no check');},
-	order => q{ok(wait_until(0.01, sub { !check_order(undef, 'S', [ message(1, 2), message(2, $first ? 1 : 3) ]) }), 'in order');},
-	died => $TIMEOUT . q{die 'gone' if $first;});
-my %never_with_server = (
-	loss => <<'PERL',
-my $node = new_cluster('main');
-$node->safe_psql('postgres', "SELECT outbox.enqueue('t', '1', 'e', '{}')") if $first;
-ok(wait_until(0.01, sub { !stream_differences(undef, 'S', $node, 'postgres', messages => []) }), 'nothing is missing');
-PERL
-	crash => <<'PERL' . $TIMEOUT);
-my $node = new_cluster('main');
-if ($first)
+my $wait = q{wait_until(0.01, sub { !$first })};
+my %waits = (
+	checked => "ok($wait);",
+	void => qq{$wait; append_to_file("\$folder/events", "went on\\n"); pass();},
+	unread => "my \$result = $wait; pass();",
+	caught => "eval { $wait }; pass();",
+	wrapped => "sub await { return 1 if $wait; return 0 } await(); pass();",
+	never => q{never_within(0.01, sub { 1 }) if $first; pass();});
+
+($code, $out, $events) = run_files(2, %waits);
+is($code, 1, 'a wait that runs out fails the run');
+foreach my $name (sort keys %waits)
 {
-	kill('SEGV', $node->safe_psql('postgres', "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'"));
-	$node->wait_for_log(qr/terminated by signal 11/);
+	like($out, qr/^failed: $name$/m, "$name: it fails its file");
+	is(runs_of($name, $events), 1, "$name: which is not repeated");
 }
+unlike($events, qr/went on/, 'a wait in void context ends its file');
+
+my $server = <<'PERL';
+my $node = new_cluster('main', nats => OutboxNats->start);
+append_to_file("$folder/events", 'relay ' . wait_relay($node, 'postgres') . "\n");
 PERL
 
-# No more files than are repeated at most, so that their number is not the reason.
-my %all = (%never, %never_with_server);
-foreach my $names ([qw(result after loss)], [qw(order died crash)])
-{
-	($code, $out, $events) = run_files(3, map { $_ => $all{$_} } @$names);
-	is($code, 1, "@$names: the run fails");
-	foreach my $name (@$names)
-	{
-		is(runs_of($name, $events), 1, "$name: not repeated") or diag($out);
-		like($out, qr/^failed: $name$/m, "$name: reported");
-	}
-}
+# Yama can forbid gdb to attach. The output then says so in place of the stack.
+my $yama = '/proc/sys/kernel/yama/ptrace_scope';
+my $frame = -e $yama && slurp_file($yama) > 0 ? 'no stack' : 'OutboxRelayMain';
+my $stack = qr/outbox relay.*\n(?:#? {4}.*\n)*.*$frame/;
 
-($code, $out, $events) = run_files(2, gave_up => q{wait_until(0.01, sub { !$first }) or die 'no server'; pass();}, good => 'pass();');
-is($code . runs_of('gave_up', $events), '02', 'a file that dies of a timeout is repeated') or diag($out);
+($code, $out) = run_files(2, silent => $server . q{wait_published($node, 'postgres', 1, timeout => 0.01);});
+like($out, $stack, 'a wait that runs out shows the stacks of the workers');
+
+{
+	# The runner stands still until the servers run, so that a slow start does not count as the hang.
+	local $ENV{TAP_SECONDS} = 8;
+	($code, $out, $events) = run_files(2, deaf => q{$SIG{TERM} = 'IGNORE'; pass(); sleep(600);},
+		hangs => "kill('STOP', getppid()); eval { $server }; kill('CONT', getppid()); pass(); sleep(600);");
+}
+is($code . runs_of('hangs', $events), '11', 'a file that hangs fails the run, and is not repeated');
+like($out, qr/^failed: deaf, which hung\nfailed: hangs, which hung$/m, 'even if it ignores the signal to end');
+like($out, $stack, 'the output has the stacks of the workers');
+like($out, qr/^--- end of hangs_main\.log:$/m, 'the log of PostgreSQL');
+like($out, qr/^--- end of \S+nats1\.log:$/m, 'and the log of NATS');
+ok(wait_until(30, sub { !kill(0, $events =~ /^relay (\d+)$/m) }), 'its servers are stopped');
 
 ($code, $out, $events) = run_files(1, dies => q{pass(); diag('noise') foreach 1 .. 30; die 'the reason';});
 like($out, qr/^---\n(?s:.*)the reason at .*\n(?:.*\n){0,4}failed: dies$/m, 'the end of the output says what a file died of');
 
-($code, $out, $events) = run_files(2, stuck => q{ok(wait_until(0.01, sub { 0 }), 'a wait');}, empty => '');
-is(runs_of('stuck', $events), 2, 'a file is repeated only once');
-like($out, qr/^failed: empty\nfailed: stuck\n0 passed, 2 failed\n\z/m, 'then it has failed, like one that tests nothing');
+($code, $out) = run_files(2, empty => '', todo => q{pass(); Test::More->builder->todo_skip('later');});
+like($out, qr/^failed: empty\nfailed: todo\n/m, 'a file fails if it tests nothing, or puts a check off');
 
 my ($long, $next_long) = slurp_file("$FindBin::Bin/../long.list") =~ m{^(\w+/\w+)\.pl$}mg;
 ($code, $out, $events) = run_files(1, 'a/short' => 'pass();', $long => 'pass();');
