@@ -42,7 +42,13 @@ CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS void LANGU
         WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text($1->'ids')::uuid))
           AND convert_to(e.aggregate_type, 'UTF8') = decode($1->>'type', 'hex')
           AND convert_to(e.aggregate_id, 'UTF8') = decode($1->>'id', 'hex')
-        RETURNING e.n)
+        RETURNING e.n
+    ), noted AS (
+        -- This sees the events as they were, so it leaves out the discarded ones.
+        INSERT INTO outbox.source_note AS s (n, event_id, fate)
+        SELECT e.n, e.event_id, 'erased' FROM outbox.source_event e
+        WHERE e.n = ANY (ARRAY(TABLE emptied)) AND e.payload_kind <> 'e'
+        ON CONFLICT (n, event_id) DO UPDATE SET fate = excluded.fate WHERE s.fate IS NULL)
     DELETE FROM outbox.source_failure f WHERE f.n = ANY (ARRAY(TABLE emptied));
     -- A large erasure comes in parts. Each gets a row, because another sidecar may have read the earlier ones.
     WITH part (call) AS (

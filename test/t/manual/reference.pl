@@ -22,7 +22,8 @@ add_source($node);
 sql(join('', map { "CREATE ROLE $_ LOGIN;" } @kinds, 'bridge'));
 sql('CREATE DATABASE kit OWNER owner');
 run_kit($node, 'kit');
-source_sql($node, 'owner', "SELECT outbox.grant_$_('$_')", 'kit') foreach qw(producer consumer monitor bridge);
+source_sql($node, 'owner', "SELECT outbox.grant_$_('$_')", 'kit')
+  foreach qw(producer consumer reader monitor operator bridge);
 
 SKIP:
 {
