@@ -78,6 +78,8 @@ is(error_of('owner', 'TRUNCATE outbox.source_event, outbox.inbox, outbox.inbox_v
 $source->safe_psql('postgres', "CREATE DATABASE $_ OWNER owner") foreach qw(copy race);
 source_sql($source, 'owner', (run_command([ 'pg_dump', '--schema-only', '-n', 'outbox', '-d', source_conninfo($source, 'owner') ]))[0], 'copy');
 like(($source->psql('copy', q{SELECT outbox.grant_producer('app')}))[2], qr/Run outbox-source.sql again/, 'without its rows, a grant fails');
+like(($source->psql('copy', q{SELECT outbox.enqueue_text('a', '1', 'e', repeat('x', 1000001))}))[2],
+	qr/limit is 1000000.*outbox-source.sql again/s, 'a large event is told the limit, and the missing step');
 is(($source->psql('copy', $truncate))[2], '', 'and a clean-up finds nothing to harm');
 run_kit($source, 'copy');
 is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source_version, outbox.source_settings', 'copy'),
