@@ -100,6 +100,43 @@ is($got->[$_], $expected->[$_], $names[$_]) foreach 0 .. $#names;
 is_deeply([ grep { /^42/ } @$expected ], [], 'no call is misspelled or denied');
 is_deeply($stored, $log, 'both have stored the same events');
 
+# The kit has a short test for the usual headers. These differ from a usual or a reserved one by at most one edit.
+sub drawn { return $_[ rand(@_) ] }
+
+sub edited
+{
+	my ($text) = @_;
+	my $piece = drawn('', ' ', "\n", "\x7f", 'é', 'x' x 256, qw(0 f F g - _ : % ~));
+
+	return uc($text) if rand() < 0.1;
+	substr($text, drawn(0, length($text), rand(length($text))), drawn(0, 1), $piece) if rand() < 0.5;
+	return $text;
+}
+
+sub drawn_header
+{
+	my @traces = ($trace, $trace =~ s/\w{32}/'0' x 32/er, $trace =~ s/\b\w{16}\b/'0' x 16/er, $trace =~ s/^00/ff/r);
+	my @keys = qw(k X-Tenant ce-a ce-id Nats-TTL Nats-Msg-Id content-type traceparent tracestate);
+	my @header = rand() < 0.4 ? ('traceparent', drawn(@traces)) : (edited(drawn(@keys)), drawn(qw(v 90 a=b), $trace));
+
+	return sprintf(q{(jsonb_build_object('%s', '%s'))}, $header[0], edited($header[1]));
+}
+
+srand(1);
+my $judge_headers = q{SET client_encoding = UTF8;
+	CREATE FUNCTION pg_temp.verdict(headers jsonb) RETURNS text LANGUAGE plpgsql AS $$
+	BEGIN
+		PERFORM outbox.enqueue('a', '1', 'e', '{}', headers);
+		RAISE SQLSTATE 'TAKEN';
+	EXCEPTION WHEN OTHERS THEN
+		RETURN SQLSTATE;
+	END $$;
+	SELECT h, pg_temp.verdict(h) FROM (VALUES } . join(', ', map { drawn_header() } 1 .. 2000) . ') drawn (h)';
+my %verdicts = map { $_ => [ split(/\n/, source_sql($node, 'app', $judge_headers, $_)) ] } qw(postgres shop);
+
+is_deeply($verdicts{shop}, $verdicts{postgres}, 'both judge drawn headers alike');
+cmp_ok(scalar(grep { /TAKEN$/ } @{ $verdicts{shop} }), '>', 300, 'and accept many of them');
+
 like(($node->psql('postgres', slurp_file(kit_file())))[2], qr/has the extension/, 'the kit is refused beside the extension');
 like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/holds the kit/, 'and the extension beside the kit');
 
