@@ -88,8 +88,9 @@ run(Statement *statement, const char *const *arguments)
 
 	for (; arguments[count] != NULL; count++)
 		values[count] = outbox_text_datum(arguments[count]);
+	/* No argument changes the best plan, so planning each call would be wasted. */
 	if (statement->plan == NULL)
-		SPI_keepplan(statement->plan = SPI_prepare(statement->text, count, types));
+		SPI_keepplan(statement->plan = SPI_prepare_cursor(statement->text, count, types, CURSOR_OPT_GENERIC_PLAN));
 	if (SPI_execute_plan(statement->plan, values, NULL, false, 0) < 0)
 		elog(ERROR, "could not run \"%s\"", statement->text);
 	return SPI_processed > 0;
