@@ -36,6 +36,7 @@
 #include "runtime/worker.h"
 
 #define MIN_NAP_MS 2
+#define IDLE_NAP_MS 50 /* trades the wait of the first event against the CPU time of an idle source */
 #define MAX_NAP_MS 200
 #define MAX_RETRY_MS 10000
 #define MAX_ARGUMENTS 6
@@ -297,7 +298,9 @@ work(void)
 		active_at = outbox_clock_now();
 	if (outbox_source_rows() > 0 && store_page(outbox_source_value(0, SOURCE_ANSWER), now))
 		return 0;
-	return is_full || !is_holder ? MAX_NAP_MS : Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), MAX_NAP_MS);
+	if (is_full || !is_holder)
+		return MAX_NAP_MS;
+	return Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), IDLE_NAP_MS);
 }
 
 /* At a shutdown, the worker goes on for a moment. After a change of the bridge or the database, it ends at once. */
