@@ -2335,6 +2335,49 @@ SELECT 'owner', 'ALL', unnest('{bridge_is_denied, denial_findings}'::name[]), '1
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+    urgent CONSTANT integer := 1000;  -- A backfill may be waiting for so many outcomes.
+    outcomes jsonb;
+    reported bigint;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    SELECT jsonb_agg(g), coalesce(sum(g.count), 0) INTO outcomes, reported FROM (
+        SELECT c.receipt, c.outcome, d.failed_at, CASE WHEN d.position > 0 THEN encode(convert_to((to_jsonb(d) || (
+                   SELECT jsonb_build_object('event_id', l.event_id) FROM outbox.log l WHERE l.position = d.position
+               ))::text, 'UTF8'), 'hex') END AS failure,
+               range_agg(int8range(c.n, c.n + 1)) AS numbers, count(*)
+        FROM (SELECT * FROM outbox.bridge_outcomes() o WHERE o.outcome <> 'unfinished' OR o.has_changed LIMIT most) c
+        LEFT JOIN outbox.delivery d ON d.position = c.position AND c.outcome = 'unfinished'
+        GROUP BY 1, 2, 3, 4) g;
+    is_whole := reported < most;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
+        report := report || jsonb_build_object('unlisted', (
+            SELECT true FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+            WHERE l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+              AND coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL) LIMIT 1));
+    END IF;
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR reported >= urgent, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';

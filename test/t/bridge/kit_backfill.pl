@@ -70,6 +70,57 @@ like(error_of(q{CALL outbox.backfill('wide')}), qr/key \(2\) of table public.wid
 	'it names a row that is too large');
 like(error_of(q{UPDATE wide SET v = ''; CALL outbox.backfill('wide')}), qr/is done: 2 events/, 'until it is shorter');
 
+# Small rows share an INSERT. Here a large row, and one that jsonb cannot hold, lie between them.
+app(q{CREATE TABLE mixed (id int PRIMARY KEY, v json);
+	INSERT INTO mixed SELECT g, CASE g WHEN 120 THEN to_json(repeat('x', 200000)) WHEN 230 THEN '"\u0000"' ELSE '1' END
+	FROM generate_series(1, 250) g;
+	SELECT outbox.capture('mixed', 'mixed')});
+
+# Runs a backfill, and removes its events. Returns the number of INSERTs, and what must be the same in each run.
+sub backfill_mixed
+{
+	app(q{SET outbox.traceparent = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
+		CALL outbox.backfill('mixed')});
+	return split(/\n/, sql(q{
+		SELECT count(DISTINCT concat(xid, ' ', cmin)) FROM outbox.source_event WHERE aggregate_type = 'mixed';
+		SELECT to_jsonb(e) - '{n, xid, event_id, created_at, payload}'::text[], md5(payload),
+			substr(event_id::text, 15, 1) AS uuid_version
+		FROM outbox.source_event e WHERE aggregate_type = 'mixed' ORDER BY n;
+		DELETE FROM outbox.source_event WHERE aggregate_type = 'mixed'}));
+}
+
+my ($inserts, @together) = backfill_mixed();
+cmp_ok($inserts, '<', 250, 'rows share an INSERT');
+sql('REVOKE EXECUTE ON FUNCTION outbox.source_backfill_send FROM app');
+($inserts, my @singly) = backfill_mixed();
+is($inserts, 250, 'a role with only the privileges of an earlier kit enqueues each row by itself');
+is_deeply(\@together, \@singly, 'both ways give the same events in the same order');
+sql(q{SELECT outbox.grant_producer('app')});
+
+# An INSERT that outlasts the time of a batch must be its last one.
+sql(q{CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.11); RETURN NULL; END';
+	CREATE TRIGGER slow AFTER INSERT ON outbox.source_event EXECUTE FUNCTION slow()});
+app(q{CREATE TABLE many (id int PRIMARY KEY, v text);
+	INSERT INTO many SELECT g, repeat('x', CASE WHEN g > 200 THEN 60000 END) FROM generate_series(1, 206) g;
+	SELECT outbox.capture('many', 'many'); CALL outbox.backfill('many')});
+is( sql(q{DROP FUNCTION slow CASCADE;
+		SELECT sum(events), max(events) <= 100, max(bytes) < 200000
+		FROM (SELECT count(*) AS events, sum(length(payload)) AS bytes
+			FROM outbox.source_event WHERE aggregate_type = 'many' GROUP BY xid) batches}),
+	'206|t|t', 'a batch whose time is over ends after few rows and bytes');
+
+# A producer can call the function of the shared INSERT, so it must keep the rules of enqueue().
+app(q{BEGIN; SELECT outbox.enqueue('a', 'held', 'e', '{}'); PREPARE TRANSACTION 'open'});
+like(error_of("SET lock_timeout = '10ms'; SELECT outbox.source_backfill_send('a', 'e', '{held}', '{1}')"),
+	qr/lock timeout/, 'the shared INSERT waits for its aggregates');
+app(q{ROLLBACK PREPARED 'open'});
+like(error_of("SELECT outbox.source_backfill_send($_->[0])"), $_->[1], "it refuses $_->[0]")
+  foreach [ q{'a', '', '{1}', '{1}'}, qr/event_type must not be empty/ ],
+  [ q{'a', 'e', '{1, ""}', '{1, 2}'}, qr/aggregate_id must not be empty/ ],
+  [ q{'a', 'e', ARRAY['1', repeat('x', 513)], '{1, 2}'}, qr/aggregate_id is too long/ ],
+  [ q{'a', 'e', '{1, 2}', '{1}'}, qr/payload must not be null/ ],
+  [ q{'a', 'e', '{1}', ARRAY[to_json(repeat('x', 1000000))]}, qr/event is too large/ ];
+
 my $migration = $source->background_psql('shop');
 $migration->query_safe('BEGIN; ALTER TABLE wide RENAME TO retired');
 $call = start_backfill('wide');

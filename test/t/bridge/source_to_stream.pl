@@ -41,6 +41,15 @@ ok(wait_for_query($node, 'shop', 'SELECT (SELECT count(*) FROM outbox.source_loc
 # Pages, as any caller of the source gets them
 $node->safe_psql('postgres', 'SELECT outbox.unbridge()');
 ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE backend_type = 'outbox bridge'}), 'unbridge() ends the worker');
+my @insists = map {
+	$node->safe_psql(
+		'postgres', qq{BEGIN;
+		DELETE FROM outbox.bridge_event;
+		INSERT INTO outbox.bridge_event SELECT 0, generate_series(1, $_), min(position) FROM outbox.log;
+		SELECT report ? 'more' FROM outbox.bridge_report(false);
+		ROLLBACK})
+} 999, 1000;
+is("@insists", 'f t', 'the source must record a page of outcomes at once, because a backfill may wait for them');
 source_sql(
 	$node, 'app', q{
 	SELECT count(outbox.enqueue('order', (i % 7)::text, 'small', to_jsonb(i))) FROM generate_series(1, 2500) i;
