@@ -106,6 +106,7 @@ utility(PlannedStmt *statement, const char *query, bool read_only_tree, ProcessU
 	volatile bool gave_way = false;
 
 	refuse_rename(statement->utilityStmt);
+	outbox_events_view_check_copy(statement->utilityStmt);
 	/* The prepared transaction may be the one that creates or drops the extension. */
 	if (ends_prepared && !outbox_database_exclude_changes())
 		outbox_feed_extension_changes(true);

@@ -10,6 +10,9 @@
  *   No check is skipped: the role could have named that view itself.
  * - ON CONFLICT DO NOTHING becomes a value in the row, which the trigger obeys.
  *
+ * A view's triggers cannot be enabled for session_replication_role = replica.
+ * INSERT and COPY would then report rows and enqueue nothing, so they are refused.
+ *
  * Statements that name no view of ours are only looked at.
  */
 #include "control/events_view.h"
@@ -19,6 +22,8 @@
 #include "catalog/pg_class.h"
 #include "catalog/pg_type.h"
 #include "commands/extension.h"
+#include "commands/trigger.h"
+#include "executor/executor.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -34,21 +39,25 @@
 #include "runtime/extension.h"
 
 static post_parse_analyze_hook_type previous_hook = NULL;
+static ExecutorStart_hook_type previous_start_hook = NULL;
 
 /* The query of a view is stored, so it must not depend on the rights that its creator has today. */
 static bool defining_view = false;
 
 static bool
+is_our_relation(Oid relation, const char *wanted)
+{
+	const char *name = get_rel_name(relation);
+
+	return name != NULL && strcmp(name, wanted) == 0 &&
+		get_rel_namespace(relation) == get_namespace_oid(OUTBOX_SCHEMA, true) &&
+		OidIsValid(get_extension_oid(OUTBOX_EXTENSION, true));
+}
+
+static bool
 is_our_view(const RangeTblEntry *entry, const char *wanted)
 {
-	const char *name;
-
-	if (entry->rtekind != RTE_RELATION || entry->relkind != RELKIND_VIEW)
-		return false;
-	name = get_rel_name(entry->relid);
-	return name != NULL && strcmp(name, wanted) == 0 &&
-		get_rel_namespace(entry->relid) == get_namespace_oid(OUTBOX_SCHEMA, true) &&
-		OidIsValid(get_extension_oid(OUTBOX_EXTENSION, true));
+	return entry->rtekind == RTE_RELATION && entry->relkind == RELKIND_VIEW && is_our_relation(entry->relid, wanted);
 }
 
 /* Whether the executor would let the current role read these columns. */
@@ -213,6 +222,54 @@ after_analysis(ParseState *state, Query *query, JumbleState *jumble)
 		query->hasRowSecurity = true;
 }
 
+/* Fails if the target of an INSERT or COPY is one of our views. The caller has checked the replication role. */
+static void
+refuse_replica(Oid target)
+{
+	if (is_our_relation(target, OUTBOX_EVENTS) || is_our_relation(target, OUTBOX_INSERTED_EVENTS))
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("cannot insert into outbox.events while session_replication_role is \"replica\""),
+				 errdetail("The trigger that enqueues the event would not fire."),
+				 errhint("Call outbox.enqueue(), or reset session_replication_role.")));
+}
+
+static void
+check_replica_plan(const Plan *plan, const List *rtable)
+{
+	const ModifyTable *write = (const ModifyTable *) plan;
+
+	if (plan != NULL && IsA(plan, ModifyTable) && (write->operation == CMD_INSERT || write->operation == CMD_MERGE))
+		refuse_replica(rt_fetch(write->nominalRelation, rtable)->relid);
+}
+
+/* Only the plan shows an INSERT that comes through a user's view or rule. One in a WITH clause is a subplan. */
+static void
+executor_start(QueryDesc *query, int flags)
+{
+	if (SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA)
+	{
+		const PlannedStmt *statement = query->plannedstmt;
+
+		check_replica_plan(statement->planTree, statement->rtable);
+		for (int i = 0; i < list_length(statement->subplans); i++)
+			check_replica_plan(list_nth(statement->subplans, i), statement->rtable);
+	}
+	if (previous_start_hook)
+		previous_start_hook(query, flags);
+	else
+		standard_ExecutorStart(query, flags);
+}
+
+void
+outbox_events_view_check_copy(const Node *statement)
+{
+	const CopyStmt *copy = (const CopyStmt *) statement;
+
+	if (SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA && IsA(statement, CopyStmt) && copy->is_from)
+		refuse_replica(RangeVarGetRelid(copy->relation, NoLock, true));
+}
+
 void
 outbox_events_view_note_utility(const Node *statement)
 {
@@ -224,4 +281,6 @@ outbox_events_view_install(void)
 {
 	previous_hook = post_parse_analyze_hook;
 	post_parse_analyze_hook = after_analysis;
+	previous_start_hook = ExecutorStart_hook;
+	ExecutorStart_hook = executor_start;
 }
