@@ -103,7 +103,7 @@ sub sweep
 sub grants { return join('', map { "SELECT outbox.grant_$_('a_$_');" } @_) }
 
 my @kinds = qw(producer consumer relay reader tenant monitor operator);
-my @kit_kinds = qw(producer consumer monitor bridge);
+my @kit_kinds = qw(producer consumer reader monitor operator bridge);
 
 sql('postgres', join('', map { "CREATE ROLE a_$_;" } @kinds, 'bridge') . q{
 	CREATE ROLE owner LOGIN;

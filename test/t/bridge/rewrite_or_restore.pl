@@ -13,7 +13,7 @@ use Test::More;
 my $source = new_source('source');
 my $writer = $source->background_psql('shop');
 my $rewrite = 'UPDATE outbox.source_receipt SET id = id';
-my $rewrite_events = 'ALTER TABLE outbox.source_event ALTER priority TYPE smallint USING priority + 0';
+my $rewrite_events = 'ALTER TABLE outbox.source_event ALTER id_given TYPE boolean USING id_given AND n > 0';
 my ($answer, $given, $alarms, @read) = ({}, '{0,0}', 0);
 
 sub owner { return source_sql($source, 'owner', $_[0]) }

@@ -114,7 +114,7 @@ my @tables = map { "outbox.source_$_" } qw(receipt state failure erasure version
 my %rewrites = (
 	'an UPDATE that changes nothing' =>
 	  'BEGIN; LOCK outbox.source_version; UPDATE outbox.source_receipt SET id = id; COMMIT',
-	'ALTER TABLE' => 'ALTER TABLE outbox.source_receipt ALTER id TYPE bigint USING id + 0',
+	'ALTER TABLE' => 'ALTER TABLE outbox.source_receipt ALTER reserved TYPE bigint USING reserved + 0',
 	'CLUSTER' => 'CLUSTER outbox.source_receipt USING source_receipt_pkey',
 	'VACUUM' => join('', map { "VACUUM FREEZE $_; VACUUM FULL $_;" } @tables));
 

@@ -40,7 +40,8 @@ SKIP:
 my $kit_page = page_text('docs/reference/kit.md');
 my @granted = split(/\n/, sql_in('kit', q{
 	SELECT object FROM outbox.privileges WHERE privilege = 'EXECUTE' AND object !~ '^source_'
-	UNION SELECT verb || kind FROM outbox.privileges, unnest('{grant_, revoke_}'::text[]) verb}));
+	UNION SELECT verb || kind FROM outbox.privileges, unnest('{grant_, revoke_}'::text[]) verb
+	WHERE kind <> 'public'}));
 my @reasons =
   sql_in('kit', q{SELECT pg_get_functiondef('outbox.health'::regproc)}) =~ /'(?:warning|critical)', '(\w+)'/g
   or die 'the kit has no reasons';

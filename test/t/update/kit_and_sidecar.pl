@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use File::Copy qw(copy);
+use IPC::Run;
 use OutboxRelease;
 use OutboxSidecar;
 use OutboxSource;
@@ -45,6 +46,55 @@ sub write_events
 
 	push @written, map { [ split(/\|/) ] } split(/\n/, source_sql($source, 'app', $statement x 3, $db));
 	return;
+}
+
+# Runs the kit while the application writes, and has an open transaction. A writer also goes on before the migration
+# commits. Each event has the same aggregate, so the stream must have them in the order of their numbers.
+sub update_kit_under_traffic
+{
+	my $enqueue = q{outbox.enqueue('order', '1', 'traffic', '{}')};
+	my $traffic = q{FROM outbox.source_event WHERE event_type = 'traffic'};
+	my $loop = qq{DO \$\$ BEGIN
+		WHILE NOT (SELECT is_called FROM stop) LOOP
+			PERFORM outbox.inbox_accept('traffic', $enqueue);
+			COMMIT;
+			PERFORM pg_sleep(0.02);
+		END LOOP; END \$\$};
+	my $errors = '';
+
+	owner('CREATE SEQUENCE stop; GRANT SELECT ON stop TO app');
+	source_sql($source, 'app', q{BEGIN; SELECT outbox.enqueue('open', '1', 'e', '1'); PREPARE TRANSACTION 'open'}, $db);
+	my $writer = IPC::Run::start([ 'psql', '-Xq', '-c', $loop, source_conninfo($source, 'app', $db) ], '2>', \$errors);
+	my $writes_on = sub {
+		my $count = owner("SELECT count(*) $traffic");
+
+		return wait_for_query($source, $db, "SELECT count(*) > $count + 1 $traffic");
+	};
+
+	$writes_on->() or die 'no traffic';
+	owner('BEGIN;' . slurp_file(kit_file()) . q{PREPARE TRANSACTION 'migration'});
+	ok($writes_on->(), "$db: the application writes while the migration is open");
+	owner(q{COMMIT PREPARED 'migration'});
+	ok($writes_on->(), "$db: and afterwards");
+	owner(q{SELECT nextval('stop')});
+	$writer->finish;
+	is($errors, '', "$db: no write has failed");
+	source_sql($source, 'app', q{ROLLBACK PREPARED 'open'}, $db);
+	owner('DROP SEQUENCE stop');
+	push @written, map { [ $_, 'order' ] } split(/\n/, owner("SELECT event_id $traffic ORDER BY n"));
+	return;
+}
+
+# A producer of the release uses the view without a new grant, and learns from any sidecar that its event is published.
+sub insert_event
+{
+	my $id = source_sql($source, 'app', q{INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload)
+		VALUES ('order', '1', 'inserted', '{}') RETURNING event_id}, $db);
+	my $state = "SELECT publish_state FROM outbox.events WHERE event_id = '$id'";
+
+	push @written, [ $id, 'order' ];
+	return ok(wait_until(60, sub { source_sql($source, 'app', $state, $db) eq 'published' }),
+		"$db: an inserted event is published");
 }
 
 # A snapshot and a change of one row. The table goes again, so that the database's dump is that of the kit.
@@ -229,7 +279,7 @@ foreach my $update (@updates)
 	{
 		if ($step eq 'kit')
 		{
-			run_kit($source, $db);
+			update_kit_under_traffic();
 		}
 		else
 		{
@@ -253,6 +303,7 @@ foreach my $update (@updates)
 		}
 		finish_copy() if $step eq 'kit' && $has_captures;
 		capture_rows() if $step eq 'kit';
+		insert_event() if $step eq 'kit' || $order[0] eq 'kit';
 		events_flow("$db, with the new $step");
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
 	}
@@ -262,6 +313,8 @@ foreach my $update (@updates)
 	ok(sidecar_says('SELECT saved FROM outbox.bridge_status', 't'), "$db: the volume hands over what it knows");
 	is(owner("SELECT count(*) FROM outbox.source_event WHERE event_id = '$erased' AND payload <> ''"), 0,
 		"$db: the source is erased");
+	ok(wait_for_query($source, $db, q{SELECT bool_and(publish_state = 'failed') FROM outbox.events
+		WHERE event_type = 'unwanted'}), "$db: what the release has given up is failed");
 	$sidecar->finish('TERM');
 	$data .= '2';
 	$sidecar = start_sidecar("$bin/outbox-sidecar");
