@@ -71,7 +71,7 @@ sql/outbox--$(EXTVERSION).sql: $(INSTALL_PARTS) $(UNLISTED_PARTS) sql/order.list
 
 # So is the kit for a database that can't have the extension. It borrows from the install script.
 outbox-source.sql: sql/source/assemble sql/source/frame.in $(wildcard sql/source/*.sql) $(INSTALL_PARTS) outbox.control
-	sh sql/source/assemble $(EXTVERSION) $(sort $(wildcard sql/source/*.sql)) >$@ || { rm $@; exit 1; }
+	sh sql/source/assemble >$@ || { rm $@; exit 1; }
 
 # The command outbox-replay: the plain folders, and a few files of its own.
 CLI_OBJS = $(patsubst %.c,%.o,$(wildcard src/tools/*.c src/tools/cli/*.c))

@@ -5,6 +5,7 @@ use warnings;
 
 use IPC::Run;
 use OutboxDocs;
+use OutboxNode;
 use OutboxSidecar;
 use OutboxSource;
 use OutboxTest;
@@ -14,7 +15,10 @@ use Test::More;
 my $nats = OutboxNats->start;
 my $source = new_source('source', kit => 0);
 my $data = PostgreSQL::Test::Utils::tempdir_short() . '/sidecar';
+my $kit = PostgreSQL::Test::Utils::tempdir() . '/kit.sql';
 my %ours = (
+	'sql/source/assemble' => checkout() . '/sql/source/assemble',
+	'outbox-source.sql' => $kit,
 	'db.example.com' => ($source->host =~ s{/}{%2F}gr) . ':' . $source->port,
 	'nats://nats.example.com' => $nats->url,
 	'/var/lib/outbox' => $data);
@@ -56,6 +60,7 @@ foreach my $block (blocks('docs/managed.md'))
 		ok(IPC::Run::run([ 'sh', '-ec', $text ], '<', \'', '>', \$shown, '2>&1'), "line $block->{line}") or diag($shown);
 	}
 }
+ok(slurp_file($kit) eq slurp_file(kit_file()), 'a clone gives the kit that is installed');
 like($shown, qr/^outbox-top /m, 'the operator reaches the sidecar');
 
 source_sql($source, 'owner', 'GRANT ALL ON orders TO app');
