@@ -388,6 +388,35 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'
 
 -- ---- sql/install/enqueue/adopt_row.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_valid_metadata(
+    aggregate_type text, INOUT headers text, INOUT subject text, INOUT content_type text, INOUT occurred_at text,
+    not_before timestamptz, payload_size integer)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    valid record := outbox.adoption_valid_headers(headers, not_before, payload_size);
+    complaints jsonb := jsonb_strip_nulls(jsonb_build_object(
+        'subject', outbox.adoption_complaint(subject => subject),
+        'content_type', outbox.adoption_complaint(content_type => content_type),
+        'occurred_at', outbox.adoption_complaint(occurred_at => occurred_at)));
+    complaint record;
+    drift text;
+BEGIN
+    subject := CASE WHEN complaints->'subject' IS NULL THEN subject END;
+    content_type := CASE WHEN complaints->'content_type' IS NULL THEN content_type END;
+    occurred_at := CASE WHEN complaints->'occurred_at' IS NULL THEN occurred_at END;
+    FOR complaint IN SELECT to_json(c.key) AS name, c.value FROM jsonb_each_text(complaints || valid.complaints) c LOOP
+        RAISE WARNING invalid_parameter_value USING
+            MESSAGE = format('adopted event of "%s" is enqueued without its %s', aggregate_type, complaint.name),
+            DETAIL = format('It was refused: %s', complaint.value),
+            HINT = 'Correct the application, or adopt the table again with an expression that omits this value.';
+        drift := concat_ws(', ', drift, format('%s is not valid', complaint.name));
+    END LOOP;
+    headers := valid.kept || jsonb_strip_nulls(jsonb_build_object('outbox-drift', drift));
+    -- Our own header must not fail the row either.
+    IF outbox.adoption_complaint(headers, not_before => not_before, payload_size => payload_size) IS NOT NULL THEN
+        headers := valid.kept;
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoption_valid_headers,
                                      adoption_valid_metadata, adoption_enqueue}'::name[]), '1.4.0';
@@ -395,6 +424,93 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoptio
 -- ---- sql/install/enqueue/adopt.sql
 
 CALL outbox.fix_settings('outbox.adoption_marking');
+CREATE OR REPLACE FUNCTION outbox.adoption_columns("table" regclass, expressions text)
+RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN count(*) = 0 OR $2 ~ E'(^|[^\\w"])r($|[^\\w".])' THEN 'NEW.*'
+                ELSE string_agg(format('NEW.%1$I AS %1$I', a.attname), ', ' ORDER BY a.attnum) END
+    FROM pg_attribute a
+    WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+      AND $2 ~* (E'(^|\\W)' || regexp_replace(a.attname, E'(\\W)', E'\\\\\\1', 'g') || E'($|\\W)');
+$$;
+CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    key text;
+    copied_key text;
+    marking text;
+    function_name text;
+    expressions text;
+    forwarding text;
+    taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+           string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+    FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+    WHERE i.indrelid = "table" AND i.indisprimary;
+    marking := outbox.adoption_marking("table", mark, coalesce(key, 'false'));
+    IF marking IS NOT NULL AND key IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+            HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
+    END IF;
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
+    -- A call can have these words even if the table's columns of the same names are not used.
+    expressions := regexp_replace(call, ', (occurred_at|headers) => |NULL, NULL[)][)][.]headers::jsonb', ' ', 'g');
+    forwarding := format('PERFORM %s FROM (SELECT %s) r WHERE %s', call,
+                         outbox.adoption_columns("table", expressions || ' ' || condition), condition);
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L', function_name, settings,
+                   format($body$DECLARE
+    outbox_table text := TG_RELID::regclass;
+BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
+    -- The trigger may have been copied to another table, or the table renamed.
+    IF outbox_table <> %1$L THEN
+        IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+                HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+        END IF;
+    END IF;
+    %2$s;
+%3$s    RETURN NULL;
+END$body$, "table", forwarding, CASE WHEN marking IS NOT NULL THEN format(
+$mark$    IF FOUND AND outbox_table = %L THEN
+        %s;
+    ELSIF FOUND THEN
+        EXECUTE %L || outbox_table || %L USING NEW;
+    END IF;
+$mark$, "table", marking,
+                       CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+                       ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END
+                           || ' WHERE ' || copied_key) END));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    -- The kit has this function too.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'outbox') THEN
+        EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    END IF;
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()', "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+END $$;
 CALL outbox.fix_settings('outbox.adoption_install');
 CREATE OR REPLACE FUNCTION outbox.adopt(
     "table" regclass, preset text DEFAULT NULL,

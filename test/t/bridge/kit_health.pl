@@ -59,6 +59,14 @@ last_read('1 day');
 like(health(), qr/^critical\|sidecar_silent\|.*unread events: 1,/, 'a time in the future is no sign of life');
 last_read('0');
 like(health(), qr/^ok\|\|unpublished events: 1;/, 'a new event may wait');
+foreach my $change ('DISABLE TRIGGER USER', 'OWNER TO app')
+{
+	like($node->safe_psql('shop', qq{
+		BEGIN; CREATE TABLE messages (aggregatetype text, aggregateid text, type text, payload text);
+		SELECT outbox.adopt('messages', 'debezium'); ALTER TABLE messages $change;
+		SELECT verdict FROM outbox.health(); ROLLBACK}),
+		qr/\A0\n(?:critical|warning)\z/, "no row says ok after an adopted table's $change");
+}
 owner(q{UPDATE outbox.source_event SET created_at = now() - interval '2 min'});
 like(health(), qr/^warning\|source_late\|.*unread events: 1,/, 'but not for long');
 

@@ -1,4 +1,4 @@
-# An event changes lastval(). So capture() of both editions and adopt() give a notice if the table's key has a
+# An event changes lastval(). So capture() and adopt() of both editions give a notice if the table's key has a
 # sequence, and what the notice advises gives a writer the right id.
 
 use strict;
@@ -45,7 +45,8 @@ sub messages_of_call
 	return ($node->psql($db, $call, extra_params => [ '-U', 'app' ]))[2];
 }
 
-foreach my $case ([ 'capture', 'postgres', $capture ], [ 'adopt', 'postgres', $adopt ], [ 'kit', 'shop', $capture ])
+foreach my $case ([ 'capture', 'postgres', $capture ], [ 'adopt', 'postgres', $adopt ], [ 'kit', 'shop', $capture ],
+	[ "the kit's adopt", 'shop', $adopt ])
 {
 	my ($name, $db, $call) = @$case;
 

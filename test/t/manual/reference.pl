@@ -38,7 +38,9 @@ SKIP:
 }
 
 my $kit_page = page_text('docs/reference/kit.md');
-my @granted = split(/\n/, sql_in('kit', q{
+my %internal = map { $_ => 1 } split(/\n/, sql(q{SELECT object FROM outbox.privileges}));
+delete @internal{ map { split } page_text('sql/public.list') =~ /^[a-z].*/mg };
+my @granted = grep { !$internal{$_} } split(/\n/, sql_in('kit', q{
 	SELECT object FROM outbox.privileges WHERE privilege = 'EXECUTE' AND object !~ '^source_'
 	UNION SELECT verb || kind FROM outbox.privileges, unnest('{grant_, revoke_}'::text[]) verb
 	WHERE kind <> 'public'}));
