@@ -1,8 +1,9 @@
 """Enqueues with the model of examples/django."""
 import contextlib
+import os
 from typing import Any
 
-from django.db import transaction
+from django.db import NotSupportedError, transaction
 from producer import OutboxEvent
 
 
@@ -15,7 +16,12 @@ with transaction.atomic():
     first = event(1)
     first.save()
     first.refresh_from_db()
-    OutboxEvent.objects.bulk_create([first], ignore_conflicts=True)
+    try:
+        with transaction.atomic():
+            OutboxEvent.objects.bulk_create([first], ignore_conflicts=True)
+        assert os.environ["EDITION"] == "extension"
+    except NotSupportedError:
+        assert os.environ["EDITION"] == "kit"
     OutboxEvent.objects.bulk_create([event(2), event(3)])
     with contextlib.suppress(LookupError), transaction.atomic():
         event(0, "undone").save()

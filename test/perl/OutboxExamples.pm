@@ -5,6 +5,7 @@
 #
 #   my ($node, $nats) = start_shop();
 #   check_producer('psql', 1, sub { my ($id, $total) = @_; return 'psql', ... });
+#   in_both_editions(sub { my ($edition) = @_; check_producer(...) });
 
 package OutboxExamples;
 
@@ -15,6 +16,7 @@ use Carp;
 use Exporter 'import';
 use IPC::Run;
 use JSON::PP;
+use OutboxBridge;
 use OutboxNode;
 use OutboxSource;
 use OutboxTest;
@@ -22,11 +24,11 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(start_shop start_example run_example through_pool messages_of check_producer check_producer_on_kit);
+our @EXPORT = qw(start_shop start_example run_example through_pool messages_of check_producer in_both_editions);
 our @EXPORT_OK = qw(find_pooler start_pooler);
 
 my $password = 'of the examples';
-my ($node, $nats, $pooler, %environment);
+my ($extension, $kit, $edition, @poolers);
 
 sub find_pooler
 {
@@ -59,34 +61,71 @@ pool_mode = transaction
 default_pool_size = 1
 ignore_startup_parameters = extra_float_digits
 INI
-	$pooler = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', find_pooler(), "$dir/pgbouncer.ini" ], '<', '/dev/null', '>', $log, '2>&1');
+	push @poolers, IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', find_pooler(), "$dir/pgbouncer.ini" ],
+		'<', '/dev/null', '>', $log, '2>&1');
 	wait_until(30, sub { slurp_file($log) =~ /process up/ }) or croak 'PgBouncer does not start: ' . slurp_file($log);
 	return $port;
+}
+
+# Adds the examples' tables and roles to a database, and starts its PgBouncer.
+sub _new_edition
+{
+	my (%new) = @_;
+	my $port = start_pooler($new{node}, $new{db}, qw(shop billing), $new{owner});
+
+	$new{node}->safe_psql($new{db}, slurp_file(checkout() . "/examples/$_.sql")) foreach qw(schema roles);
+	$new{environment} = {
+		PGHOST => '127.0.0.1', PGPORT => $port, PGDATABASE => $new{db}, PGPASSWORD => $password, PGSSLMODE => 'disable',
+		NATS_URL => $new{nats}->url, PYTHONDONTWRITEBYTECODE => 1 };
+	return \%new;
 }
 
 # Returns the cluster and NATS. Without PgBouncer, which scripts/test installs, it skips the test file.
 sub start_shop
 {
 	plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !find_pooler();
-	$nats = OutboxNats->start;
-	$node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ]);
-	$node->safe_psql('postgres', slurp_file(checkout() . "/examples/$_.sql")) foreach qw(schema roles);
-	add_source($node);
-	source_sql($node, 'owner', slurp_file(checkout() . '/examples/schema.sql')
-		  . q{GRANT SELECT, INSERT ON orders TO shop; SELECT outbox.grant_producer('shop')});
+	my $nats = OutboxNats->start;
+	my $node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ]);
 
-	my $port = start_pooler($node, 'postgres', qw(shop billing));
-
-	%environment = (
-		PGHOST => '127.0.0.1', PGPORT => $port, PGDATABASE => 'postgres', PGPASSWORD => $password, PGSSLMODE => 'disable',
-		NATS_URL => $nats->url, PYTHONDONTWRITEBYTECODE => 1);
+	$extension = _new_edition(name => 'extension', node => $node, db => 'postgres', owner => 'postgres', nats => $nats);
+	$edition = $extension;
 	return ($node, $nats);
 }
+
+# The kit is on a server without the library. Its sidecar is a database of the extension's server, with its own NATS.
+sub _start_kit
+{
+	my $nats = OutboxNats->start;
+	my $source = new_source('source', initdb => [ '--encoding=UTF8', '--locale=C' ]);
+
+	$extension->{node}->safe_psql('postgres',
+		"CREATE DATABASE sidecar; ALTER DATABASE sidecar SET outbox.nats_url = '" . $nats->url . "'");
+	$extension->{node}->safe_psql('sidecar', 'CREATE EXTENSION outbox');
+	bridge_to($extension->{node}, 'sidecar', $source);
+	return _new_edition(name => 'kit', node => $source, db => 'shop', owner => 'owner', nats => $nats);
+}
+
+# Runs checks with the extension and then with the kit. Meanwhile, the functions below use that edition.
+# The checks get a hash with its name, node, db, owner and nats.
+sub in_both_editions
+{
+	my ($checks) = @_;
+
+	subtest('with the extension', $checks, $extension);
+	$kit //= _start_kit();
+	$edition = $kit;
+	subtest('with the kit', $checks, $kit);
+	$edition = $extension;
+	return;
+}
+
+sub _sql { my ($sql) = @_; return $edition->{node}->safe_psql($edition->{db}, $sql) }
 
 # Starts a program as a role, and returns its IPC::Run handle. Its output grows in $$out and $$err.
 sub start_example
 {
 	my ($role, $out, $err, @command) = @_;
+	my %environment = %{ $edition->{environment} };
 	local @ENV{ 'PGUSER', keys %environment } = ($role, values %environment);
 
 	return IPC::Run::start(\@command, '<', '/dev/null', '>', $out, '2>', $err, IPC::Run::timeout(slack(120)));
@@ -118,11 +157,11 @@ sub messages_of
 {
 	my ($type, $id) = @_;
 
-	ok(wait_published($node, 'postgres', undef), "the events of $type $id are published");
-	return $nats->dump('OUTBOX', "outbox.$type.$id.>");
+	is(_sql("SELECT outbox.flush('" . slack(60) . " s')"), 't', "the events of $type $id are published");
+	return $edition->{nats}->dump('OUTBOX', "outbox.$type.$id.>");
 }
 
-sub _counts { return $node->safe_psql('postgres', 'SELECT (SELECT count(*) FROM orders), (SELECT count(*) FROM outbox.events)') }
+sub _counts { return _sql('SELECT (SELECT count(*) FROM orders), (SELECT count(*) FROM outbox.events)') }
 
 # Checks an order that succeeds and one that fails. $command returns the command line for an id and a total.
 # With "traced", the producer passes TRACEPARENT on.
@@ -133,7 +172,8 @@ sub check_producer
 	my ($ok, $out, $err) = run_example('shop', $command->($id, '9.50'));
 
 	ok($ok, "$name: places an order") or return diag("$out$err");
-	is(through_pool('SHOW outbox.traceparent'), '', "$name: leaves no trace context for the pool's next client");
+	is(through_pool(q{SELECT current_setting('outbox.traceparent', true)}),
+		'', "$name: leaves no trace context for the pool's next client");
 
 	my @messages = messages_of('order', $id);
 	is_deeply([ map { [ $_->{subject}, decode_json($_->{payload}) ] } @messages ],
@@ -151,24 +191,11 @@ sub check_producer
 	return;
 }
 
-# The same program, unchanged, in a database that has the kit in place of the extension.
-sub check_producer_on_kit
-{
-	my ($name, $id, $command) = @_;
-	local $environment{PGDATABASE} = 'shop';
-	my ($ok, $out, $err) = run_example('shop', $command->($id, '9.50'));
-	my $event_id = source_sql($node, 'owner',
-		"SELECT event_id FROM outbox.source_event WHERE aggregate_id = '$id' AND headers ->> 'ce-producer' = '$name'");
-
-	ok($ok && $event_id ne '' && index($out, $event_id) >= 0, "$name: enqueues with the kit, too") or diag("$out$err");
-	return;
-}
-
 END
 {
 	# The exit code of the test must outlast the wait for PgBouncer. A TERM would make it wait for its clients.
 	local $? = 0;
-	if ($pooler)
+	foreach my $pooler (@poolers)
 	{
 		$pooler->signal('KILL');
 		$pooler->finish;

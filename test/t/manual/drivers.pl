@@ -1,5 +1,5 @@
 # The examples for frameworks and drivers, and the recipes of docs/drivers.md, work for
-# a role with grant_producer() alone, through PgBouncer in transaction mode.
+# a role with grant_producer() alone, through PgBouncer in transaction mode, in both editions.
 
 use strict;
 use warnings;
@@ -19,7 +19,7 @@ my @missing = grep { !-e } $jdbc, '/usr/bin/go', "$gopath/src/github.com/lib/pq"
 plan skip_all => "no @missing" if @missing;
 needs_npm();
 
-my ($node, $nats) = start_shop();
+my ($node) = start_shop();
 my ($examples, $drivers) = map { checkout() . $_ } qw(/examples /test/drivers);
 my $drizzle = npm_folder('examples/drizzle');
 my $go = PostgreSQL::Test::Utils::tempdir('go');
@@ -42,13 +42,19 @@ my %producer = (
 	sqlalchemy => [ $python, "$examples/sqlalchemy/producer.py" ],
 );
 my $id = 0;
-foreach my $name (sort keys %producer)
+
+sub check_examples
 {
-	check_producer($name, ++$id, sub { return @{ $producer{$name} }, @_ }, traced => 1);
+	foreach my $name (sort keys %producer)
+	{
+		check_producer($name, ++$id, sub { return @{ $producer{$name} }, @_ }, traced => 1);
+	}
+	return;
 }
-check_producer_on_kit('go', ++$id, sub { return @{ $producer{go} }, @_ });
-# This once, Java runs the source file, as the example says.
-check_producer_on_kit('jdbc', ++$id, sub { return @java, '-cp', $jdbc, "$examples/jdbc/Producer.java", @_ });
+
+in_both_editions(\&check_examples);
+my ($ran, undef, $complaint) = run_example('shop', @java, '-cp', $jdbc, "$examples/jdbc/Producer.java", ++$id, '9.50');
+ok($ran, 'jdbc: Java also runs the source file, as the example says') or diag($complaint);
 
 # -------------------------------------------------------------------- recipes
 
@@ -70,20 +76,32 @@ sub check_recipes
 	return $out;
 }
 
-check_recipes($_->[0], $_->[1], 'env', "PYTHONPATH=$examples/$_->[0]", $python, "$drivers/with_$_->[0].py") foreach [ sqlalchemy => 7 ], [ django => 4 ];
-is(arrived($_), 'kept 7', "sqlalchemy: the id $_ needs no cast") foreach 7, 2**40, '00000000-0000-0000-0000-000000000007';
-check_recipes('drizzle', 5, 'node', "$drizzle/with_drizzle.mjs");
-is((messages_of('driver', 9))[0]{payload}, '[1]', 'drizzle: an array arrives as JSON');
-is(check_recipes('jdbc', 3, @compiled, 'WithJdbc'), <<'STATES', 'jdbc: only a payload sent as varchar needs a cast');
-string without a cast: 42883
-string with a cast: 00000
-rolled back: 00000
-Types.OTHER: 00000
-int: 00000
-uuid: 00000
-stringtype=unspecified: 00000
-STATES
-is(arrived($_), 'kept 1', "jdbc: the id $_ needs no cast") foreach 8, '00000000-0000-0000-0000-000000000008';
+sub check_drivers
+{
+	my ($edition) = @_;
+	local $ENV{EDITION} = $edition->{name};
+
+	check_recipes($_->[0], $_->[1], 'env', "PYTHONPATH=$examples/$_->[0]", $python, "$drivers/with_$_->[0].py")
+	  foreach [ sqlalchemy => 7 ], [ django => 4 ];
+	is(arrived($_), 'kept 7', "sqlalchemy: the id $_ needs no cast")
+	  foreach 7, 2**40, '00000000-0000-0000-0000-000000000007';
+	check_recipes('drizzle', 5, 'node', "$drizzle/with_drizzle.mjs");
+	is((messages_of('driver', 9))[0]{payload}, '[1]', 'drizzle: an array arrives as JSON');
+	is(check_recipes('jdbc', 3, @compiled, 'WithJdbc'), <<~'STATES', 'jdbc: only a varchar payload needs a cast');
+	string without a cast: 42883
+	string with a cast: 00000
+	rolled back: 00000
+	Types.OTHER: 00000
+	int: 00000
+	uuid: 00000
+	stringtype=unspecified: 00000
+	STATES
+	is(arrived($_), 'kept 1', "jdbc: the id $_ needs no cast")
+	  foreach 8, '00000000-0000-0000-0000-000000000008';
+	return;
+}
+
+in_both_editions(\&check_drivers);
 
 # ------------------------------------------------------------- trace contexts
 
@@ -103,17 +121,28 @@ foreach my $page (pages())
 	push @traced, map { +{ %$_, page => $page } } grep { $_->{language} eq 'sql' && $_->{text} =~ /outbox\.trace(?:parent|state)/ } blocks($page);
 }
 cmp_ok(scalar(@traced), '>=', 2, 'the manual shows how to set a trace context');
-foreach my $block (@traced)
-{
-	my ($event_id) = through_pool($block->{text}) =~ /^([0-9a-f-]{36})$/m;
 
-	is(inherited_trace(), 'none none', "$block->{page}, line $block->{line}: the trace context does not reach another client");
-	like(join('', map { $_->{headers}{traceparent} // '' } grep { $_->{msg_id} eq $event_id } $nats->dump('OUTBOX')), qr/^00-/, 'but it reaches the event');
+sub check_traces
+{
+	my ($edition) = @_;
+
+	foreach my $block (@traced)
+	{
+		my ($event_id) = through_pool($block->{text}) =~ /^([0-9a-f-]{36})$/m;
+
+		is(inherited_trace(), 'none none',
+			"$block->{page}, line $block->{line}: the trace context does not reach another client");
+		my ($message) = grep { $_->{msg_id} eq $event_id } $edition->{nats}->dump('OUTBOX');
+		like($message->{headers}{traceparent}, qr/^00-/, 'but it reaches the event');
+	}
+
+	my $trace = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
+	through_pool("SET outbox.traceparent = '$trace'");
+	is(inherited_trace(), "$trace none", 'a plain SET does reach another client, as the manual warns');
+	return;
 }
 
-my $trace = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
-through_pool("SET outbox.traceparent = '$trace'");
-is(inherited_trace(), "$trace none", 'a plain SET does reach another client, as the manual warns');
+in_both_editions(\&check_traces);
 
 check_no_crash($node);
 done_testing();

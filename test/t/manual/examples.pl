@@ -1,6 +1,7 @@
 # The examples do what they say: what a producer commits arrives, what fails leaves
 # neither an order nor an event, and consumers count each order once although every
-# event is delivered twice. All connect through PgBouncer, with the least privileges.
+# event is delivered twice. All connect through PgBouncer, with the least privileges,
+# in both editions.
 
 use strict;
 use warnings;
@@ -17,7 +18,7 @@ use Test::More;
 my $python = '/usr/bin/python3';    # Debian's, which has Debian's packages
 needs_npm();
 plan skip_all => 'no psycopg2 (Debian: python3-psycopg2)' if !-x $python || system("$python -c 'import psycopg2' 2>/dev/null") != 0;
-my ($node, $nats) = start_shop();
+my ($node) = start_shop();
 my $examples = checkout() . '/examples';
 my $c = PostgreSQL::Test::Utils::tempdir('c') . '/c';
 my %node = map { $_ => npm_folder("examples/$_") } qw(node sequelize);
@@ -35,11 +36,20 @@ my %producer = (
 
 # ------------------------------------------------------------------ producers
 
-my $id = 0;
-check_producer($_, ++$id, $producer{$_}, traced => $_ eq 'node') foreach sort keys %producer;
-my $on_kit = 0;
-check_producer_on_kit($_, ++$on_kit, $producer{$_}) foreach qw(c node psql python);
-die 'the consumers would wait in vain for the missing orders' if $node->safe_psql('postgres', 'SELECT count(*) FROM orders') != $id;
+my $orders = keys %producer;
+
+sub check_producers
+{
+	my ($edition) = @_;
+	my $id = 0;
+
+	check_producer($_, ++$id, $producer{$_}, traced => $_ eq 'node') foreach sort keys %producer;
+	die 'the consumers would wait in vain for the missing orders'
+	  if $edition->{node}->safe_psql($edition->{db}, 'SELECT count(*) FROM orders') != $orders;
+	return;
+}
+
+in_both_editions(\&check_producers);
 
 # ------------------------------------------------------------------ consumers
 
@@ -50,31 +60,48 @@ sub consume
 	my ($out, $err) = ('', '');
 	my $consumer = start_example('billing', \$out, \$err, 'node', "$node{node}/consumer.js", $durable);
 
-	ok($nats->wait_until(60, sub { $consumer->pump_nb; return sum0($out =~ /(?:counted|before) (\d+)/g) >= $id }),
+	ok(wait_until(60, sub { $consumer->pump_nb; return sum0($out =~ /(?:counted|before) (\d+)/g) >= $orders }),
 		"node: $durable has all") or diag("$out$err");
 	$consumer->signal('TERM');
 	ok($consumer->finish, 'node: ends when it is told to') or diag($err);
 	return $out;
 }
 
-sub revenue { return $node->safe_psql('postgres', "SELECT orders || ' ' || total::float FROM revenue WHERE consumer = '$_[0]'") }
+sub revenue
+{
+	my ($edition, $consumer) = @_;
 
-is(sum0(consume('node') =~ /counted (\d+)/g), $id, 'node: counts all orders');
-is(revenue('node'), "$id 47.5", 'node: the revenue');
-is(sum0(consume('again') =~ /seen before (\d+)/g), $id, 'node: knows them when they come again');
-is(revenue('node'), "$id 47.5", 'node: the same revenue');
+	return $edition->{node}
+	  ->safe_psql($edition->{db}, "SELECT orders || ' ' || total::float FROM revenue WHERE consumer = '$consumer'");
+}
 
-my ($ok, $out, $err) = run_example('billing', "$c/consumer", $id);
-ok($ok, 'c: consumes') or diag("$out$err");
-is(scalar(() = $out =~ /^counted/mg), $id, 'c: counts all orders');
-is(revenue('c'), "$id 47.5", 'c: the revenue');
-# one event under an id that it had before, as after an acknowledgement that was lost and a duplicate window that has passed
-my ($repeated) = $nats->dump('OUTBOX', 'outbox.order.1.order%2Eplaced');
-$nats->tool('publish', $repeated->{subject}, $repeated->{payload}, '-H', "ce-id=$repeated->{msg_id}");
-run_example('shop', $producer{c}->(++$id, '0.50'));
-($ok, $out, $err) = run_example('billing', "$c/consumer", 2);
-ok($ok && $out =~ /^seen before \Q$repeated->{msg_id}\E\ncounted/m, 'c: knows one that comes again, and goes on') or diag("$out$err");
-is(revenue('c'), "$id 48", 'c: the revenue');
+sub check_consumers
+{
+	my ($edition) = @_;
+	my ($nats, $id) = ($edition->{nats}, $orders);
+
+	is(sum0(consume('node') =~ /counted (\d+)/g), $id, 'node: counts all orders');
+	is(revenue($edition, 'node'), "$id 47.5", 'node: the revenue');
+	is(sum0(consume('again') =~ /seen before (\d+)/g), $id, 'node: knows them when they come again');
+	is(revenue($edition, 'node'), "$id 47.5", 'node: the same revenue');
+
+	my ($ok, $out, $err) = run_example('billing', "$c/consumer", $id);
+	ok($ok, 'c: consumes') or diag("$out$err");
+	is(scalar(() = $out =~ /^counted/mg), $id, 'c: counts all orders');
+	is(revenue($edition, 'c'), "$id 47.5", 'c: the revenue');
+	# one event under an id that it had before, as after an acknowledgement that was lost
+	# and a duplicate window that has passed
+	my ($repeated) = $nats->dump('OUTBOX', 'outbox.order.1.order%2Eplaced');
+	$nats->tool('publish', $repeated->{subject}, $repeated->{payload}, '-H', "ce-id=$repeated->{msg_id}");
+	run_example('shop', $producer{c}->(++$id, '0.50'));
+	($ok, $out, $err) = run_example('billing', "$c/consumer", 2);
+	ok($ok && $out =~ /^seen before \Q$repeated->{msg_id}\E\ncounted/m, 'c: knows one that comes again, and goes on')
+	  or diag("$out$err");
+	is(revenue($edition, 'c'), "$id 48", 'c: the revenue');
+	return;
+}
+
+in_both_editions(\&check_consumers);
 
 check_no_crash($node);
 done_testing();
