@@ -85,7 +85,8 @@ sub start_shop
 {
 	plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !find_pooler();
 	my $nats = OutboxNats->start;
-	my $node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ]);
+	my $node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ],
+		extra => 'max_worker_processes = 16');
 
 	$extension = _new_edition(name => 'extension', node => $node, db => 'postgres', owner => 'postgres', nats => $nats);
 	$edition = $extension;
@@ -106,7 +107,7 @@ sub _start_kit
 }
 
 # Runs checks with the extension and then with the kit. Meanwhile, the functions below use that edition.
-# The checks get a hash with its name, node, db, owner and nats.
+# The checks get a hash with its name, node, db, owner and nats, and the environment of its programs.
 sub in_both_editions
 {
 	my ($checks) = @_;

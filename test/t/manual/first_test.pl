@@ -1,45 +1,152 @@
-# The application test of docs/testing.md passes as printed, and fails if the event is wrong or is not published.
+# The application tests of docs/testing.md pass as printed, and fail if the event is wrong or is not published.
+# They and the SQL of that page and of docs/producing.md work in both editions, through PgBouncer.
 
 use strict;
 use warnings;
 
-use IPC::Run;
 use OutboxDocs;
+use OutboxExamples;
 use OutboxNode;
+use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 needs_npm();
 
-my ($test, $testcontainers) = map { $_->{text} } grep { $_->{language} eq 'js' } blocks('docs/testing.md');
+my ($node) = start_shop();
+my ($test, $testcontainers, $stock_test) = map { $_->{text} } grep { $_->{language} eq 'js' } blocks('docs/testing.md');
+my ($assemble) = grep { /assemble/ } map { $_->{text} } blocks('docs/testing.md');
 my $application = npm_folder('examples/node');
-my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats, create_extension => 0);
 
-local $ENV{DATABASE_URL} = sprintf('postgresql://postgres@%s:%d/postgres', $node->host =~ s{/}{%2F}gr, $node->port);
+system_or_bail('env', '-C', $application, 'sh', '-c', $assemble =~ s{vendor/outbox}{checkout()}er);
 
 # Returns "passed", or what Node.js has printed.
 sub run_node
 {
-	my ($option, $source) = @_;
+	my ($edition, $db, $source) = @_;
 	my $file = "$application/orders.test.mjs";
+	local $ENV{DATABASE_URL} = "postgresql://$edition->{owner}\@127.0.0.1:$edition->{environment}{PGPORT}/$db";
 
 	unlink($file);
 	append_to_file($file, $source);
-	my $passed = IPC::Run::run([ 'node', $option, $file ], '<', \'', '>', \my $output, '2>&1');
-	return $passed ? 'passed' : $output;
+	my ($passed, @output) = run_example($edition->{owner}, 'env', '-C', $application, 'node', '--test', $file);
+	return $passed ? 'passed' : "@output";
 }
 
-is(run_node('--test', $test), 'passed', 'the test passes in a new database');
-is(run_node('--test', $test), 'passed', 'and a second time');
-is($nats->info('OUTBOX')->{messages}, 2, 'each run has published an event');
-like(run_node('--test', $test =~ s/'placed'/'cancelled'/r), qr/ERR_ASSERTION/, 'it fails on another event');
+# Returns the first test with the migrations of an edition.
+sub first_test
+{
+	my ($edition) = @_;
 
-$nats->stop;
-like(run_node('--test', $test =~ s/flush\(\)/flush(\$\$10 ms\$\$)/r), qr/'pending'/, 'it fails without NATS');
+	return $test if $edition->{name} eq 'extension';
+	my ($import, $migration) = $stock_test =~ /^(.*readFile.*\n)/mg;
+	return $import . $test =~ s/^.*CREATE EXTENSION.*\n/$migration/mr;
+}
 
-is(run_node('--check', $testcontainers), 'passed', 'the recipe for Testcontainers is valid JavaScript');
+# Returns the SQL blocks of a page that can be run.
+sub statements_of
+{
+	my ($page) = @_;
+	my @blocks = grep { $_->{language} =~ /^p?sql$/ } blocks($page);
+
+	return map { $_->{text} } grep { !grep { $_->[0] eq 'not' } @{ $_->{directives} } } @blocks;
+}
+
+sub check_first_test
+{
+	my ($edition) = @_;
+
+	is(run_node($edition, $edition->{db}, first_test($edition)), 'passed', 'the first test passes');
+	is($edition->{nats}->info('OUTBOX')->{messages}, 1, 'and has published an event');
+	return;
+}
+
+sub check_new_database
+{
+	my ($edition) = @_;
+	my $source = $edition->{name} eq 'kit' ? $stock_test : $test;
+
+	$edition->{node}->safe_psql('postgres', "CREATE DATABASE tests OWNER $edition->{owner}");
+	is(run_node($edition, 'tests', $source), 'passed', "the edition's own test passes in a new database");
+	like(run_node($edition, 'tests', $source =~ s/'placed'/'cancelled'/r),
+		qr/ERR_ASSERTION/, 'it fails on another event');
+	return;
+}
+
+# The database "tests" has the two events of those runs, and no sidecar.
+sub check_shared_database
+{
+	my ($edition) = @_;
+	my ($grant, $rollback, $allow, $reset) = statements_of('docs/testing.md');
+	my $server = $edition->{node};
+
+	$server->safe_psql('tests', "CREATE ROLE shop_test ROLE shop; $allow");
+	source_sql($server, $edition->{owner}, $grant, 'tests');
+	local $edition->{environment}{PGDATABASE} = 'tests';
+	through_pool($rollback);
+	is(through_pool('SELECT count(*) FROM outbox.events'), 2, 'a test sees its event, and rolls it back');
+	through_pool($reset);
+	is(through_pool('SELECT count(*) FROM outbox.events'), 0, 'reset() removes the others');
+	return;
+}
+
+# PgBouncer's idle connections would keep a database from being copied or dropped.
+sub check_template
+{
+	my ($edition) = @_;
+	my (undef, undef, undef, undef, @steps) = statements_of('docs/testing.md');
+	my $server = $edition->{node};
+
+	if ($edition->{name} eq 'kit')
+	{
+		s/^.*outbox\.(?:disarm|arm|flush)\(.*//mg foreach @steps;
+		$steps[0] =~ s/CREATE EXTENSION outbox;/slurp_file(kit_file())/e;
+	}
+	my ($migrate, $copy, $use, $drop) = @steps;
+
+	$server->safe_psql('postgres', 'CREATE DATABASE shop_template');
+	$server->safe_psql('shop_template', $migrate);
+	$server->safe_psql('postgres', $copy . $use);
+	is($server->safe_psql('shop_test_1', 'SET ROLE shop_test; SELECT aggregate_id FROM outbox.events'),
+		43, 'a copy of a template takes events');
+	$server->safe_psql('postgres', $drop);
+	return;
+}
+
+my %sent;
+
+sub check_producing
+{
+	my ($edition) = @_;
+	my $published = q{SELECT count(*) = 4 FROM outbox.history('order', '42') WHERE publish_state = 'published'};
+
+	$edition->{node}->safe_psql($edition->{db}, q{SELECT outbox.grant_reader('shop')});
+	through_pool($_) foreach statements_of('docs/producing.md');
+	ok(wait_for_query($edition->{node}, $edition->{db}, $published), "producing.md publishes the order's events");
+	$sent{ $edition->{name} } =
+	  [ map { [ @$_{qw(subject payload)}, @{ $_->{headers} }{qw(X-Team traceparent ce-type)} ] }
+		  $edition->{nats}->dump('OUTBOX', 'outbox.order.42.>') ];
+	return;
+}
+
+sub check_without_nats
+{
+	my ($edition) = @_;
+
+	$edition->{nats}->stop;
+	like(run_node($edition, $edition->{db}, first_test($edition) =~ s/flush\(\)/flush(\$\$10 ms\$\$)/r),
+		qr/'pending'/, 'the first test fails without NATS');
+	return;
+}
+
+in_both_editions($_)
+  foreach \&check_first_test, \&check_new_database, \&check_shared_database, \&check_template, \&check_producing,
+  \&check_without_nats;
+is_deeply($sent{kit}, $sent{extension}, 'producing.md sends the same messages in both editions');
+
+append_to_file("$application/containers.mjs", $testcontainers);
+command_ok([ 'node', '--check', "$application/containers.mjs" ], 'the recipe for Testcontainers is valid JavaScript');
 
 check_no_crash($node);
 done_testing();

@@ -51,6 +51,19 @@ is_deeply([ grep { $kit_page !~ /\b$_\(/ } @granted ], [], "the kit's page has i
 is_deeply([ grep { $kit_page !~ /`$_`/ || page_text('docs/failures.md') !~ /`$_`/ } @reasons ],
 	[], 'that page and failures.md have its reasons');
 
+# The first column of the table of differences has names, and links to whole pages of the reference.
+my ($differences) = page_text('docs/managed.md') =~ /^## Differences from the extension$(.*?)^## /ms;
+my $subjects = join(' ', $differences =~ /^\|(.*?)\|/mg);
+my $linked = join('', map { page_text("docs/$_") } $subjects =~ m{\((reference/[\w-]+\.md)\)}g);
+my %covered = map { $_ => 1 } $subjects =~ /`(\w+)/g, $linked =~ /(?:^## outbox\.|<a id="outbox)(\w+)/mg;
+my %in_kit = map { $_ => 1 } split(/\n/, sql_in('kit', q{
+	SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
+	UNION SELECT relname FROM pg_class WHERE relnamespace = 'outbox'::regnamespace}));
+is(join(' ', grep { !$in_kit{$_} && !$covered{$_} } map { split } page_text('sql/public.list') =~ /^[a-z].*/mg),
+	'', 'each public name is in the kit or in the table of differences');
+my @absent = map { /`(\w+)/g } $differences =~ /^\|(.*?)\| They don't exist/mg or die 'the table has no such row';
+is(join(' ', grep { $in_kit{$_} } @absent), '', 'and the kit has none that the table calls absent');
+
 # Returns the entry of a name, and the entries to which it refers for all of its signature or columns.
 sub entry
 {
