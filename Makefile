@@ -50,6 +50,10 @@ $(error outbox needs PostgreSQL 15 or newer, and $(PG_CONFIG) belongs to $(VERSI
 endif
 
 PLAIN_COMPILE = $(CC) $(CFLAGS) $(filter-out -I$(includedir_server) -I$(includedir_internal),$(CPPFLAGS))
+# The plain folders cannot read pg_config.h, so they are told if the server has assertions.
+ifneq ($(shell grep 'define USE_ASSERT_CHECKING 1' '$(includedir_server)/pg_config.h'),)
+PLAIN_COMPILE += -DOUTBOX_ASSERTIONS
+endif
 $(eval $(call plain_rules,src,src,$$(PLAIN_COMPILE)))
 $(shlib): $(ARCHIVES)
 
