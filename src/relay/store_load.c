@@ -269,6 +269,8 @@ outbox_membership_change(OutboxRelay *relay)
 	uint64		before = relay->slots;
 
 	Assert(relay->acked_count == 0 && relay->failure_count == 0);
+	/* Only a client's session abandons events in flight, after a rollback (DRAIN_BEFORE_RELEASE). */
+	Assert(relay->session || outbox_destinations_counts(relay).in_flight == 0);
 	/* Before the look at the table: what changes after it is seen later. */
 	seen_generation = *(volatile uint32 *) &relay->database->relays->slots.generation;
 	relay->reload_wanted = false;

@@ -16,6 +16,7 @@
  */
 #include "postgres.h"
 
+#include "access/xact.h"
 #include "miscadmin.h"
 #include "utils/memutils.h"
 
@@ -155,6 +156,8 @@ collect_late(OutboxRelay *relay, OutboxFeedEntry *entries)
 	int			total = 0;
 	int			count;
 
+	/* A worker has no snapshot yet (PREPARED_BEFORE_SNAPSHOT, RING_BEFORE_SNAPSHOT). */
+	Assert(relay->session || !IsTransactionState());
 	drop_samples(relay);
 	/* Another relay may have collected it, and pushed it into our ring before: so the ring comes second. */
 	relay->keys_left_behind |= outbox_feed_collect_prepared(relay->database);
@@ -191,6 +194,7 @@ hand_on(OutboxReader *reader, const OutboxLogScan *scan, const OutboxRoute *rout
 	OutboxEvent *event;
 	bool was_scheduled;
 
+	Assert(outbox_relay_owns(relay, agg_hash));
 	if (outbox_schedule_would_defer(destination->schedule, key) || outbox_store_is_parked(relay, agg_hash))
 	{
 		defer(reader, scan, destination->schedule, key);
@@ -454,6 +458,8 @@ read_handed_over(OutboxReader *reader, const OutboxFeedEntry *entries, int count
 		OutboxRowCopy copy;
 		OutboxLogScan scan;
 
+		Assert(entries[i].handed_over && entries[i].range.lo == entries[i].range.hi); /* HANDOVER_ALL_ROWS */
+		Assert(entries[i].range.hi <= end); /* HANDOVER_UP_TO_END */
 		if (!outbox_handover_take(relay->database, entries[i].range.lo, &copy) ||
 			!outbox_log_scan_copy(&scan, &copy) || !take_row(reader, &scan))
 			return;

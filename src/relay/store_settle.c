@@ -76,6 +76,21 @@ bitmap_of(const OutboxAcked *entries, int count)
 	return bits;
 }
 
+#ifdef USE_ASSERT_CHECKING
+/* Whether one row can name exactly these entries. With a repeated position, it could also name a gap between them. */
+static bool
+fit_one_row(const OutboxAcked *entries, int count)
+{
+	for (int i = 1; i < count; i++)
+	{
+		if (entries[i].position <= entries[i - 1].position || entries[i].home != entries[0].home ||
+			entries[i].destination != entries[0].destination)
+			return false;
+	}
+	return entries[0].position >> OUTBOX_BUCKET_SHIFT == entries[count - 1].position >> OUTBOX_BUCKET_SHIFT;
+}
+#endif
+
 /* One ledger row for entries of one child, destination and bucket. */
 static void
 insert_ledger_row(OutboxRelay *relay, OutboxWriter *writer, const OutboxAcked *entries, int count, TimestampTz now)
@@ -160,6 +175,7 @@ write_ledger(OutboxRelay *relay, TimestampTz now)
 			/* Otherwise each transaction would parse and plan the constraint ledger_positions. */
 			writer.skips_constraints = true;
 		}
+		Assert(fit_one_row(entry, next - first));
 		insert_ledger_row(relay, &writer, entry, next - first, now);
 	}
 	if (home != -1)
@@ -220,6 +236,7 @@ write_failures(const OutboxRelay *relay)
 	Datum		values[lengthof(element)];
 	int			count = relay->failure_count - relay->failures_recorded;
 
+	Assert(outbox_ownership_is_fenced(&relay->member)); /* FENCE_LOCK */
 	for (int i = 0; i < lengthof(element); i++)
 		columns[i] = palloc(sizeof(Datum) * count);
 	for (int i = 0; i < count; i++)
@@ -340,6 +357,9 @@ outbox_store_record(OutboxRelay *relay)
 void
 outbox_store_enact(OutboxRelay *relay)
 {
+	/* All outcomes are recorded, and a worker has committed them (VERDICT_BEFORE_SUCCESSOR, WATERMARK_ON_RECORD). */
+	Assert(relay->acked_recorded == relay->acked_count && relay->failures_recorded == relay->failure_count);
+	Assert(relay->session || !IsTransactionState());
 	OUTBOX_TEST_POINT("settled");
 	outbox_count_settled(relay);
 	for (int i = 0; i < relay->failures_recorded; i++)
@@ -409,6 +429,22 @@ outbox_store_own_watermark(OutboxRelay *relay)
 	return Min(relay->met_up_to, open - 1);
 }
 
+#ifdef USE_ASSERT_CHECKING
+/*
+ * Whether the feed has no position up to a watermark that the relay has computed. Bounds are left out, because a
+ * transaction may announce a low one late. If the extension is created again, positions restart and memberships end.
+ */
+static bool
+feed_is_above(const OutboxRelay *relay, int64 watermark)
+{
+	bool any;
+	int64 prepared = outbox_feed_lowest_prepared(relay->database, &any);
+	int64 pushed = outbox_feed_lowest_pushed(relay->database, relay->member.place);
+
+	return watermark < Min(prepared, pushed) || !outbox_ownership_is_valid(&relay->member);
+}
+#endif
+
 static void
 write_watermark(OutboxRelay *relay, int64 watermark)
 {
@@ -418,6 +454,7 @@ write_watermark(OutboxRelay *relay, int64 watermark)
 	outbox_store_begin(relay);
 	outbox_membership_fence(relay);
 	outbox_spi_connect();
+	Assert(outbox_ownership_is_fenced(&relay->member)); /* FENCE_LOCK */
 	/* Another relay may write the same at the same time. */
 	outbox_spi_run("INSERT INTO outbox.watermark (position) VALUES ($1) ON CONFLICT DO NOTHING", 1, types, values);
 	outbox_spi_run("DELETE FROM outbox.watermark WHERE position <"
@@ -448,6 +485,12 @@ outbox_store_advance_watermark(OutboxRelay *relay)
 
 	outbox_loss_record(relay, true);
 	common = outbox_membership_watermark(relay, own);
+	Assert(feed_is_above(relay, own)); /* PREPARED_IN_WATERMARK, RING_IN_WATERMARK, DIRECTION */
+	Assert(relay->late.count == 0 || own < relay->late.ranges[0].lo); /* LATE_IN_WATERMARK */
+	Assert(own <= relay->read_up_to && own < unread); /* WATERMARK_ON_RECORD */
+	Assert(own < outbox_tracker_first_unsettled(relay->tracker));
+	/* The common watermark is the lowest of all owners, or 0 if it is unknown. */
+	Assert(common <= own || common == 0 || relay->slots == 0);
 	outbox_tracker_trim(relay->tracker, own);
 	outbox_tracker_close(relay->tracker, seen);
 	if (common > (int64) pg_atomic_read_u64(&relay->database->relays->watermark))

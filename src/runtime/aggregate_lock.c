@@ -432,6 +432,7 @@ outbox_aggregate_lock_acquire(const uint64 *keys, int count,
 	{
 		uint64		key = keys[context.index];
 
+		Assert(context.index == 0 || keys[context.index - 1] < key);
 		if (table != NULL && (queues_first ? own_entry(key) != NULL : try_take(key, self, 0).top == self.top))
 			continue;
 		error_context_stack = &callback;
@@ -494,6 +495,7 @@ outbox_aggregate_lock_note_event(uint64 key, int64 position)
 	Entry	   *entry = table == NULL ? NULL : own_entry(key);
 	int64		previous;
 
+	Assert(table == NULL || entry != NULL); /* KEY_FIRST */
 	note_enqueuer(&any_enqueuer);
 	if (table == NULL)
 		(void) take_from_lock_manager(key, EVENT_MODE);
@@ -525,12 +527,23 @@ outbox_aggregate_lock_has_any_event(void)
 	return TransactionIdIsCurrentTransactionId(any_enqueuer);
 }
 
+#ifdef USE_ASSERT_CHECKING
+/* Returns false if the current transaction has an event that is not rolled back, but holds no key. */
+bool
+outbox_aggregate_lock_held_if_enqueued(void)
+{
+	return held_count > 0 || !outbox_aggregate_lock_has_any_event();
+}
+#endif
+
 static void
 release_last(void)
 {
 	uint32 index = held_last;
 	uint32 bucket = bucket_of(MyDatabaseId, entries[index].key);
 
+	/* Nobody takes a key over before its holder has released its transaction lock (WAIT_FOR_LOCK). */
+	Assert(held_count > 0 && entries[index].holder.top == U64FromFullTransactionId(GetTopFullTransactionIdIfAny()));
 	held_last = entries[index].held_before;
 	held_count--;
 	LWLockAcquire(partition_of(bucket), LW_EXCLUSIVE);

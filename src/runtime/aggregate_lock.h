@@ -35,4 +35,8 @@ extern void outbox_aggregate_lock_leave(void);
 extern void outbox_aggregate_lock_restore(uint64 key, FullTransactionId holder);
 extern void outbox_aggregate_lock_sweep(void);
 
+#ifdef USE_ASSERT_CHECKING
+extern bool outbox_aggregate_lock_held_if_enqueued(void);
+#endif
+
 #endif							/* OUTBOX_AGGREGATE_LOCK_H */

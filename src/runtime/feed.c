@@ -47,6 +47,15 @@ static FullTransactionId my_prepared_xid;
 static bool created_extension = false;
 static bool dropped_extension = false;
 
+#ifdef USE_ASSERT_CHECKING
+/* Whether relays can see a bound of this backend. */
+static bool
+has_bound(void)
+{
+	return pg_atomic_read_u64(&outbox_shared->feed->backends[OUTBOX_MY_BACKEND_INDEX].bound) != 0;
+}
+#endif
+
 /* ---------------------------------------------------------------- enqueue */
 
 /*
@@ -61,6 +70,8 @@ outbox_feed_announce(OutboxDatabase *database)
 	if (my_database != NULL)
 		return;
 
+	/* A bound that was left behind would have held the watermark back. */
+	Assert(!has_bound());
 	self->dboid = MyDatabaseId;
 	pg_write_barrier();
 	pg_atomic_write_u64(&self->bound, pg_atomic_read_u64(&database->max_assigned) + 1);
@@ -127,6 +138,7 @@ outbox_feed_note_urgent(OutboxDatabase *database, int64 position)
 void
 outbox_feed_note_position(OutboxDatabase *database, int64 position)
 {
+	Assert(has_bound()); /* BOUND_FIRST */
 	remember(position);
 	drawn++;
 	outbox_feed_raise_max_assigned(database, position);
@@ -214,6 +226,8 @@ at_commit(void)
 			outbox_feed_push(database, (OutboxFeedEntry) {runs[i], now});
 	}
 	OUTBOX_TEST_POINT("pushed");
+	Assert(outbox_aggregate_lock_held_if_enqueued()); /* PUSH_BEFORE_KEYS */
+	Assert(has_bound()); /* PUSH_BEFORE_BOUND */
 	outbox_aggregate_lock_release_all();
 	clear_bound();
 	outbox_shmem_wake_relays(database);
@@ -316,6 +330,8 @@ static void
 at_prepare(void)
 {
 	OUTBOX_TEST_POINT("prepare");
+	/* The positions are in the shared array before the bound is cleared (DIRECTION). */
+	Assert(my_database == NULL || (my_prepared != NULL && has_bound()));
 	my_prepared = NULL;
 	outbox_aggregate_lock_leave();
 	if (my_database != NULL)
@@ -367,6 +383,8 @@ outbox_feed_subxact_callback(SubXactEvent event, SubTransactionId id, SubTransac
 	outbox_aggregate_lock_release_from(aborted);
 	if (my_database != NULL && !TransactionIdPrecedes(announced_by, aborted))
 		withdraw_bound();
+	Assert(outbox_aggregate_lock_held_if_enqueued()); /* OUTER_KEYS_STAY */
+	Assert(!outbox_aggregate_lock_has_any_event() || has_bound()); /* OUTER_BOUND_STAYS */
 }
 
 /* ------------------------------------------------------------------ relay */

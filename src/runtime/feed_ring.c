@@ -51,6 +51,8 @@ outbox_feed_push(OutboxDatabase *database, OutboxFeedEntry entry)
 
 		if (reader->attached && database->ring->feed_head - reader->tail >= size)
 			make_room(database, reader);
+		/* No reader still needs the entry that is overwritten (OVERFLOW). */
+		Assert(!reader->attached || database->ring->feed_head - reader->tail < OUTBOX_FEED_SIZE);
 	}
 	database->ring->feed[database->ring->feed_head++ % OUTBOX_FEED_SIZE] = entry;
 	SpinLockRelease(&database->ring->feed_mutex);

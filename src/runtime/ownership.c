@@ -36,6 +36,23 @@ set_member_tag(LOCKTAG *tag, const OutboxDatabase *database, int place)
 	SET_LOCKTAG_ADVISORY(*tag, database->dboid, 0, place, LOCK_CLASS_MEMBER);
 }
 
+#ifdef USE_ASSERT_CHECKING
+static bool
+holds_member_lock(const OutboxDatabase *database, int place, LOCKMODE mode)
+{
+	LOCKTAG tag;
+
+	set_member_tag(&tag, database, place);
+	return outbox_holds_lock(&tag, mode);
+}
+
+bool
+outbox_ownership_is_fenced(const OutboxMember *member)
+{
+	return holds_member_lock(member->database, member->place, ShareLock);
+}
+#endif
+
 void
 outbox_ownership_clear_claims(OutboxDatabase *database, int place)
 {
@@ -270,6 +287,7 @@ revoke_place(OutboxDatabase *database, int place)
 {
 	bool		expired;
 
+	Assert(holds_member_lock(database, place, ExclusiveLock)); /* REVOKE_LOOKS_AT_FENCE */
 	LWLockAcquire(&database->relays->slots_lock, LW_EXCLUSIVE);
 	expired = outbox_slots_expired(&database->relays->slots, place, outbox_clock_now()) == place;
 	if (expired)

@@ -52,6 +52,11 @@ extern bool outbox_ownership_change(const OutboxMember *member, uint64 *slots);
  */
 extern bool outbox_ownership_fence(const OutboxMember *member);
 
+#ifdef USE_ASSERT_CHECKING
+/* Whether the current transaction holds that fence. */
+extern bool outbox_ownership_is_fenced(const OutboxMember *member);
+#endif
+
 /*
  * The member's word that all positions at or below watermark in its slots are
  * terminal and recorded. *common: what holds for all slots; 0: unknown. False:

@@ -8,19 +8,8 @@
 #ifndef OUTBOX_SCHED_PRIVATE_H
 #define OUTBOX_SCHED_PRIVATE_H
 
+#include "schedule/sched_assert.h"
 #include "schedule/schedule.h"
-
-/*
- * A failed assertion would abort the relay and with it restart the server, so
- * they are compiled in only where the build asks for it: in the unit tests,
- * and with a PostgreSQL that has assertions itself.
- */
-#ifdef OUTBOX_ASSERTIONS
-#include <assert.h>
-#define SchedAssert(condition) assert(condition)
-#else
-#define SchedAssert(condition) ((void) 0)
-#endif
 
 /* Each of the first states has a heap. From EMPTY to SCHEDULED the aggregate holds no event. */
 typedef enum AggregateState

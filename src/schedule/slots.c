@@ -10,6 +10,8 @@
  */
 #include "schedule/slots.h"
 
+#include "schedule/sched_assert.h"
+
 #define FREE (-1)
 
 void
@@ -211,6 +213,8 @@ outbox_slots_claim(SlotTable *table, int place, int64_t epoch)
 	{
 		if (table->owner[i] != FREE)
 			continue;
+		SchedAssert(outbox_slots_is_member(table, place, epoch)); /* CLAIM_CHECKS_EPOCH */
+		SchedAssert(table->members[place].watermark == 0); /* GAIN_LOWERS_WATERMARK */
 		table->owner[i] = (int8_t) place;
 		wanted--;
 	}
@@ -283,6 +287,7 @@ outbox_slots_watermark(const SlotTable *table)
 	{
 		if (table->owner[i] == FREE)
 			return 0;
+		SchedAssert(table->members[table->owner[i]].epoch != 0); /* ALL_SLOTS_OWNED */
 		if (table->members[table->owner[i]].watermark < lowest)
 			lowest = table->members[table->owner[i]].watermark;
 	}

@@ -16,7 +16,7 @@ INCLUDES := -I. -I$(shell $(PG_CONFIG) --includedir-server) -I$(shell $(PG_CONFI
 
 OPTIMIZE = -O2 -g
 ALL_CFLAGS = -std=gnu11 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fno-pie -fno-strict-aliasing -fwrapv $(OPTIMIZE) \
-	-Wall -Werror -Wno-unused-parameter -Wno-dangling-pointer -DOUTBOX_TEST_POINTS -DOUTBOX_ASSERTIONS \
+	-Wall -Werror -Wno-unused-parameter -Wno-dangling-pointer -DOUTBOX_TEST_POINTS -DOUTBOX_ASSERTIONS -DUSE_ASSERT_CHECKING=1 \
 	-DOUTBOX_MIN_RUN=2 -DOUTBOX_MAX_RUN=8 -DLOG_SPAN_BITS=4 -DOUTBOX_HANDOVER_ROWS=4 -I$(SRC) $(INCLUDES) $(CFLAGS)
 
 # The code under test: what every process of the server has, and the relay's.

@@ -219,7 +219,12 @@ LockHeldByMe(const LOCKTAG *locktag, LOCKMODE lockmode, bool orstronger)
 LockHeldByMe(const LOCKTAG *locktag, LOCKMODE lockmode)
 #endif
 {
-	sim_fail("only functions that wait for a worker ask for their own locks");
+	for (int i = 0; i < lock_count; i++)
+	{
+		if (locks[i].owner == sim_self && locks[i].mode == lockmode && memcmp(&locks[i].tag, locktag, sizeof(LOCKTAG)) == 0)
+			return true;
+	}
+	return false;
 }
 
 VirtualTransactionId *

@@ -427,3 +427,11 @@ void
 systable_endscan_ordered(SysScanDesc sysscan)
 {
 }
+
+#if PG_VERSION_NUM >= 180000
+/* With assertions, PostgreSQL's inline functions call this. */
+void
+verify_compact_attribute(TupleDesc tupdesc, int attnum)
+{
+}
+#endif

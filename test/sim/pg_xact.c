@@ -151,6 +151,12 @@ SetCurrentStatementStartTimestamp(void)
 {
 }
 
+bool
+IsTransactionState(void)
+{
+	return sim_self->pg->in_transaction;
+}
+
 void
 StartTransactionCommand(void)
 {
