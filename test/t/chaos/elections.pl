@@ -4,6 +4,8 @@
 use strict;
 use warnings;
 
+use JSON::PP;
+use List::Util qw(tail);
 use OutboxLife;
 use OutboxReplay;
 use OutboxStreams;
@@ -27,9 +29,29 @@ sub step
 	return;
 }
 
+# What a server knows of its cluster and its streams, and the end of its log.
+sub state_of
+{
+	my ($server) = @_;
+	my $state = eval { JSON::PP->new->canonical->encode($server->monitor('jsz?streams=true')) } // $@;
+
+	return map { "$server->{name}: $_" } split(/\n/, $state), tail(30, split(/\n/, $server->log_content));
+}
+
+# The restart could hide a fault, so it leaves a notice, which the runner shows even if the file passes.
+sub restart_lagging_replica
+{
+	my ($case) = @_;
+
+	diag("notice: $case->{name}: the replicas do not catch up, so $case->{restarted}{name} is restarted");
+	diag("notice: $_") foreach map { state_of($_) } @{ $case->{servers} };
+	$case->{restarted}->restart;
+	return;
+}
+
 foreach my $case (@cases)
 {
-	$case->{servers} = [ OutboxNats->start_cluster(3, program => $case->{program}) ];
+	$case->{servers} = [ OutboxNats->start_cluster(3, program => $case->{program}, monitor => 1) ];
 	my $urls = urls(@{ $case->{servers} }[ 1, 2 ]);
 
 	$case->{node} = new_cluster($case->{name}, extra => "${QUICK_RETRIES}outbox.nats_url = '$urls'\noutbox.stream_config = '{\"num_replicas\": 3}'");
@@ -65,8 +87,10 @@ step(sub {
 
 	wait_for_query($node, $db, q{SELECT state = 'active' AND position IS NOT NULL FROM outbox.subscriptions}) or die 'the subscription does not begin';
 	# After a restart, a replica of nats-server 2.10 can stay behind. The next steps need all three.
-	$case->{restarted}->restart if never_within(30, $caught_up);
+	restart_lagging_replica($case) if never_within(30, $caught_up);
 	wait_until(60, $caught_up) or die 'the replicas do not catch up';
+	like(join("\n", state_of($first)), qr/"name":"OUTBOX".*\[(?:INF|WRN)\]/s,
+		"$case->{name}: a notice would have the stream's state and the log");
 	# One replica comes back cut off from the others, and misses what follows.
 	$first->write_config(config => "cluster { name: test, listen: 127.0.0.1:$port, routes: [ nats-route://127.0.0.1:$nowhere ] }");
 	$first->restart;
