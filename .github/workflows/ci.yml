@@ -1,4 +1,4 @@
-# Runs .ci/run as root on Debian 12.
+# Runs the parts of .ci/run, and the short run on each newer PostgreSQL, side by side and as root on Debian 12.
 name: CI
 
 on:
@@ -11,6 +11,17 @@ permissions:
 
 jobs:
   test:
+    name: PostgreSQL ${{ matrix.postgres }}, ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { postgres: 15, part: short, command: .ci/run short }
+          - { postgres: 15, part: rest, command: .ci/run rest }
+          - { postgres: 15, part: assert, command: .ci/run assert }
+          - { postgres: 16, part: short, command: scripts/matrix --only --quick bookworm-pg16 }
+          - { postgres: 17, part: short, command: scripts/matrix --only --quick trixie }
+          - { postgres: 18, part: short, command: scripts/matrix --only --quick sid }
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
@@ -28,9 +39,14 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      # The tests get docker-compose and actionlint with it.
+      # The tests get docker-compose and actionlint with it, and the matrix gets PostgreSQL 16.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      # Naming the shell turns pipefail on.
+      - run: ${{ matrix.command }} | tee "$RUNNER_TEMP/tests.log"
+        shell: bash
+      # Debian unstable moves on to each new major version.
+      - name: Check which PostgreSQL was tested
+        run: grep '^PostgreSQL ${{ matrix.postgres }}\.' "$RUNNER_TEMP/tests.log"

@@ -87,9 +87,16 @@ my $address = addresses($services->{postgres});
 my $password = $services->{postgres}{environment}{POSTGRES_PASSWORD};
 
 is(lint_workflow($workflow), 'valid', "the project's workflow");
-like($workflow, qr{image: debian:12\n.*- run: \.ci/run\n}s, 'runs .ci/run on Debian 12');
+like($workflow, qr/image: debian:12\n.*- run: \$\{\{ matrix\.command /s, 'runs its jobs on Debian 12');
 like($workflow, qr{install .*\bgit\n.*actions/checkout.*fetch-depth: 0}s, 'with the history');
 like($workflow, qr/^ +options: .*--privileged/m, 'and with the right to mount');
+
+my ($parts) = page_text('.ci/run') =~ /set -- (.*)/ or die '.ci/run names no parts';
+my ($oldest, $newest) = page_text('README.md') =~ /PostgreSQL (\d+) to (\d+)/ or die 'the README names no versions';
+
+is(join(' ', $workflow =~ m{command: \.ci/run (\w+)}g), $parts, 'each part of .ci/run is a job');
+is_deeply([ $workflow =~ /postgres: (\d+), part: short,/g ], [ $oldest .. $newest ],
+	'so is the short run on each supported PostgreSQL');
 
 is(lint_workflow($job), 'valid', "the manual's job");
 like($job, qr{DATABASE_URL: \Qpostgresql://postgres:$password\E\@\Q$address\E/}, 'connects to the service postgres');
