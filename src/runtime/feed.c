@@ -461,8 +461,8 @@ outbox_feed_lowest_prepared(OutboxDatabase *database, bool *any)
 }
 
 /*
- * After a restart: a prepared transaction holds this position. Positions of
- * one transaction come in increasing order.
+ * After a restart: a prepared transaction holds this position. Positions come in any order,
+ * because the log's children form a ring. So one run covers them all: a wider range only reads more.
  */
 void
 outbox_feed_restore_prepared(OutboxDatabase *database, FullTransactionId xid, int64 position)
@@ -487,19 +487,12 @@ outbox_feed_restore_prepared(OutboxDatabase *database, FullTransactionId xid, in
 		entry->xid = xid;
 		entry->dboid = database->dboid;
 		entry->run_count = 1;
-		entry->runs[0].lo = position;
+		entry->runs[0] = (OutboxRange) {position, position};
 	}
-	/* The last run takes what doesn't fit: a wider range only reads more. */
-	if (entry != NULL)
+	else if (entry != NULL)
 	{
-		OutboxRange *last = &entry->runs[entry->run_count - 1];
-
-		if (position - last->hi > MERGE_GAP && last->lo != position && entry->run_count < OUTBOX_MAX_RUNS)
-		{
-			last = &entry->runs[entry->run_count++];
-			last->lo = position;
-		}
-		last->hi = position;
+		entry->runs[0].lo = Min(entry->runs[0].lo, position);
+		entry->runs[0].hi = Max(entry->runs[0].hi, position);
 	}
 	LWLockRelease(&outbox_shared->feed->prepared_lock);
 	if (entry == NULL)

@@ -238,5 +238,38 @@ is(scalar(grep { $_ > 1 } values %seen), 0, 'each once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
 ok(wait_until(10, sub { own_status($node, 'postgres')->{backlog} == 0 }), 'the backlog is empty');
 is($node->safe_psql('postgres', 'SELECT count(*) FROM pg_locks WHERE locktype = \'advisory\' AND objsubid = 101'), 0, 'no queue lock is left');
+
+# ------------------------------------------------ across the end of the ring
+
+# Returns when new events of the database "ring" go to that child of the log.
+sub rotate_to
+{
+	my ($child) = @_;
+	my $is_current = "SELECT child = $child FROM outbox.ring WHERE closed_at IS NULL";
+
+	$node->safe_psql('ring', event('filler', 'e1'));
+	wait_published($node, 'ring') or die 'the filler is not published';
+	wait_for_query($node, 'ring', "DO 'BEGIN PERFORM outbox.purge(older_than => ''0''); END'; $is_current")
+	  or die "the log does not go on in child $child";
+	return;
+}
+
+# A restart reads the children by their numbers, so it meets this transaction's second event before its first.
+$node->safe_psql('postgres', 'CREATE DATABASE ring');
+$node->safe_psql('ring', 'CREATE EXTENSION outbox');
+rotate_to($_) foreach 1 .. 7;
+
+my $writer = $node->background_psql('ring');
+
+$writer->query_safe('BEGIN; ' . event('ring', 'e1'));
+rotate_to(0);
+$writer->query_safe(event('ring', 'e2') . q{PREPARE TRANSACTION 'ring'});
+$writer->quit;
+crash_and_restart();
+$node->safe_psql('ring', event('bystander', 'e1'));
+arrives('bystander', 'e1', 'the relay has gone by the prepared events', 30);
+$node->safe_psql('ring', q{COMMIT PREPARED 'ring'; } . event('ring', 'e3'));
+arrives('ring', 'e1 e2 e3', 'prepared in the last child and the first', 30);
+
 check_no_crash($node);
 done_testing();
