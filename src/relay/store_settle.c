@@ -417,10 +417,13 @@ outbox_store_own_watermark(OutboxRelay *relay)
 {
 	int64		highest = pg_atomic_read_u64(&relay->database->max_assigned);
 	int64		open = outbox_feed_lowest_bound(relay->database);
-	bool		prepared;
+	bool any;
+	/* Min() evaluates an argument twice, and a second call could return more than the first. */
+	int64 prepared = outbox_feed_lowest_prepared(relay->database, &any);
+	int64 pushed = outbox_feed_lowest_pushed(relay->database, relay->member.place);
 
-	open = Min(open, outbox_feed_lowest_prepared(relay->database, &prepared));
-	open = Min(open, outbox_feed_lowest_pushed(relay->database, relay->member.place));
+	open = Min(open, prepared);
+	open = Min(open, pushed);
 	if (relay->late.count > 0)
 		open = Min(open, relay->late.ranges[0].lo);
 	highest = Min(highest, relay->read_up_to);
