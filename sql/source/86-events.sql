@@ -95,42 +95,45 @@ BEGIN
     -- As in the extension, only conditions on position and event_id reach the table and its indexes. The LIMIT keeps
     -- all others away from the rows of other roles, where EXPLAIN ANALYZE would show how many they have matched.
     CREATE VIEW outbox.events WITH (security_barrier = on) AS
-    SELECT e.n AS position, e.event_id, shown.*
-    FROM outbox.source_event e
-    LEFT JOIN LATERAL (
-        SELECT * FROM outbox.source_note s WHERE s.n = e.n AND s.event_id = e.event_id LIMIT 1) note ON true
+    SELECT kept.n AS position, kept.event_id, e.aggregate_type, e.aggregate_id, e.event_type, e.subject,
+           CASE e.shown_kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END AS payload,
+           CASE e.shown_kind WHEN 't' THEN convert_from(e.payload, getdatabaseencoding()) END AS payload_text,
+           CASE e.shown_kind WHEN 'x' THEN e.payload END AS payload_bytes,
+           CASE WHEN e.shown_kind IS NOT NULL THEN e.headers END AS headers,
+           coalesce(e.occurred_at, e.created_at) AS occurred_at, e.created_at, e.priority::integer AS priority,
+           e.not_before, e.content_type, e.dataschema, e.aggregate_version, d.publish_state,
+           NULL::timestamptz AS published_at,
+           CASE d.publish_state WHEN 'published' THEN 1
+                ELSE coalesce((d.failure->>'attempts')::integer, 0) END AS attempts,
+           NULL::timestamptz AS next_attempt_at,
+           CASE WHEN e.payload_kind = 'e' AND e.payload = '' THEN 'erased'
+                ELSE d.failure->>'last_error' END AS last_error,
+           NULL::bigint AS agg_key
+    FROM outbox.source_event kept
     CROSS JOIN LATERAL (
-        SELECT e.aggregate_type, e.aggregate_id, e.event_type, e.subject,
-               CASE content.kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END AS payload,
-               CASE content.kind WHEN 't' THEN convert_from(e.payload, getdatabaseencoding()) END AS payload_text,
-               CASE content.kind WHEN 'x' THEN e.payload END AS payload_bytes,
-               CASE WHEN content.kind IS NOT NULL THEN e.headers END AS headers,
-               coalesce(e.occurred_at, e.created_at) AS occurred_at, e.created_at, e.priority::integer AS priority,
-               e.not_before, e.content_type, e.dataschema, e.aggregate_version,
-               judged.publish_state,
-               NULL::timestamptz AS published_at,
-               CASE judged.publish_state WHEN 'published' THEN 1
-                    ELSE coalesce((saved.failure->>'attempts')::integer, 0) END AS attempts,
-               NULL::timestamptz AS next_attempt_at,
-               CASE WHEN e.payload_kind = 'e' AND e.payload = '' THEN 'erased'
-                    ELSE saved.failure->>'last_error' END AS last_error,
-               NULL::bigint AS agg_key
-        -- A monitor lacks the privilege on payloads and headers, but could come through a producer's view.
-        FROM (SELECT CASE WHEN (SELECT outbox.source_reads_as()) <> 'monitor' THEN e.payload_kind END) content (kind),
-             (SELECT (SELECT outbox.source_json(f.delivery) FROM outbox.source_failure f WHERE f.n = e.n)
-              OFFSET 0) saved (failure),
-             LATERAL (
-                 SELECT CASE
-                     WHEN note.fate = 'given up' OR saved.failure->>'failed_at' IS NOT NULL THEN 'failed'
-                     -- Earlier kits have marked discarded and erased events alike, and made no note.
-                     WHEN e.payload_kind = 'e' AND note.fate IS NULL THEN 'failed'
-                     WHEN e.n <@ (SELECT range_agg(r.open) FROM outbox.source_receipt r) THEN 'pending'
-                     WHEN outbox.source_was_read((SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1),
-                                                 e.n, e.xid) THEN 'published'
-                     ELSE 'pending' END
-                 OFFSET 0) judged (publish_state)
-        WHERE (SELECT outbox.source_reads_as()) <> 'producer' OR note.inserted_by = (SELECT outbox.source_role())
-        LIMIT 1) shown;
+        SELECT kept.n, kept.xid, kept.event_id, kept.created_at, kept.priority, kept.payload_kind, kept.occurred_at,
+               kept.not_before, kept.aggregate_version, kept.aggregate_type, kept.aggregate_id, kept.event_type,
+               kept.subject, kept.content_type, kept.dataschema, kept.headers, kept.payload,
+               -- A monitor lacks the privilege on payloads and headers, but could come through a producer's view.
+               CASE WHEN (SELECT outbox.source_reads_as()) <> 'monitor' THEN kept.payload_kind END AS shown_kind
+        WHERE (SELECT outbox.source_reads_as()) <> 'producer'
+           OR (SELECT outbox.source_role()) = (SELECT s.inserted_by FROM outbox.source_note s
+                                               WHERE s.n = kept.n AND s.event_id = kept.event_id)
+        LIMIT 1) e
+    -- OFFSET 0 keeps PostgreSQL from repeating a look-up for each use of its result.
+    CROSS JOIN LATERAL (
+        SELECT saved.failure, CASE
+            WHEN saved.fate = 'given up' OR saved.failure->>'failed_at' IS NOT NULL THEN 'failed'
+            -- Earlier kits have marked discarded and erased events alike, and made no note.
+            WHEN e.payload_kind = 'e' AND saved.fate IS NULL THEN 'failed'
+            WHEN e.n <@ (SELECT range_agg(r.open) FROM outbox.source_receipt r) THEN 'pending'
+            WHEN outbox.source_was_read((SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1), e.n, e.xid)
+                THEN 'published'
+            ELSE 'pending' END AS publish_state
+        FROM (SELECT (SELECT outbox.source_json(f.delivery) FROM outbox.source_failure f WHERE f.n = e.n),
+                     (SELECT s.fate FROM outbox.source_note s WHERE s.n = e.n AND s.event_id = e.event_id)
+              OFFSET 0) saved (failure, fate)
+        OFFSET 0) d;
 
     -- Triggers fire in the order of their names.
     CREATE TRIGGER insert_caller INSTEAD OF INSERT ON outbox.events
