@@ -120,6 +120,7 @@ my $kit_events = q{
 	SELECT outbox.inbox_accept('secret consumer', gen_random_uuid())};
 
 run_kit($node, 'kit');
+source_sql($node, 'owner', 'CREATE TABLE shape (LIKE outbox.events); GRANT SELECT ON shape TO PUBLIC', 'kit');
 source_sql($node, 'owner', grants(@kit_kinds) . $kit_events, 'kit');
 sweep({
 	db => 'kit', kinds => \@kit_kinds, restorer => 'owner', fill => $kit_events,

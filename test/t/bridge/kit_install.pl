@@ -27,7 +27,8 @@ run_kit($source);
 is( owner(
 		q{SELECT count(*) FROM (SELECT nspowner, nspacl FROM pg_namespace WHERE nspname = 'outbox'
 			UNION ALL SELECT relowner, relacl FROM pg_class WHERE relnamespace = 'outbox'::regnamespace
-			UNION ALL SELECT proowner, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
+			UNION ALL SELECT proowner, coalesce(proacl, acldefault('f', proowner))
+			FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
 				AND (prosecdef OR proname NOT IN (SELECT object FROM outbox.privileges WHERE kind = 'public')))
 			o (owner, acl), aclexplode(acl) WHERE grantee <> owner}),
 	0,

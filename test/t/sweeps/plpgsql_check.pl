@@ -119,7 +119,12 @@ add_source($node);
 use_node($node);
 check_edition('the extension', slurp_file("$root/order.list") =~ m{^(install/\S+)}mg);
 use_node($node, 'shop');
-check_edition('the kit', map { m{/(source/[^/]+)$} } glob("$root/source/*.sql"));
+# The functions of this part run when the extension has taken the kit's place.
+my $move = 'source/76-move-access.sql';
+
+check_edition('the kit', grep { $_ ne $move } map { m{/(source/[^/]+)$} } glob("$root/source/*.sql"));
+sql('ALTER SCHEMA outbox RENAME TO outbox_kit; CREATE EXTENSION outbox');
+is(findings('outbox_kit', defined_in($move)), '', $move);
 
 # ------------------------------------------------- the linter finds faults
 
