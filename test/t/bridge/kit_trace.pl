@@ -57,6 +57,8 @@ bridge_to($node, 'postgres', $node);
 is(owner(q{SELECT outbox.flush('2 min')}), 't', 'and true with one');
 is($nats->info('OUTBOX')->{messages}, 1, 'the stream has the event by then');
 agrees($id, 'a published event');
+my $uncommitted = q{BEGIN; SELECT outbox.enqueue('order', '0', 'placed', '{}') IS NULL; SELECT outbox.flush('1 s')};
+is(owner($uncommitted), sidecar($uncommitted), 'flush() before the commit answers as with the extension');
 owner("SELECT outbox.inbox_accept('billing', '$id')");
 traces($id, qr/\nstate\|finished\naccepted by\|billing\z/, 'a published event, and who has accepted it');
 is($node->safe_psql('postgres', "SELECT value FROM outbox.trace('$id') WHERE fact = 'stream'"), 'OUTBOX',
