@@ -10,7 +10,7 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $node = new_cluster('main', extra => "outbox.workers = 0\njit = off");
+my $node = new_cluster('main', extra => "outbox.workers = 0\njit = off\nautovacuum = off");
 my ($extension, $kit) = qw(postgres shop);
 my @kinds = qw(producer consumer reader monitor operator);
 my @roles = (@kinds, qw(app member inserter reads_all nobody));
