@@ -79,10 +79,8 @@ backfill_items() {
 	sleep 5
 	deploy one fresh 3d
 	wait_until_ready one
-	local start=$EPOCHREALTIME
 	wait "$backfill"
 	wait_on_source fresh 3d >/dev/null
-	record backfill_per_s "$(awk -v n="$backfill_rows" -v a="$start" -v b="$EPOCHREALTIME" 'BEGIN { printf "%d", n / (b - a) }')"
 	kill "$watcher"
 	retire one
 	[ "$(stream_messages)" = "$backfill_rows" ] || die 'the stream does not have one message for each row of the backfill'
@@ -129,7 +127,7 @@ report_bridge_capture() {
 
 		- A captured INSERT of $((many_rows / 10)) rows takes $(median tenth_us) us for each row. One of $many_rows rows takes $(median whole_us) us for each,
 		  which is $(median ratio_statement 2) times as long.
-		- A backfill of $backfill_rows rows publishes $(median backfill_per_s) rows a second. It starts five seconds before its sidecar, and waits for it.
+		- A backfill of $backfill_rows rows starts five seconds before its sidecar, and waits for it.
 		  In four samples a second, the source had at most $(median most_unpublished) unpublished events.
 	TEXT
 	target "time for a captured row, in a statement of $many_rows / of a tenth" ratio_statement at_most 1.25

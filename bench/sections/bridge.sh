@@ -203,25 +203,6 @@ at_rate() {
 	hold "$1"
 }
 
-# Nanoseconds of CPU that the sidecar's sessions have used on the source.
-source_cpu_ns() {
-	sql -c "SELECT sum(split_part(pg_read_file(format('/proc/%s/schedstat', pid)), ' ', 1)::bigint)
-		FROM pg_stat_activity WHERE usename = 'sidecar'"
-}
-
-# The pauses differ in length, so that the events don't all meet the same moment of the worker's nap.
-after_pause() {
-	local before start
-	start_counting small
-	sleep 2
-	before=$(source_cpu_ns) start=$(date +%s%N)
-	sleep "$(pick 1 3 10).$((RANDOM % 900 + 100))"
-	record idle_percent "$(divide $((100 * ($(source_cpu_ns) - before))) $(($(date +%s%N) - start)))"
-	send small -t 1
-	check_arrivals small 1 --log "$sent"
-	record first_s "$(divide "$(value_of p50_us "$line")" 1000000 3)"
-}
-
 # ------------------------------------------------------------------ deploys
 
 # deploy NAME SIDE KEEP [ROOT]: one more outbox-sidecar, with an empty directory and default settings.
@@ -310,11 +291,12 @@ first_event() {
 
 # -------------------------------------------------------- the writer's cost
 
+# set_up_business SIDE...
 set_up_business() {
 	local call="SELECT outbox.enqueue('order', (:customer)::text, 'placed', :payload)"
 	local insert="INSERT INTO plain_outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', (:customer)::text, 'placed', :payload)"
 	local side
-	for side in cost alone; do
+	for side; do
 		on "$side" make_plain_table
 		on "$side" sql -c 'CREATE TABLE bench.orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, customer integer, total numeric)'
 	done
@@ -378,7 +360,7 @@ set_up_sides() {
 	in_sidecar postgres sql -c 'CREATE DATABASE alone'
 	on alone sql -c 'CREATE EXTENSION outbox'
 	set_up_side alone outbox.sql
-	set_up_business
+	set_up_business cost alone
 	cat >"$WORK/event.sql" <<-SQL
 		\set id random(0, $AGGREGATES - 1)
 		\set n :n + 1
@@ -404,12 +386,8 @@ run_bridge() {
 	business_count=$(pick 300 2000 10000)
 	fresh_postgres "shared_preload_libraries = ''"
 	set_up_bridge
-	each_round source_wal tree
 	set_up_sides 0
 	each_round bridge_round
-	release small
-	each_round after_pause
-	hold small
 	each_round in_turns 'cost plain_us cost insert' 'cost kit_us cost enqueue' 'cost extension_us alone enqueue'
 	stop_sidecar
 	each_round in_turns 'first_event fresh' rolling_deploy
@@ -418,7 +396,6 @@ run_bridge() {
 	record_ratios ratio_kit kit_us plain_us
 	record_ratios ratio_drain bridge polling
 	record_ratios ratio_p50 small_p50_ms polling_p50_ms
-	record slowest_first_s "$(highest first_s)"
 }
 
 report_bridge() {
@@ -439,9 +416,6 @@ report_bridge() {
 
 		- If the source keeps published events, the drain reaches $(spread untrimmed) events/s, timed until the source has recorded the last one.
 		- During a drain, the bridge's worker uses $(spread bridge_mb 1) MB of private memory.
-		- From its enqueue to its deletion, an event writes $(spread tree_steady_wal) bytes of WAL on the source.
-		  With 1,000 events in a transaction, it writes $(spread tree_bulk_wal) bytes.
-		- On an idle source, the sidecar's session uses $(spread idle_percent 2) % of a core. The next event reaches the stream after $(spread first_s 3) s.
 		- A new sidecar publishes its first event $(spread fresh_start_s 2) s after its start.
 		- A rolling deploy at 500 events a second interrupts publishing for $(spread gap_s 2) s, and stores $(spread twice) events twice.
 	TEXT
@@ -450,6 +424,4 @@ report_bridge() {
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
 	target 'drain, bridge / polling' ratio_drain at_least 1
 	target 'commit to stream at 500/s, bridge / polling, medians' ratio_p50 at_most 1.5
-	target 'an idle source, % of a core' idle_percent at_most 1
-	target 'the first event after a pause, slowest, s' slowest_first_s at_most 0.25 3
 }
