@@ -49,12 +49,11 @@ build_postgres() {
 # Makes the server with assertions the one that PG_CONFIG and PATH name. Call it after prepare_packages.
 # It is built again when the installed server or the options above change.
 use_postgres_with_assertions() {
-	local version major recipe lock cache=/var/cache
+	local version major recipe lock
 	version=$("$PG_CONFIG" --version | cut -d ' ' -f 2)
 	major=${version%%[!0-9]*}
 	recipe="$version ${ASSERT_OPTIONS[*]} ${ASSERT_CONTRIB[*]}"
-	[ "$EUID" = 0 ] || cache=${XDG_CACHE_HOME:-$HOME/.cache}
-	ASSERT_BUILD=${ASSERT_BUILD:-$cache/outbox/assert-$major}
+	ASSERT_BUILD=${ASSERT_BUILD:-$(cache_folder)/assert-$major}
 	# Two checkouts share the build, so the second waits for the first.
 	mkdir -p "$ASSERT_BUILD"
 	exec {lock}<"$ASSERT_BUILD"

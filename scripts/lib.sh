@@ -147,6 +147,15 @@ make_work_folder() {
 
 # ------------------------------------------------------------------ build
 
+# Prints the folder for what is kept between runs.
+cache_folder() {
+	if [ "$EUID" = 0 ]; then
+		say /var/cache/outbox
+	else
+		say "${XDG_CACHE_HOME:-$HOME/.cache}/outbox"
+	fi
+}
+
 # Copies the checkout: objects of other builds don't get in the way, and the
 # servers' user can read the copy wherever the checkout is.
 copy_checkout() {
