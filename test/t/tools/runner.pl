@@ -60,6 +60,10 @@ like($events, qr/\Astart still\nend still\n/, 'a file that needs a quiet machine
 is(scalar(() = $out =~ /^partly +skipped a part: needs root$/mg), 1, 'a file that skips a part says why, once');
 like($out, qr/\(1 of 2\)\n(?s:.*)\(2 of 2\)$/m, 'the output shows how many files have ended');
 
+($code, $out) = run_files(1, helped => q{diag('notice: a restart'); diag('chatter'); pass();});
+like($out, qr/^helped +notice: a restart$/m, 'a notice is shown although its file passes');
+unlike($out, qr/chatter/, '... and its other output is not');
+
 # Each of these would pass in a second run.
 my $wait = q{wait_until(0.01, sub { !$first })};
 my %waits = (
