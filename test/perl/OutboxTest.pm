@@ -132,6 +132,7 @@ sub await_cluster
 	foreach my $try (1 .. 5)
 	{
 		return if OutboxTest::within(20, sub { _all_know_leader(@waiting) && _places_a_stream(@waiting) });
+		Test::More::diag('notice: a new NATS cluster has no leader, and is started again');
 		$_->kill9 foreach @cluster;
 		remove_tree(map { $_->store_dir } @cluster);
 		$_->restart foreach @cluster;
@@ -147,6 +148,7 @@ sub await_leader
 	foreach my $try (1 .. 5)
 	{
 		return if OutboxTest::within(30, sub { ($servers[0]->try_tool('leader', 'OUTBOX'))[0] == 0 });
+		Test::More::diag('notice: the stream has no leader, and its NATS servers are restarted');
 		$_->restart foreach @servers;
 	}
 	croak 'the NATS cluster elects no leader';
