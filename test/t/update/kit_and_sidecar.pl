@@ -237,6 +237,21 @@ $source->safe_psql('postgres', 'CREATE ROLE keeper LOGIN');
 run_kit($source);
 source_sql($source, 'owner', $grants);
 
+# A user may have added to the release's schema what it lacked.
+$db = 'own_objects';
+$source->safe_psql('postgres', "CREATE DATABASE $db OWNER owner");
+owner(slurp_file("$ENV{OUTBOX_RELEASES}/1.4.0/outbox-source.sql"));
+foreach my $object (
+	'VIEW outbox.events AS TABLE outbox.source_event',
+	(map { "TABLE outbox.$_ (database name)" } qw(events adoptions allow_reset source_note)),
+	'FUNCTION outbox.reset() RETURNS void BEGIN ATOMIC END')
+{
+	my ($name) = $object =~ /(outbox\.\w+)/;
+
+	like(($source->psql($db, "BEGIN; SET ROLE owner; CREATE $object;\n\\i " . kit_file()))[2],
+		qr/ERROR: .*names that the kit needs\nDETAIL: .*\Q$name/, "the update refuses a user's $object");
+}
+
 foreach my $update (@updates)
 {
 	my ($from, @order) = @$update;
