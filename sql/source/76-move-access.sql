@@ -1,47 +1,45 @@
 -- --------------------------------- roles and views in the move to the extension
 -- When these run, the kit's schema is outbox_kit, and outbox is the extension's.
 
--- A view follows the rename of a schema, so it would go on showing only the kit's events.
-CREATE OR REPLACE FUNCTION outbox.source_move_views() RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+-- Views and SQL-standard function bodies follow the rename of a schema, so they stay with the kit.
+-- Only their owners can move them: with the extension, a view shows its users all events that its owner may read.
+CREATE OR REPLACE FUNCTION outbox.source_check_dependents() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    names CONSTANT text := 'outbox_kit[.](events|history|pending_positions)[[:>:]]';
-    v record;
-    remaining text;
+    on_events text;
+    on_kit text;
 BEGIN
-    -- The extension refuses a view whose owner is only a producer.
-    FOR v IN
-        SELECT c.oid::regclass AS name, 'WITH (' || array_to_string(c.reloptions, ', ') || ')' AS options
-        FROM pg_class c
-        WHERE c.relkind = 'v' AND c.relpersistence <> 't' AND c.relnamespace <> 'outbox_kit'::regnamespace
-          AND has_any_column_privilege(c.relowner, 'outbox.events', 'SELECT')
-    LOOP
-        CONTINUE WHEN pg_get_viewdef(v.name) !~ names;
-        BEGIN
-            EXECUTE format('CREATE OR REPLACE VIEW %s %s AS %s', v.name, v.options,
-                           regexp_replace(pg_get_viewdef(v.name), names, E'outbox.\\1', 'g'));
-        EXCEPTION WHEN syntax_error_or_access_rule_violation THEN
-            NULL;  -- It needs the row type of the kit's view. The warning names it.
-        END;
-    END LOOP;
-
-    WITH replaced (class, oid) AS (
-        VALUES ('pg_class'::regclass::oid, 'outbox_kit.events'::regclass::oid),
-               ('pg_type'::regclass::oid, 'outbox_kit.events'::regtype::oid)
+    WITH objects (class, oid, name, schema) AS (
+        SELECT c.tableoid, c.oid, c.relname, c.relnamespace FROM pg_class c
         UNION ALL
-        SELECT p.tableoid, p.oid FROM pg_proc p
-        WHERE p.pronamespace = 'outbox_kit'::regnamespace AND p.proname IN ('history', 'pending_positions')
+        SELECT t.tableoid, t.oid, t.typname, t.typnamespace FROM pg_type t
+        UNION ALL
+        SELECT p.tableoid, p.oid, p.proname, p.pronamespace FROM pg_proc p
+    ), dependents AS MATERIALIZED (
+        SELECT d.classid, d.objid, o.name IN ('events', '_events', 'history', 'pending_positions') AS uses_events
+        FROM objects o
+        JOIN pg_depend d ON d.refclassid = o.class AND d.refobjid = o.oid
+        WHERE o.schema = 'outbox_kit'::regnamespace AND d.deptype = 'n'
     )
-    SELECT string_agg(DISTINCT pg_describe_object(d.classid, d.objid, 0), ', ') INTO remaining
-    FROM pg_depend d JOIN replaced r ON r.class = d.refclassid AND r.oid = d.refobjid
-    WHERE d.deptype = 'n' AND (pg_identify_object_as_address(d.classid, d.objid, 0)).object_names[1] <> 'outbox_kit';
-    IF remaining IS NOT NULL THEN
-        RAISE WARNING dependent_objects_still_exist USING MESSAGE = 'some objects still use the events of the kit',
-            DETAIL = format('These see no new events: %s.', remaining),
-            HINT = 'Create them again. A producer''s view must read outbox.inserted_events.';
+    SELECT string_agg(DISTINCT description, ', ') FILTER (WHERE d.uses_events), string_agg(DISTINCT description, ', ')
+    INTO on_events, on_kit
+    FROM dependents d, pg_describe_object(d.classid, d.objid, 0) description
+    WHERE (pg_identify_object_as_address(d.classid, d.objid, 0)).object_names[1] <> 'outbox_kit';
+
+    IF on_events IS NOT NULL THEN
+        RAISE dependent_objects_still_exist USING
+            MESSAGE = 'cannot move to the extension while other objects use the events of the kit',
+            DETAIL = format('These use them: %s.', on_events),
+            HINT = 'Drop them, and create them again after the move. '
+                   'A view then shows its users all events that its owner may read.';
+    ELSIF on_kit IS NOT NULL THEN
+        RAISE WARNING dependent_objects_still_exist USING MESSAGE = 'some objects still use the kit',
+            DETAIL = format('These will fail or see old data: %s.', on_kit),
+            HINT = 'Create them again before you start the application.';
     END IF;
 END $$;
-COMMENT ON FUNCTION outbox.source_move_views IS 'points the views that read the kit''s events at the extension''s';
+COMMENT ON FUNCTION outbox.source_check_dependents IS
+'fails if objects of other schemas use the kit''s events, and warns of those that use the rest of the kit';
 
 CREATE OR REPLACE FUNCTION outbox.source_move_access() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -53,6 +51,7 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the extension has not replaced the kit',
             HINT = 'See docs/upgrading.md, "From the kit to the extension".';
     END IF;
+    PERFORM outbox_kit.source_check_dependents();
     owner := (SELECT c.relowner FROM pg_class c WHERE c.oid = 'outbox_kit.events'::regclass);
     FOR access IN
         SELECT r.rolname, p.kind FROM pg_roles r, outbox_kit.privileges p
@@ -62,7 +61,6 @@ BEGIN
     LOOP
         PERFORM outbox.grant_kind(access.rolname, access.kind);
     END LOOP;
-    PERFORM outbox_kit.source_move_views();
 END $$;
 COMMENT ON FUNCTION outbox.source_move_access IS
-'gives each role the kinds of access to the extension that it has to the kit, and moves the views on events';
+'gives each role the kinds of access to the extension that it has to the kit';

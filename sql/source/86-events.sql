@@ -12,14 +12,19 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- A look-up by name would need USAGE on the schema.
     events oid := (SELECT c.oid FROM pg_class c WHERE c.relname = 'events' AND c.relnamespace = 'outbox'::regnamespace);
+    is_monitor boolean;
 BEGIN
     IF has_table_privilege(events, 'SELECT') THEN
         RETURN 'reader';
-    ELSIF has_any_column_privilege(events, 'INSERT') THEN
-        RETURN 'producer';
-    ELSIF has_any_column_privilege(events, 'SELECT')
-        AND has_function_privilege('outbox.pending_positions(integer)', 'EXECUTE')
-    THEN
+    END IF;
+    -- A monitor's privileges on the view are among a producer's, so only its functions tell it apart.
+    SELECT has_any_column_privilege(events, 'SELECT') AND bool_and(has_function_privilege(p.oid, 'EXECUTE'))
+    INTO is_monitor
+    FROM pg_proc p
+    WHERE p.proname IN ('health', 'pending_positions') AND p.pronamespace = 'outbox'::regnamespace;
+    IF has_any_column_privilege(events, 'INSERT') THEN
+        RETURN CASE WHEN is_monitor THEN 'producer and monitor' ELSE 'producer' END;
+    ELSIF is_monitor THEN
         RETURN 'monitor';
     END IF;
     RAISE insufficient_privilege USING MESSAGE = 'permission denied for view events',
@@ -115,10 +120,13 @@ BEGIN
                kept.not_before, kept.aggregate_version, kept.aggregate_type, kept.aggregate_id, kept.event_type,
                kept.subject, kept.content_type, kept.dataschema, kept.headers, kept.payload,
                -- A monitor lacks the privilege on payloads and headers, but could come through a producer's view.
-               CASE WHEN (SELECT outbox.source_reads_as()) <> 'monitor' THEN kept.payload_kind END AS shown_kind
-        WHERE (SELECT outbox.source_reads_as()) <> 'producer'
-           OR (SELECT outbox.source_role()) = (SELECT s.inserted_by FROM outbox.source_note s
-                                               WHERE s.n = kept.n AND s.event_id = kept.event_id)
+               CASE (SELECT outbox.source_reads_as())
+                   WHEN 'monitor' THEN NULL
+                   WHEN 'producer and monitor' THEN CASE WHEN note.is_own THEN kept.payload_kind END
+                   ELSE kept.payload_kind END AS shown_kind
+        FROM (SELECT (SELECT outbox.source_role()) = (SELECT s.inserted_by FROM outbox.source_note s
+                                                      WHERE s.n = kept.n AND s.event_id = kept.event_id)) note (is_own)
+        WHERE (SELECT outbox.source_reads_as()) <> 'producer' OR note.is_own
         LIMIT 1) e
     -- OFFSET 0 keeps PostgreSQL from repeating a look-up for each use of its result.
     CROSS JOIN LATERAL (

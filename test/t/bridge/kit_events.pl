@@ -1,5 +1,5 @@
 # The kit's outbox.events and the functions around it answer each role as the extension's do.
-# Events, grants and a user's views outlast a second run of the kit, a restore, and the move to the extension.
+# Events and grants outlast a second run of the kit, a restore, and the move to the extension.
 
 use strict;
 use warnings;
@@ -173,9 +173,18 @@ is(join(' ', map { answers($kit, $_, "SELECT payload, headers FROM lent WHERE ev
 in_both(q{SELECT outbox.grant_operator('app'), outbox.grant_reader('app')});
 alike('a producer that is a reader too', 'app', @reads);
 in_both(q{SELECT outbox.revoke_reader('app')});
-alike('... and is then only an operator too', 'app', $reads[0]);
+alike('... and is then only an operator too', 'app', $reads[1],
+	'SELECT count(*) FROM outbox.events',
+	'SELECT count(payload), count(payload_text), count(payload_bytes), count(headers) FROM outbox.events',
+	'SELECT count(payload) FROM outbox.events WHERE peek(concat(payload, headers))');
 in_both(q{SELECT outbox.revoke_operator('app')});
 alike('... and then neither', 'app', @reads);
+in_both('GRANT EXECUTE ON FUNCTION outbox.pending_positions TO producer');
+alike("one of a monitor's functions shows a producer no more events", 'producer', @reads);
+$node->safe_psql('postgres', 'GRANT pg_write_all_data TO monitor');
+alike('a monitor that may write all tables', 'monitor', @reads);
+in_both('REVOKE EXECUTE ON FUNCTION outbox.pending_positions FROM producer');
+$node->safe_psql('postgres', 'REVOKE pg_write_all_data FROM monitor');
 $node->safe_psql('postgres', 'DROP ROLE member; CREATE ROLE member IN ROLE app');
 alike('a new role with a former name', 'member', @reads);
 
@@ -235,29 +244,43 @@ is(source_sql($node, 'app', "BEGIN; $reset; SELECT count(*) FROM outbox.events; 
 
 # ---------------------------------------------------------------- the move
 
-source_sql($node, 'owner', q{
-	CREATE VIEW types WITH (security_barrier) AS SELECT event_type FROM outbox.history('order', 1);
-	CREATE VIEW whole_rows AS SELECT e FROM outbox.events e;
+source_sql($node, 'owner', qq{
+	CREATE VIEW types AS SELECT event_type FROM outbox.history('order', 1);
+	CREATE VIEW waiting AS SELECT outbox.pending_positions();
 	CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM outbox.events;
-	GRANT SELECT ON types TO reader});
+	CREATE TABLE batches (events outbox.events[]);
+	CREATE FUNCTION inserts() RETURNS void BEGIN ATOMIC $plain; END;
+	CREATE FUNCTION enqueues() RETURNS uuid RETURN outbox.enqueue('order', 1, 'e', '1');
+	CREATE VIEW accepted AS TABLE outbox.inbox;
+	CREATE TABLE captured (id integer PRIMARY KEY);
+	SELECT outbox.capture('captured', 'row')});
+$node->safe_psql($kit, 'GRANT SELECT ON all_events TO PUBLIC');
+$before = all_answers($kit);
 my %kept = map { $_ => answers($kit, $_, @reads[ 0, 1 ]) } @roles;
 my ($move) = grep { /outbox_kit/ } map { $_->{text} } blocks('docs/upgrading.md');
-my ($status, undef, $warnings) = $node->psql($kit, $move);
 
-is($status, 0, 'the move succeeds') or diag($warnings);
-is(join(' ', sort $warnings =~ /on [a-z ]*view ([\w.]+)[,.]/g), 'public.counted public.lent public.whole_rows',
-	'it names what still reads the kit');
+# Tries the move. Returns the level of each message, and the objects that it names.
+sub move
+{
+	my $messages = ($node->psql($kit, $move))[2] =~ s/^CONTEXT:.*//msr;
+
+	return join(' ', $messages =~ /(ERROR|WARNING):/g, sort $messages =~ /(?:public|outbox_kit)\.(\w+)/g);
+}
+
+is(move(), 'ERROR all_events batches counted inserts lent types waiting', "the move names what uses the kit's events");
+is_deeply(all_answers($kit), $before, 'and no role reads more than before');
+$node->safe_psql($kit, 'DROP VIEW all_events, lent, types, waiting; DROP MATERIALIZED VIEW counted;
+	DROP TABLE batches; DROP FUNCTION inserts');
+is(move(), 'WARNING accepted enqueues', 'without those it succeeds, and names what uses the rest of the kit');
 is(answers($kit, $_, map { s/outbox\./outbox_kit./r } @reads[ 0, 1 ]), $kept{$_}, "$_ still reads the kit's events")
   foreach @roles;
-like(answers($kit, 'app', $plain =~ s/outbox\.events/lent/r), qr/^42/, 'no event gets into the kit any more');
+like(answers($kit, 'app', $plain =~ s/outbox\./outbox_kit./r), qr/^42/, 'no event gets into the kit any more');
 $node->safe_psql($extension, q{SELECT outbox.grant_consumer('app')});
 alike('each role has its kinds of access', 'postgres',
 	q{SELECT * FROM outbox.grants WHERE role NOT IN ('owner', 'inserter') ORDER BY 1, 2});
 $node->safe_psql($kit, 'DROP SCHEMA outbox_kit CASCADE');
 source_sql($node, 'app', $plain);
-is(answers($kit, 'reader', 'TABLE types', q{SELECT reloptions FROM pg_class WHERE oid = 'types'::regclass}),
-	"(app)\n({security_barrier=true})", "a view shows the extension's events, and has kept its grants and options");
-is(answers($kit, 'postgres', 'SELECT event_type FROM all_events'), '(app)', 'so does a view of all columns');
+is(answers($kit, 'reader', 'SELECT event_type FROM outbox.events'), '(app)', 'the extension works without the kit');
 
 check_no_crash($node);
 done_testing();
