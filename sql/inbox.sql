@@ -91,6 +91,8 @@ SELECT outbox.inbox_configure('young', retention => '1 hour', replay_range => '1
 SELECT outbox.inbox_accept('young', md5('1')::uuid), outbox.inbox_accept('young', md5('2')::uuid);
 BEGIN;
 UPDATE outbox.inbox SET accepted_at = accepted_at - interval '31 days' WHERE consumer IN ('many', 'a');
+-- This consumer keeps the default of 30 days, although others have less.
+UPDATE outbox.inbox SET accepted_at = accepted_at - interval '29 days' WHERE consumer = 'v';
 UPDATE outbox.inbox SET accepted_at = accepted_at - interval '2 hours' WHERE consumer = 'young' AND event_id = md5('1')::uuid;
 SELECT consumer, count(*) FROM outbox.inbox WHERE length(consumer) < 10 GROUP BY 1 ORDER BY 1;
 SELECT pages > 20 AS pages, again_after FROM outbox.inbox_sweep_plan();

@@ -92,3 +92,5 @@ permutation begin1 v1 begin2 v2same commit1 v2next commit2
 permutation v1 rr2 v2next commit2
 permutation begin1 v1 rr2 v2next commit1 commit2
 permutation begin1 d1 d2 commit1 d2
+# Also for an aggregate that the inbox knows, an older version waits for a newer one and is then stale.
+permutation v2 begin2 v2next v1 commit2
