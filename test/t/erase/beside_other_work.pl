@@ -87,6 +87,8 @@ $end->();
 purge_all($node, 'postgres');
 is(join(' ', map { $_->{payload} // '' } archived_events($directory)) =~ s/[^a-z-]+/ /gr, ' secret-bob secret-bob ', 'the range is written again, without its data');
 
+# With an archive, any erasure keeps the range. Without one, only the locks on the copied rows protect it.
+sql(q{ALTER DATABASE postgres SET outbox.archive_directory = ''});
 put('bob', 1);
 wait_published($node, 'postgres');
 put('kim', 1, q{, not_before => now() + interval '1 day'});
@@ -100,6 +102,7 @@ $end->();
 # The call gives up if the cleaner has stood still for long.
 unfinished('kim') if $call->() =~ /lock timeout/;
 is(sql(q{SELECT count(*), count(payload) FROM outbox.history('customer', 'kim')}), '1|0', 'an event that retention is carrying over is erased');
+sql('ALTER DATABASE postgres RESET outbox.archive_directory');
 
 # ---------------------------------------------------------------- replays and repairs
 

@@ -39,8 +39,8 @@ owner(q{ALTER DATABASE shop SET default_transaction_isolation = 'repeatable read
 $source->safe_psql('postgres', "ALTER ROLE $_ SET default_transaction_isolation = 'read committed'")
   foreach qw(owner app);
 $first->safe_psql('postgres', q{SELECT outbox.route('order', 'ORDERS')});
-put($source, 'ann', 'first');
-put($source, 'bob', 'kept');
+put($source, 'ann', 'first', q{, headers => '{"Name": "Ann"}'});
+put($source, 'bob', 'kept', q{, headers => '{"Name": "Bob"}'});
 bridge_to($first, 'postgres', $source);
 wait_finished($source) or die 'not published';
 $first->safe_psql('postgres', q{SELECT outbox.replay(target_stream => 'COPY', target_prefix => 'copy')});
@@ -55,6 +55,7 @@ bridge_to($second, 'postgres', $source);
 is($second->safe_psql('postgres', unclean('ann')), '', 'a new sidecar erases everywhere');
 is(stream($_), 'kept', "also in $_, which only its predecessor has used") foreach qw(ORDERS COPY);
 is(kept(), 'kept', 'the source has only the data of the other aggregate');
+is(owner(q{SELECT string_agg(headers->>'Name', ' ') FROM outbox.source_event}), 'Bob', 'and only its headers');
 is(owner(q{SELECT attname FROM pg_stats WHERE tablename = 'source_event' AND attname IN ('n', 'headers', 'payload')}),
 	'n', 'and no samples');
 $second->safe_psql('postgres', 'SELECT outbox.resume()');
