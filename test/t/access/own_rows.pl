@@ -81,6 +81,12 @@ is(as_role('watcher', 'SELECT count(*) FROM outbox.subscriptions'), 2, '... and 
 wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM outbox.subscription_states()') or die 'no states';
 is(as_role('north', 'SELECT count(*) FROM outbox.subscription_states()'), 1, 'the function behind the view shows no more');
 is(as_role('north', 'SELECT last_error FROM outbox.own_parked_messages'), 'north', 'a consumer reads its parked message');
+sql(q{
+	CREATE ROLE heir LOGIN IN ROLE north; CREATE ROLE member LOGIN NOINHERIT IN ROLE north;
+	SELECT outbox.grant_consumer('member')});
+my $visible = 'SELECT (SELECT count(*) FROM outbox.subscriptions), count(*) FROM outbox.own_parked_messages';
+is(as_role('heir', $visible), '1|1', 'a role that inherits from a consumer reads its rows');
+is(as_role('member', $visible), '0|0', '... and a member that does not inherit reads none');
 foreach my $column (qw(aggregate_id last_error))
 {
 	my ($right, $wrong) = map { counts('north', "SELECT FROM outbox.own_parked_messages WHERE $column ^@ '$_'") } qw(sou wes);

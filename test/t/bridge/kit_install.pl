@@ -54,6 +54,15 @@ owner(q{SELECT outbox.inbox_accept('long', gen_random_uuid()), outbox.inbox_conf
 source_sql($source, 'app', $work);
 is(source_sql($source, 'sidecar', 'SELECT outbox.inbox_prune()'), 2, "pruning goes by each consumer's retention");
 
+$source->safe_psql('shop', 'CREATE ROLE watcher LOGIN');
+owner(q{SELECT outbox.grant_monitor('watcher')});
+my @reads = (q{outbox.source_read('{}')}, 'payload FROM outbox.source_event', 'headers FROM outbox.source_event');
+foreach my $role (qw(app watcher))
+{
+	is_deeply([ map { $_->[0] } sqlstates($source, 'shop', map { "SET LOCAL ROLE $role; SELECT $_" } @reads) ],
+		[ ('42501') x @reads ], "$role reads events neither as a sidecar does nor from their table");
+}
+
 owner(q{SELECT outbox.revoke_producer('app')});
 like(error_of('app', $work), qr/permission denied for function enqueue/, 'a producer can be revoked');
 is(error_of('app', q{SELECT outbox.inbox_accept('c', gen_random_uuid())}), '', 'and stays a consumer');
