@@ -11,7 +11,8 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('sidecar', nats => $nats, extra => "wal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
-my $source = new_source('source', extra => "autovacuum = off\nwal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
+my $source = new_source('source', allows_streaming => 1,
+	extra => "autovacuum = off\nwal_writer_delay = 10s\nbgwriter_lru_maxpages = 0\n");
 create_health_waits($node, 'postgres');
 source_sql($source, 'owner', 'ALTER DATABASE shop SET synchronous_commit = off');
 my $all = '';
@@ -37,10 +38,17 @@ prepare(1, 'early');
 my ($waited) = sqlstates($source, 'shop', q{SET LOCAL lock_timeout = 10; SELECT outbox.enqueue('order', '1', 'overtakes', '{}')});
 is($waited->[0], '55P03', 'no event overtakes an uncommitted one of its aggregate');
 
+put($source, 3, 'known');
+prepare(3, 'second');
+($waited) = sqlstates($source, 'shop',
+	q{SET LOCAL lock_timeout = 10; SELECT outbox.enqueue('order', '3', 'overtakes', '{}')});
+is($waited->[0], '55P03', 'nor if the aggregate has had an event before');
+source_sql($source, 'app', q{ROLLBACK PREPARED 'second'});
+
 # XIP
 bridge_to($node, 'postgres', $source);
 put($source, 2, 'late');
-arrives('late', 'an open transaction holds up no other aggregate');
+arrives('known late', 'an open transaction holds up no other aggregate');
 source_sql($source, 'app', q{COMMIT PREPARED 'early'});
 arrives('early', 'its event arrives after its commit');
 
@@ -52,6 +60,18 @@ reason('critical', 'source_unreachable', 'has not been read');
 $source->start;
 is($source->safe_psql('shop', q{SELECT count(*) FROM outbox.source_event WHERE event_type = 'asynchronous'}), 1, 'and no crash undoes it then');
 healthy('the source is back');
+
+$source->safe_psql('shop', q{ALTER SYSTEM SET synchronous_standby_names = 'away'; SELECT pg_reload_conf()});
+wait_for_query($source, 'shop', 'SHOW synchronous_standby_names', expected => 'away') or die 'no reload';
+# Commits wait only when the checkpointer has read the setting.
+$source->safe_psql('shop', 'CHECKPOINT');
+put($source, 1, 'replicated');
+ok(wait_for_query($source, 'shop',
+		q{SELECT count(*) > 0 FROM pg_stat_activity WHERE usename = 'sidecar' AND wait_event = 'SyncRep'}),
+	'a read waits for a synchronous standby, even if the writer has not');
+is(logged($node, 'postgres'), $all, 'so the sidecar has no event that a failover would undo');
+$source->safe_psql('shop', 'ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()');
+arrives('replicated', 'the event arrives when the wait ends');
 
 put($source, 1, 'reported');
 wait_finished($source) or die 'not finished';

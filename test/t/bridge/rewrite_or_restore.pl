@@ -69,6 +69,15 @@ sub reads
 
 reads('', 'a new source has no events');
 
+# This call trims between the commit of an old event and its read.
+$writer->query_safe('BEGIN;' . enqueue(1, 'slow'));
+put($source, 2, 'quick');
+reads('quick', 'the cursor passes the number of an uncommitted event');
+$writer->query_safe('COMMIT');
+read_once(keep => 0, sweep => { event => 0, full => JSON::PP::true });
+cmp_ok($answer->{sweep}{event}, '>', 0, 'a sweep comes to that event after its commit');
+reads('slow', 'and leaves it, because it is unread');
+
 # ------------------------------------------------------------------ rewrites
 
 $writer->query_safe('BEGIN;' . enqueue(1, 'open'));
