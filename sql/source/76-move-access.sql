@@ -46,6 +46,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     owner oid;
     access record;
+    left_out text;
 BEGIN
     IF to_regnamespace('outbox_kit') IS NULL OR NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'outbox') THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the extension has not replaced the kit',
@@ -61,6 +62,24 @@ BEGIN
     LOOP
         PERFORM outbox.grant_kind(access.rolname, access.kind);
     END LOOP;
+
+    -- A role with only a part of a kind's privileges has not got that kind, which would have given it more.
+    -- The sidecar's role needs no access now.
+    SELECT string_agg(quote_ident(r.rolname), ', ' ORDER BY r.rolname) INTO left_out
+    FROM pg_roles r
+    WHERE has_schema_privilege(r.oid, 'outbox_kit', 'USAGE')
+      AND (NOT has_schema_privilege(r.oid, 'outbox', 'USAGE') OR EXISTS (
+          SELECT FROM pg_proc kit JOIN pg_proc extension USING (proname)
+          WHERE proname IN ('enqueue', 'inbox_accept')
+            AND kit.pronamespace = 'outbox_kit'::regnamespace AND extension.pronamespace = 'outbox'::regnamespace
+            AND has_function_privilege(r.oid, kit.oid, 'EXECUTE')
+            AND NOT has_function_privilege(r.oid, extension.oid, 'EXECUTE')))
+      AND NOT has_function_privilege(r.oid, 'outbox_kit.source_read(jsonb)'::text, 'EXECUTE');
+    IF left_out IS NOT NULL THEN
+        RAISE WARNING insufficient_privilege USING MESSAGE = 'some roles have less access than they had to the kit',
+            DETAIL = format('These had only a part of a kind of access: %s.', left_out),
+            HINT = 'Call outbox.grant_producer() or another grant function for them before you start the application.';
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_move_access IS
 'gives each role the kinds of access to the extension that it has to the kit';

@@ -259,11 +259,12 @@ $before = all_answers($kit);
 my %kept = map { $_ => answers($kit, $_, @reads[ 0, 1 ]) } @roles;
 my ($move) = grep { /outbox_kit/ } map { $_->{text} } blocks('docs/upgrading.md');
 
+my $messages;
+
 # Tries the move. Returns the level of each message, and the objects that it names.
 sub move
 {
-	my $messages = ($node->psql($kit, $move))[2] =~ s/^CONTEXT:.*//msr;
-
+	$messages = ($node->psql($kit, $move))[2] =~ s/^CONTEXT:.*//msr;
 	return join(' ', $messages =~ /(ERROR|WARNING):/g, sort $messages =~ /(?:public|outbox_kit)\.(\w+)/g);
 }
 
@@ -271,13 +272,16 @@ is(move(), 'ERROR all_events batches counted inserts lent types waiting', "the m
 is_deeply(all_answers($kit), $before, 'and no role reads more than before');
 $node->safe_psql($kit, 'DROP VIEW all_events, lent, types, waiting; DROP MATERIALIZED VIEW counted;
 	DROP TABLE batches; DROP FUNCTION inserts');
-is(move(), 'WARNING accepted enqueues', 'without those it succeeds, and names what uses the rest of the kit');
+$node->safe_psql($kit, q{CREATE ROLE partly; SELECT outbox.grant_producer('partly'), outbox.grant_consumer('partly');
+	REVOKE EXECUTE ON FUNCTION outbox.capture FROM partly});
+is(move(), 'WARNING WARNING accepted enqueues', 'without those it succeeds, and names what uses the rest of the kit');
+like($messages, qr/^DETAIL: .*: inserter, partly\.$/m, 'and the roles that had only a part of a kind of access');
 is(answers($kit, $_, map { s/outbox\./outbox_kit./r } @reads[ 0, 1 ]), $kept{$_}, "$_ still reads the kit's events")
   foreach @roles;
 like(answers($kit, 'app', $plain =~ s/outbox\./outbox_kit./r), qr/^42/, 'no event gets into the kit any more');
 $node->safe_psql($extension, q{SELECT outbox.grant_consumer('app')});
 alike('each role has its kinds of access', 'postgres',
-	q{SELECT * FROM outbox.grants WHERE role NOT IN ('owner', 'inserter') ORDER BY 1, 2});
+	q{SELECT * FROM outbox.grants WHERE role NOT IN ('owner', 'inserter', 'partly') ORDER BY 1, 2});
 $node->safe_psql($kit, 'DROP SCHEMA outbox_kit CASCADE');
 source_sql($node, 'app', $plain);
 is(answers($kit, 'reader', 'SELECT event_type FROM outbox.events'), '(app)', 'the extension works without the kit');

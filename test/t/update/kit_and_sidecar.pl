@@ -244,6 +244,7 @@ owner(slurp_file("$ENV{OUTBOX_RELEASES}/1.4.0/outbox-source.sql"));
 foreach my $object (
 	'VIEW outbox.events AS TABLE outbox.source_event',
 	(map { "TABLE outbox.$_ (database name)" } qw(events adoptions allow_reset source_note)),
+	'FUNCTION outbox.grant_reader(role name) RETURNS void BEGIN ATOMIC END',
 	'FUNCTION outbox.reset() RETURNS void BEGIN ATOMIC END')
 {
 	my ($name) = $object =~ /(outbox\.\w+)/;
