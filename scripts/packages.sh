@@ -165,9 +165,14 @@ configured_mirror() {
 # at least FROM and less than BELOW. That is the system's if it fits, else that of a Debian release, unpacked and
 # not installed. If there is none, the variable stays unset, the tests of WHAT skip, and the reason is printed.
 find_nats() {
-	local variable=$1 from=$2 below=$3 release=$4 what=$5 log=$WORK/apt.log mirror='' program
+	local variable=$1 from=$2 below=$3 release=$4 what=$5 log=$WORK/apt.log mirror='' program kept
 	[ -z "${!variable:-}" ] || return 0
 	program=$(command -v nats-server)
+	# A download serves for a day, so that a new release is soon tested.
+	kept=$(cache_folder)/$release/nats-server
+	if ! nats_fits "$program" "$from" "$below" && [ -n "$(find "$kept" -mtime -1 2>/dev/null)" ]; then
+		program=$kept
+	fi
 	if ! nats_fits "$program" "$from" "$below"; then
 		program=$WORK/$release/usr/sbin/nats-server
 		if ! mirror=$(configured_mirror) ||
@@ -176,6 +181,7 @@ find_nats() {
 			go_on_without "the nats-server of Debian $release, for the tests of $what${mirror:+: $(tail -n 1 "$log")}"
 			return 0
 		fi
+		! install -D "$program" "$kept.$$" 2>/dev/null || mv "$kept.$$" "$kept"
 	fi
 	export "$variable=$program"
 }
