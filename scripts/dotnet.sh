@@ -1,0 +1,53 @@
+# shellcheck shell=bash
+# Builds the C# for scripts/test, examples/dotnet/demo and bench/run. Nothing else needs .NET.
+# OUTBOX_DOTNET names the folder of the built programs.
+
+export DOTNET_CLI_TELEMETRY_OPTOUT=1 DOTNET_NOLOGO=1 DOTNET_CLI_UI_LANGUAGE=en
+export DOTNET_CLI_WORKLOAD_UPDATE_NOTIFY_DISABLE=true DOTNET_GENERATE_ASPNET_CERTIFICATE=false
+# No build server outlives its command, and a killed program leaves no sockets behind.
+export MSBUILDDISABLENODEREUSE=1 DOTNET_CLI_USE_MSBUILD_SERVER=0 DOTNET_EnableDiagnostics=0
+# A host would watch every folder below the current one for changes of its settings.
+export DOTNET_hostBuilder__reloadConfigOnChange=false
+
+# The SDK's programs end before it pays to compile their code a second time.
+DOTNET_SDK=(env DOTNET_TieredPGO=0 DOTNET_TC_CallCountingDelayMs=0xFFFFF DOTNET_gcServer=0 Configuration=Release dotnet)
+DOTNET_BUILD=("${DOTNET_SDK[@]}" build --configuration Release --disable-build-servers -maxCpuCount:1)
+
+has_dotnet() { grep -q '^10\.' <<<"$(dotnet --list-sdks 2>/dev/null)"; }
+
+need_dotnet() {
+	has_dotnet || die 'this needs the .NET 10 SDK. Install it from https://dotnet.microsoft.com/download,
+or as the package dotnet-sdk-10.0 where your system has that.'
+}
+
+# build_dotnet PROJECT...: builds these in the copy of the checkout, unless OUTBOX_DOTNET is set already.
+build_dotnet() {
+	local project
+	[ -z "${OUTBOX_DOTNET:-}" ] || return 0
+	[ -d "$WORK/src" ] || copy_checkout
+	say "building the C#"
+	for project; do
+		quietly "${DOTNET_BUILD[@]}" "$WORK/src/$project"
+	done
+	export OUTBOX_DOTNET=$WORK/src/examples/dotnet/build/bin
+}
+
+# assembly PROJECT: prints the file that "dotnet" runs.
+assembly() { say "$OUTBOX_DOTNET/$1/release/$1.dll"; }
+
+# For scripts/test: one build for all TAP files, with the caller's NuGet sources and cache. Without it they skip.
+suite_dotnet() {
+	local solution=$WORK/src/test/dotnet/All.slnx
+	unset OUTBOX_DOTNET
+	if ! has_dotnet; then
+		! command -v dotnet >/dev/null || go_on_without 'version 10 of the .NET SDK'
+		return 0
+	fi
+	begin_suite dotnet
+	if check "the C# compiles" "${DOTNET_BUILD[@]}" "$solution"; then
+		check "dotnet format" "${DOTNET_SDK[@]}" format "$solution" --verify-no-changes --no-restore || true
+		give_to_postgres "$WORK/src/examples/dotnet"
+		export OUTBOX_DOTNET=$WORK/src/examples/dotnet/build/bin
+	fi
+	end_suite
+}
