@@ -49,6 +49,8 @@ handle(natsMsg *message)
 	is_new = run(ACCEPT, id);
 	if (is_new)
 		run(COUNT, natsMsg_GetData(message));
+	/* This fails if the work has ignored an SQL error. COMMIT would roll back, and report success. */
+	run("SELECT 1", NULL);
 	run("COMMIT", NULL);
 	check(natsMsg_AckSync(message, NULL, NULL));	/* only after the commit */
 	printf("%s %s\n", is_new ? "counted" : "seen before", id);

@@ -77,6 +77,7 @@ func commit(db *sql.DB, batch []message) error {
 	if err = handle(tx, accepted); err != nil {
 		return err
 	}
+	// If handle has ignored an SQL error, lib/pq fails here. A driver that does not needs a "SELECT 1" first.
 	if err = tx.Commit(); err != nil {
 		return err
 	}

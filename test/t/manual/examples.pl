@@ -8,6 +8,7 @@ use warnings;
 
 use IPC::Run;
 use List::Util qw(sum0);
+use OutboxDocs;
 use OutboxExamples;
 use OutboxNode;
 use OutboxTest;
@@ -102,6 +103,30 @@ sub check_consumers
 }
 
 in_both_editions(\&check_consumers);
+
+# The COMMIT of a failed transaction rolls back without an error, so something before it must fail.
+my $source = slurp_file("$c/consumer.c");
+$source =~ s{run\(COUNT, .*}{PQclear(PQexec(db, "SELECT 1 / 0"));} or die 'the C consumer has no such statement';
+unlink("$c/consumer.c", "$c/consumer") == 2 or die "unlink: $!";
+append_to_file("$c/consumer.c", $source);
+system_or_bail('make', '-s', '-C', $c, 'consumer');
+
+sub check_ignored_error
+{
+	my ($edition) = @_;
+	my ($recipe) = blocks('docs/consuming.md');
+	my $failing = $recipe->{text} =~ s{^-- true.*}{SELECT 1 / 0;}mr;
+
+	run_example('shop', $producer{c}->($orders + 2, '0.50'));
+	my (undef, undef, $err) = run_example('billing', "$c/consumer", 1);
+	like($err, qr/transaction is aborted/, 'c: does not acknowledge after an SQL error that its handler ignores');
+
+	(undef, undef, $err) = $edition->{node}->psql($edition->{db}, $failing, on_error_stop => 0);
+	like($err, qr/transaction is aborted/, 'nor does the transaction of the guide end quietly');
+	return;
+}
+
+in_both_editions(\&check_ignored_error);
 
 check_no_crash($node);
 done_testing();
