@@ -1,0 +1,198 @@
+using System.Transactions;
+using Microsoft.AspNetCore.Identity;
+using Microsoft.AspNetCore.Identity.EntityFrameworkCore;
+using Npgsql;
+
+namespace Recipes;
+
+// Producer.cs commits exactly the events of the changes that it commits, without deadlocks.
+public abstract class Saving(string database) : Edition(database)
+{
+    [Fact]
+    public async Task ASaveThatWaitsForARowHoldsNoAggregate()
+    {
+        await using Shop saver = Connect(), updater = Connect();
+        var order = AddOrder(saver);
+        await saver.SaveChangesAsync();
+        await using var transaction = await updater.Database.BeginTransactionAsync();
+        await Orders(updater).ExecuteUpdateAsync(set => set.SetProperty(o => o.Total, 1));
+
+        order.Total = 2;
+        order.Raise("saved", 2);
+        var save = saver.SaveChangesAsync();
+        await WaitForBlocked(1);
+        (await Orders(updater).SingleAsync()).Raise("updated", 1);
+        await updater.SaveChangesAsync();
+        await transaction.CommitAsync();
+        await save;
+
+        Assert.Equal(["updated", "saved"], await EventTypes());
+    }
+
+    [Fact]
+    public async Task SavesOfAggregatesInOppositeOrdersDoNotDeadlock()
+    {
+        await using Shop holder = Connect(), up = Connect(), down = Connect();
+        var orders = Enumerable.Range(0, 30).Select(_ => AddOrder(holder)).ToList();
+        await holder.SaveChangesAsync();
+        await using var transaction = await holder.Database.BeginTransactionAsync();
+        orders[15].Raise("held", 0);
+        await holder.SaveChangesAsync();
+
+        (await Orders(up).OrderBy(o => o.Id).ToListAsync()).ForEach(o => o.Raise("up", 0));
+        (await Orders(down).OrderByDescending(o => o.Id).ToListAsync()).ForEach(o => o.Raise("down", 0));
+        var saves = Task.WhenAll(up.SaveChangesAsync(), down.SaveChangesAsync());
+        await WaitForBlocked(2);
+        await transaction.RollbackAsync();
+        await saves;
+
+        Assert.Equal(60, (await EventTypes()).Count);
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task AReloadAfterAConflictPublishesNothing(bool sync)
+    {
+        await using var db = Connect();
+        var order = AddOrder(db);
+        await Save(db, sync);
+        await Orders(db).ExecuteUpdateAsync(set => set.SetProperty(o => o.Version, 1));
+        order.Total = 1;
+        order.Raise("lost", 1);
+        await Assert.ThrowsAsync<DbUpdateConcurrencyException>(() => Save(db, sync));
+
+        await db.Entry(order).ReloadAsync();
+        await Assert.ThrowsAsync<InvalidOperationException>(() => Save(db, sync));
+        db.ChangeTracker.Clear();
+        (await Orders(db).SingleAsync()).Raise("repeated", 1);
+        await Save(db, sync);
+        await Save(db, sync);
+
+        Assert.Equal(["repeated"], await EventTypes());
+    }
+
+    [Fact]
+    public async Task ADetachAfterAUniqueViolationPublishesNothing()
+    {
+        await using var db = Connect();
+        var first = AddOrder(db);
+        first.Code = Name;
+        await db.SaveChangesAsync();
+
+        await FailAndDetach(duplicate => duplicate.Raise("placed", 0));
+        await db.SaveChangesAsync();
+        await FailAndDetach(_ => first.Raise("copied", 0));
+        await Assert.ThrowsAsync<InvalidOperationException>(() => db.SaveChangesAsync());
+
+        Assert.Empty(await EventTypes());
+
+        async Task FailAndDetach(Action<Order> raise)
+        {
+            var duplicate = AddOrder(db);
+            duplicate.Code = Name;
+            raise(duplicate);
+            await Assert.ThrowsAsync<DbUpdateException>(() => db.SaveChangesAsync());
+            db.Entry(duplicate).State = EntityState.Detached;
+        }
+    }
+
+    [Theory, InlineData(false, false), InlineData(false, true), InlineData(true, false), InlineData(true, true)]
+    public async Task ACommitWithoutAnAnswerLeavesOneRowAndOneEvent(bool sync, bool commits)
+    {
+        using var proxy = new CommitCutter(commits);
+        await using var db = Connect(retry: true, port: proxy.Port);
+        var order = AddOrder(db);
+        order.Raise("placed", 0);
+
+        Assert.Equal(1, await Save(db, sync));
+
+        Assert.True(proxy.HasCut);
+        Assert.Equal([order.Id], await Orders(db).Select(o => o.Id).ToListAsync());
+        Assert.Equal([$"{order.Id}"], await AggregateIds());
+        NpgsqlConnection.ClearPool((NpgsqlConnection)db.Database.GetDbConnection());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task ARefusedEventTakesItsRowAlong(bool sync)
+    {
+        await using var db = Connect();
+        AddOrder(db).Raise("", 0);
+
+        await Assert.ThrowsAsync<PostgresException>(() => Save(db, sync));
+
+        Assert.False(await Orders(db).AnyAsync());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task EventsFollowATransactionScope(bool completes)
+    {
+        using (var scope = new TransactionScope(TransactionScopeAsyncFlowOption.Enabled))
+        {
+            await using var db = Connect();
+            AddOrder(db).Raise("placed", 0);
+            await db.SaveChangesAsync();
+            if (completes)
+            {
+                scope.Complete();
+            }
+        }
+
+        Assert.Equal(completes ? 1 : 0, (await EventTypes()).Count);
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task SavesThatWouldWriteTwiceAreRefused(bool sync)
+    {
+        await using var db = Connect();
+        AddOrder(db).Raise("placed", 0);
+        Assert.Throws<NotSupportedException>(() => db.SaveChanges(false));
+
+        db.SavedChanges += (_, _) => db.SaveChanges();
+        await Assert.ThrowsAsync<NotSupportedException>(() => Save(db, sync));
+
+        Assert.False(await Orders(db).AnyAsync());
+    }
+
+    [Fact]
+    public async Task AnEventLeavesWithASaveOfIdentity()
+    {
+        await using var db = Connect();
+        using var store = new UserStore(db);
+        var user = new IdentityUser(Name);
+        Assert.Throws<InvalidOperationException>(() => db.AddEvent(user, Name, "untracked", 0));
+
+        await store.CreateAsync(user);
+        db.AddEvent(user, Name, "deleted", 0);
+        await store.DeleteAsync(user);
+
+        Assert.Equal([user.Id], await AggregateIds());
+    }
+
+    [Fact]
+    public async Task AReplacedEntityKeepsItsCompositeKeyAndItsOrder()
+    {
+        await using var db = Connect();
+        var seat = db.Add(new Seat(new Hall("east"), new DateOnly(2026, 3, 1), [0xAB])).Entity;
+        await db.SaveChangesAsync();
+
+        db.AddEvent(db.Remove(seat).Entity, Name, "removed", 0);
+        db.AddEvent(db.Add(seat with { }).Entity, Name, "added", 0);
+        await db.SaveChangesAsync();
+
+        Assert.Equal(["removed", "added"], await EventTypes());
+        Assert.Equal(["east:2026-03-01:ab"], (await AggregateIds()).Distinct());
+    }
+
+    private static async Task<int> Save(Shop db, bool sync) => sync ? db.SaveChanges() : await db.SaveChangesAsync();
+
+    private IQueryable<Order> Orders(Shop db) => db.Orders.Where(o => o.AggregateType == Name);
+
+    private Task<List<string>> AggregateIds() =>
+        Query<string>($"SELECT aggregate_id FROM outbox.events WHERE aggregate_type = {Name}");
+
+    private Task WaitForBlocked(int sessions) => WaitUntil(async () =>
+    {
+        var blocked = await Query<int>(
+            $"SELECT pid FROM pg_stat_activity WHERE usename = 'producer' AND wait_event_type = 'Lock'");
+        return blocked.Count == sessions;
+    });
+}

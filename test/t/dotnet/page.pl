@@ -1,0 +1,27 @@
+# The C# of docs/dotnet.md is the example's, and the files that users copy know nothing of that example.
+
+use strict;
+use warnings;
+
+use OutboxDocs;
+use OutboxNode;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+sub without_indentation { return $_[0] =~ s/^ +//mgr }
+
+my $example = checkout() . '/examples/dotnet';
+my $code = without_indentation(join('', map { slurp_file($_) } glob("$example/*/{,Migrations/}*.cs")));
+my @blocks = grep { $_->{language} eq 'csharp' } blocks('docs/dotnet.md');
+
+cmp_ok(scalar(@blocks), '>=', 5, 'the page has code');
+foreach my $block (@blocks)
+{
+	# A line "// ..." stands for what the page leaves out.
+	my $pattern = join('.*', map { quotemeta } split(m{^// \.\.\.\n}m, without_indentation($block->{text})));
+
+	ok($code =~ /$pattern/s, "the code at line $block->{line} is the example's");
+}
+unlike(slurp_file("$example/Outbox/$_.cs"), qr/conference|registration|attendee|invoice|billing/i, "$_.cs is general")
+  foreach qw(Producer Consumer CapturedRows);
+done_testing();
