@@ -12,10 +12,10 @@ var payload = JsonSerializer.Deserialize<JsonElement>(args[1]);
 
 while (Console.ReadLine()?.Split(' ') is [var database, var seconds])
 {
-    var options = new DbContextOptionsBuilder()
+    var builder = new DbContextOptionsBuilder()
         .UseNpgsql($"{args[0]};Database={database}")
-        .UseSnakeCaseNamingConvention()
-        .Options;
+        .UseSnakeCaseNamingConvention();
+    var options = database == "plain" ? builder.Options : builder.UseOutbox().Options;
     var duration = TimeSpan.FromSeconds(int.Parse(seconds, CultureInfo.InvariantCulture));
     var clock = Stopwatch.StartNew();
     var saves = 0;
@@ -66,8 +66,4 @@ internal sealed class PlainContext(DbContextOptions options) : DbContext(options
 internal sealed class EventContext(DbContextOptions options) : DbContext(options)
 {
     public DbSet<Order> Orders => Set<Order>();
-
-    public override Task<int> SaveChangesAsync(
-        bool acceptAllChangesOnSuccess, CancellationToken cancellationToken = default) =>
-        this.SaveWithEventsAsync(base.SaveChangesAsync, acceptAllChangesOnSuccess, cancellationToken);
 }

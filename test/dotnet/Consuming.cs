@@ -4,6 +4,8 @@ using System.Text.Json.Serialization;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
+using NATS.Client.Core;
+using NATS.Client.JetStream;
 using Npgsql;
 
 namespace Recipes;
@@ -125,6 +127,20 @@ public abstract class Consuming(string database) : Edition(database)
     }
 
     [Fact]
+    public async Task AHandlerLoadsWhatAnEarlierOneChangedWithSql()
+    {
+        var numbers = await Produce(10);
+
+        var effects = await Consume(10, (db, _) =>
+        {
+            Orders(db).ExecuteUpdate(set => set.SetProperty(o => o.Total, o => o.Total + 1));
+            return $"{Orders(db).Single().Total}";
+        });
+
+        Assert.Equal(numbers, effects);
+    }
+
+    [Fact]
     public async Task CapturedRowsCanBeSavedAgain()
     {
         var noon = new DateTime(2026, 3, 1, 12, 0, 0, 1, 2, DateTimeKind.Utc);
@@ -181,6 +197,14 @@ public abstract class Consuming(string database) : Edition(database)
         await host.StartAsync();
         await WaitUntil(async () =>
             (await Query<long>($"SELECT count(*) FROM outbox.inbox WHERE consumer = {Name}"))[0] == count);
+
+        // Deleting the durable ends the last fetch, which the host would wait for.
+        var stop = host.StopAsync();
+        var patience = TimeSpan.FromMinutes(2);
+        await using var nats = new NatsConnection(
+            new() { Url = Setting("NATS_URL"), ConnectTimeout = patience, RequestTimeout = patience });
+        Assert.True(await new NatsJSContext(nats).DeleteConsumerAsync("OUTBOX", $"{Name}_{count}"));
+        await stop;
         return await Query<string>($"SELECT text FROM effects WHERE consumer = {Name} ORDER BY id");
     }
 

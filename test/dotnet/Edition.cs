@@ -45,12 +45,16 @@ public abstract class Edition(string database) : IAsyncLifetime
     protected DbContextOptionsBuilder Configure(
         DbContextOptionsBuilder options, string role, bool retry, int? port = null)
     {
-        options.UseNpgsql(ConnectionString(database, role, port)).UseSnakeCaseNamingConvention();
+        options.UseNpgsql(ConnectionString(database, role, port)).UseSnakeCaseNamingConvention().UseOutbox();
         return retry ? options.UseNpgsql(npgsql => npgsql.EnableRetryOnFailure()) : options;
     }
 
     protected Shop Connect(string role = "producer", bool retry = false, int? port = null) =>
         new(Configure(new(), role, retry, port).Options);
+
+    protected static async Task<int> Save(Shop db, bool sync) => sync ? db.SaveChanges() : await db.SaveChangesAsync();
+
+    protected IQueryable<Order> Orders(Shop db) => db.Orders.Where(o => o.AggregateType == Name);
 
     protected Order AddOrder(Shop db) => db.Add(new Order { AggregateType = Name }).Entity;
 

@@ -58,6 +58,7 @@ public sealed class Migrating
     private static DbContextOptions Options(string database, string role) => new DbContextOptionsBuilder()
         .UseNpgsql(Edition.ConnectionString(database, role))
         .UseSnakeCaseNamingConvention()
+        .UseOutbox()
         .Options;
 
     // This is the script that "dotnet ef migrations script --idempotent" prints.

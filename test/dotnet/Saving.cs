@@ -139,15 +139,33 @@ public abstract class Saving(string database) : Edition(database)
         Assert.Equal(completes ? 1 : 0, (await EventTypes()).Count);
     }
 
-    [Theory, InlineData(false), InlineData(true)]
-    public async Task SavesThatWouldWriteTwiceAreRefused(bool sync)
+    [Theory, InlineData(false, false), InlineData(false, true), InlineData(true, false), InlineData(true, true)]
+    public async Task ARefusedEventUndoesOnlyItsOwnSave(bool sync, bool ambient)
+    {
+        using (var scope = ambient ? new TransactionScope(TransactionScopeAsyncFlowOption.Enabled) : null)
+        {
+            await using var db = Connect();
+            await using var transaction = ambient ? null : await db.Database.BeginTransactionAsync();
+            AddOrder(db).Raise("placed", 0);
+            await Save(db, sync);
+            AddOrder(db).Raise("", 0);
+            await Assert.ThrowsAsync<PostgresException>(() => Save(db, sync));
+            transaction?.Commit();
+            scope?.Complete();
+        }
+
+        await using var reader = Connect();
+        Assert.Equal(1, await Orders(reader).CountAsync());
+        Assert.Equal(["placed"], await EventTypes());
+    }
+
+    [Fact]
+    public async Task ASaveWithEventsMustAcceptItsChanges()
     {
         await using var db = Connect();
         AddOrder(db).Raise("placed", 0);
-        Assert.Throws<NotSupportedException>(() => db.SaveChanges(false));
 
-        db.SavedChanges += (_, _) => db.SaveChanges();
-        await Assert.ThrowsAsync<NotSupportedException>(() => Save(db, sync));
+        await Assert.ThrowsAsync<NotSupportedException>(() => db.SaveChangesAsync(false));
 
         Assert.False(await Orders(db).AnyAsync());
     }
@@ -181,10 +199,6 @@ public abstract class Saving(string database) : Edition(database)
         Assert.Equal(["removed", "added"], await EventTypes());
         Assert.Equal(["east:2026-03-01:ab"], (await AggregateIds()).Distinct());
     }
-
-    private static async Task<int> Save(Shop db, bool sync) => sync ? db.SaveChanges() : await db.SaveChangesAsync();
-
-    private IQueryable<Order> Orders(Shop db) => db.Orders.Where(o => o.AggregateType == Name);
 
     private Task<List<string>> AggregateIds() =>
         Query<string>($"SELECT aggregate_id FROM outbox.events WHERE aggregate_type = {Name}");

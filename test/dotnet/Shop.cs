@@ -7,17 +7,11 @@ namespace Recipes;
 public sealed class Shop(DbContextOptions options) : IdentityDbContext(options)
 {
     public DbSet<Order> Orders => Set<Order>();
+    public DbSet<Coupon> Coupons => Set<Coupon>();
     public DbSet<Seat> Seats => Set<Seat>();
     public DbSet<Effect> Effects => Set<Effect>();
     public DbSet<Talk> Talks => Set<Talk>("talks");
     public DbSet<Talk> Copies => Set<Talk>("copies");
-
-    public override int SaveChanges(bool acceptAllChangesOnSuccess) =>
-        this.SaveWithEvents(base.SaveChanges, acceptAllChangesOnSuccess);
-
-    public override Task<int> SaveChangesAsync(
-        bool acceptAllChangesOnSuccess, CancellationToken cancellationToken = default) =>
-        this.SaveWithEventsAsync(base.SaveChangesAsync, acceptAllChangesOnSuccess, cancellationToken);
 
     protected override void OnModelCreating(ModelBuilder builder)
     {
@@ -38,6 +32,18 @@ public sealed class Order : IAggregate
 
     [ConcurrencyCheck]
     public int Version { get; set; }
+}
+
+public sealed class Coupon : IAggregate
+{
+    public Coupon(string aggregateType)
+    {
+        AggregateType = aggregateType;
+        this.Raise("issued", 0);
+    }
+
+    public int Id { get; set; }
+    public string AggregateType { get; set; }
 }
 
 public sealed record Hall(string Name);

@@ -14,6 +14,9 @@ using System.Threading.Tasks;
 using System.Transactions;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.ChangeTracking;
+using Microsoft.EntityFrameworkCore.ChangeTracking.Internal;
+using Microsoft.EntityFrameworkCore.Diagnostics;
+using Microsoft.EntityFrameworkCore.Infrastructure;
 using Npgsql;
 
 namespace Outbox;
@@ -28,19 +31,21 @@ public interface IAggregate
 /// <summary>Collects the events of entities, and enqueues them in the transaction that saves those entities.</summary>
 public static class Producer
 {
-    // The payload goes as text, because jsonb would move "$type" and "$id", and refuse "\u0000".
-    private const string EnqueueSql = """
-        SELECT outbox.enqueue_text(unnest(@aggregate_types), unnest(@aggregate_ids), unnest(@event_types),
-            unnest(@payloads), unnest(@headers)::jsonb, event_id => unnest(@event_ids))
-        """;
-
     // Events belong to their entity, so a context that forgets the entity also forgets its events.
     private static readonly ConditionalWeakTable<object, List<RaisedEvent>> Raised = [];
-    private static readonly AsyncLocal<DbContext?> Saving = new();
-    private static long lastNumber;
+    private static readonly LoadingInterceptor Loading = new();
 
     /// <summary>How payloads are serialized. Set it once, at the start of the program.</summary>
     public static JsonSerializerOptions Json { get; set; } = JsonSerializerOptions.Web;
+
+    /// <summary>Makes a context save events. A context without it ignores them.</summary>
+    public static DbContextOptionsBuilder UseOutbox(this DbContextOptionsBuilder options) =>
+        EventSaver.Register(options).AddInterceptors(Loading);
+
+    /// <summary>The same for the options of one type of context.</summary>
+    public static DbContextOptionsBuilder<TContext> UseOutbox<TContext>(this DbContextOptionsBuilder<TContext> options)
+        where TContext : DbContext =>
+        (DbContextOptionsBuilder<TContext>)UseOutbox((DbContextOptionsBuilder)options);
 
     /// <summary>
     /// Adds an event to the next save of a context that tracks this aggregate. The payload is serialized now.
@@ -61,78 +66,10 @@ public static class Producer
         Remember(entity, aggregateType, eventType, payload, headers);
     }
 
-    /// <summary>The body of your override of SaveChanges(bool). Pass base.SaveChanges as saveRows.</summary>
-    public static int SaveWithEvents(this DbContext db, Func<bool, int> saveRows, bool acceptAllChangesOnSuccess)
-    {
-        CheckSave(db, acceptAllChangesOnSuccess);
-        var outer = Saving.Value;
-        Saving.Value = db;
-        List<PendingEvent> events = [];
-        try
-        {
-            var rows = HasTransaction(db)
-                ? Save()
-                : db.Database.CreateExecutionStrategy().ExecuteInTransaction(Save, () => WasCommitted(db, events));
-            Accept(db, events);
-            return rows;
-        }
-        catch
-        {
-            MarkFailed(db);
-            throw;
-        }
-        finally
-        {
-            Saving.Value = outer;
-        }
+    internal static IEnumerable<RaisedEvent> EventsOf(object entity) =>
+        Raised.TryGetValue(entity, out var events) ? events : Enumerable.Empty<RaisedEvent>();
 
-        int Save()
-        {
-            var rows = saveRows(false);
-            events = Pending(db);
-            if (events.Count > 0)
-            {
-                db.Database.ExecuteSqlRaw(EnqueueSql, Parameters(events));
-            }
-            return rows;
-        }
-    }
-
-    /// <summary>The body of your override of SaveChangesAsync(bool, CancellationToken).</summary>
-    public static async Task<int> SaveWithEventsAsync(
-        this DbContext db, Func<bool, CancellationToken, Task<int>> saveRows, bool acceptAllChangesOnSuccess,
-        CancellationToken cancellationToken)
-    {
-        CheckSave(db, acceptAllChangesOnSuccess);
-        Saving.Value = db; // The end of an async method restores the old value.
-        List<PendingEvent> events = [];
-        try
-        {
-            var rows = HasTransaction(db)
-                ? await Save(cancellationToken)
-                : await db.Database.CreateExecutionStrategy().ExecuteInTransactionAsync(
-                    Save, _ => Task.FromResult(WasCommitted(db, events)), cancellationToken);
-            Accept(db, events);
-            return rows;
-        }
-        catch
-        {
-            MarkFailed(db);
-            throw;
-        }
-
-        async Task<int> Save(CancellationToken token)
-        {
-            var rows = await saveRows(false, token);
-            events = Pending(db);
-            if (events.Count > 0)
-            {
-                // A cancellation here would leave rows without events in the caller's transaction.
-                await db.Database.ExecuteSqlRawAsync(EnqueueSql, Parameters(events), CancellationToken.None);
-            }
-            return rows;
-        }
-    }
+    internal static void Forget(object entity) => Raised.Remove(entity);
 
     private static void Remember(
         object entity, string aggregateType, string eventType, object payload, IDictionary<string, string>? headers)
@@ -151,13 +88,180 @@ public static class Producer
         Raised.GetOrCreateValue(entity).Add(raised);
     }
 
-    private static void CheckSave(DbContext db, bool acceptAllChangesOnSuccess)
+    // EF Core calls constructors and setters when it loads an entity. What they raise then has not happened.
+    private sealed class LoadingInterceptor : IMaterializationInterceptor
     {
-        if (Saving.Value == db || !acceptAllChangesOnSuccess)
+        public object InitializedInstance(MaterializationInterceptionData materializationData, object entity)
         {
-            throw new NotSupportedException("SaveChanges(false) and a save inside a save would write twice.");
+            Forget(entity);
+            return entity;
         }
-        if (db.ChangeTracker.Entries().SelectMany(EventsOf).Any(raised => raised.SaveFailed))
+    }
+}
+
+internal sealed record RaisedEvent(string AggregateType, string Type, string Payload, string? Headers)
+{
+    private static long lastNumber;
+
+    public Guid Id { get; } = Guid.CreateVersion7();
+    public long Number { get; } = Interlocked.Increment(ref lastNumber);
+    public FailedSave? Failure { get; set; }
+}
+
+internal sealed record FailedSave(bool IsTransient, HashSet<object> ChangedEntities);
+
+// The step of a save between the hooks SavingChanges and SavedChanges. EF Core may change this base class in a new
+// release. Its public services don't do: they miss a save without changed rows, and cannot verify a commit.
+#pragma warning disable EF1001
+internal sealed class EventSaver(StateManagerDependencies dependencies) : StateManager(dependencies)
+{
+    // The payload goes as text, because jsonb would move "$type" and "$id", and refuse "\u0000".
+    private const string EnqueueSql = """
+        SELECT outbox.enqueue_text(unnest(@aggregate_types), unnest(@aggregate_ids), unnest(@event_types),
+            unnest(@payloads), unnest(@headers)::jsonb, event_id => unnest(@event_ids))
+        """;
+
+    // These are SQL, because EF Core has no savepoints in a TransactionScope.
+    private const string SavepointSql = "SAVEPOINT outbox_save";
+    private const string EnqueueAndReleaseSql = EnqueueSql + "; RELEASE outbox_save";
+    private const string UndoSql = "ROLLBACK TO outbox_save; RELEASE outbox_save";
+
+    private DatabaseFacade Database => Context.Database;
+
+    private bool HasTransaction =>
+        Database.CurrentTransaction is not null
+        || Database.GetEnlistedTransaction() is not null
+        || Transaction.Current is not null;
+
+    private IEnumerable<RaisedEvent> Events => Entries.SelectMany(entry => Producer.EventsOf(entry.Entity));
+
+    public static DbContextOptionsBuilder Register(DbContextOptionsBuilder options) =>
+        options.ReplaceService<IStateManager, EventSaver>();
+
+    public override int SaveChanges(bool acceptAllChangesOnSuccess)
+    {
+        if (!Events.Any())
+        {
+            return base.SaveChanges(acceptAllChangesOnSuccess);
+        }
+        CheckSave(acceptAllChangesOnSuccess);
+        var autoSavepoints = Database.AutoSavepointsEnabled;
+        Database.AutoSavepointsEnabled = false; // One around the rows alone would only cost a round trip.
+        try
+        {
+            var rows = HasTransaction
+                ? WriteInSavepoint()
+                : Database.CreateExecutionStrategy().ExecuteInTransaction(() => Write(EnqueueSql), WasCommitted);
+            Accept();
+            return rows;
+        }
+        catch (Exception error)
+        {
+            MarkFailed(error);
+            throw;
+        }
+        finally
+        {
+            Database.AutoSavepointsEnabled = autoSavepoints;
+        }
+    }
+
+    public override async Task<int> SaveChangesAsync(
+        bool acceptAllChangesOnSuccess, CancellationToken cancellationToken = default)
+    {
+        if (!Events.Any())
+        {
+            return await base.SaveChangesAsync(acceptAllChangesOnSuccess, cancellationToken).ConfigureAwait(false);
+        }
+        CheckSave(acceptAllChangesOnSuccess);
+        var autoSavepoints = Database.AutoSavepointsEnabled;
+        Database.AutoSavepointsEnabled = false;
+        try
+        {
+            var rows = HasTransaction
+                ? await WriteInSavepointAsync(cancellationToken)
+                : await Database.CreateExecutionStrategy().ExecuteInTransactionAsync(
+                    token => WriteAsync(EnqueueSql, token), _ => Task.FromResult(WasCommitted()), cancellationToken);
+            Accept();
+            return rows;
+        }
+        catch (Exception error)
+        {
+            MarkFailed(error);
+            throw;
+        }
+        finally
+        {
+            Database.AutoSavepointsEnabled = autoSavepoints;
+        }
+    }
+
+    private int Write(string enqueueSql)
+    {
+        var rows = base.SaveChanges(acceptAllChangesOnSuccess: false);
+        Database.ExecuteSqlRaw(enqueueSql, Parameters(Pending()));
+        return rows;
+    }
+
+    private async Task<int> WriteAsync(string enqueueSql, CancellationToken token)
+    {
+        var rows = await base.SaveChangesAsync(acceptAllChangesOnSuccess: false, token);
+        await Database.ExecuteSqlRawAsync(enqueueSql, Parameters(Pending()), token);
+        return rows;
+    }
+
+    private int WriteInSavepoint()
+    {
+        Database.ExecuteSqlRaw(SavepointSql);
+        try
+        {
+            return Write(EnqueueAndReleaseSql);
+        }
+        catch
+        {
+            Undo();
+            throw;
+        }
+    }
+
+    private async Task<int> WriteInSavepointAsync(CancellationToken token)
+    {
+        // A cancellation of this statement would abort the caller's transaction.
+        await Database.ExecuteSqlRawAsync(SavepointSql, CancellationToken.None);
+        try
+        {
+            return await WriteAsync(EnqueueAndReleaseSql, token);
+        }
+        catch
+        {
+            Undo();
+            throw;
+        }
+    }
+
+    private void Undo()
+    {
+        try
+        {
+            Database.ExecuteSqlRaw(UndoSql);
+        }
+        catch (Exception error) when (error is NpgsqlException or InvalidOperationException or TransactionException)
+        {
+            // The whole transaction is lost, and the first error says why.
+        }
+    }
+
+    private void CheckSave(bool acceptAllChangesOnSuccess)
+    {
+        if (!Database.IsNpgsql())
+        {
+            throw new NotSupportedException("Events need PostgreSQL. Leave out UseOutbox() to ignore them.");
+        }
+        if (!acceptAllChangesOnSuccess)
+        {
+            throw new NotSupportedException("SaveChanges(false) cannot save events. Call SaveChanges().");
+        }
+        if (Events.Any(raised => raised.Failure is not null) && !IsPlainRetry())
         {
             throw new InvalidOperationException(
                 "A save of these events has failed. Call ChangeTracker.Clear(), and repeat the whole operation " +
@@ -165,18 +269,36 @@ public static class Producer
         }
     }
 
-    private static bool HasTransaction(DbContext db) =>
-        db.Database.CurrentTransaction is not null
-        || db.Database.GetEnlistedTransaction() is not null
-        || Transaction.Current is not null;
+    // After a failure, the caller may reload, merge or detach any entity, or raise an event again. So events count as
+    // still true only if the error was transient, no event is new, and no entity has lost its changes.
+    private bool IsPlainRetry() =>
+        Events.Select(raised => raised.Failure).Distinct().ToList() is [{ IsTransient: true } failure]
+        && failure.ChangedEntities.IsSubsetOf(ChangedEntities());
 
-    private static IEnumerable<RaisedEvent> EventsOf(EntityEntry entry) =>
-        Raised.TryGetValue(entry.Entity, out var events) ? events : Enumerable.Empty<RaisedEvent>();
+    private void MarkFailed(Exception error)
+    {
+        var failure = new FailedSave(IsTransient(error), ChangedEntities());
+        foreach (var raised in Events)
+        {
+            raised.Failure = failure;
+        }
+    }
+
+    private static bool IsTransient(Exception error) =>
+        error is NpgsqlException { IsTransient: true } or TimeoutException
+        || (error.InnerException is { } cause && IsTransient(cause));
+
+    private HashSet<object> ChangedEntities() => Entries
+        .Where(entry => entry.EntityState != EntityState.Unchanged)
+        .Select(entry => entry.Entity)
+        .ToHashSet<object>(ReferenceEqualityComparer.Instance);
 
     // Returns the events in the order in which every save locks aggregates, so that two saves cannot deadlock over
     // them. Call it after the rows are written, when generated keys are known.
-    private static List<PendingEvent> Pending(DbContext db) => db.ChangeTracker.Entries()
-        .SelectMany(EventsOf, (entry, raised) => new PendingEvent(entry.Entity, AggregateId(entry), raised))
+    private List<PendingEvent> Pending() => Entries
+        .SelectMany(
+            entry => Producer.EventsOf(entry.Entity),
+            (entry, raised) => new PendingEvent(AggregateId(entry.ToEntityEntry()), raised))
         .OrderBy(pending => pending.Event.AggregateType, StringComparer.Ordinal)
         .ThenBy(pending => pending.AggregateId, StringComparer.Ordinal)
         .ThenBy(pending => pending.Event.Number)
@@ -214,12 +336,12 @@ public static class Producer
 
     // EnableRetryOnFailure() asks this when the answer to COMMIT is lost. The trial waits for the old transaction,
     // finds the ids taken if that has committed, and is rolled back.
-    private static bool WasCommitted(DbContext db, List<PendingEvent> events)
+    private bool WasCommitted()
     {
-        using var trial = db.Database.BeginTransaction();
+        using var trial = Database.BeginTransaction();
         try
         {
-            db.Database.ExecuteSqlRaw(EnqueueSql, Parameters(events));
+            Database.ExecuteSqlRaw(EnqueueSql, Parameters(Pending()));
             return false;
         }
         catch (PostgresException error) when (error.SqlState == PostgresErrorCodes.UniqueViolation)
@@ -228,30 +350,14 @@ public static class Producer
         }
     }
 
-    private static void Accept(DbContext db, List<PendingEvent> events)
+    private void Accept()
     {
-        foreach (var pending in events)
+        foreach (var entry in Entries)
         {
-            Raised.Remove(pending.Entity);
+            Producer.Forget(entry.Entity);
         }
-        db.ChangeTracker.AcceptAllChanges();
+        AcceptAllChanges();
     }
 
-    // The caller may now reload, merge or detach any entity. Nobody can tell whether the events are still true then.
-    private static void MarkFailed(DbContext db)
-    {
-        foreach (var raised in db.ChangeTracker.Entries().SelectMany(EventsOf))
-        {
-            raised.SaveFailed = true;
-        }
-    }
-
-    private sealed record RaisedEvent(string AggregateType, string Type, string Payload, string? Headers)
-    {
-        public Guid Id { get; } = Guid.CreateVersion7();
-        public long Number { get; } = Interlocked.Increment(ref lastNumber);
-        public bool SaveFailed { get; set; }
-    }
-
-    private sealed record PendingEvent(object Entity, string AggregateId, RaisedEvent Event);
+    private sealed record PendingEvent(string AggregateId, RaisedEvent Event);
 }

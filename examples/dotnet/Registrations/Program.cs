@@ -1,12 +1,14 @@
 // The service that registers attendees. With the argument "migrate", it only applies its migrations.
 using Microsoft.EntityFrameworkCore;
+using Outbox;
 using Registrations;
 
 var builder = WebApplication.CreateBuilder(args);
 builder.Logging.AddFilter("Microsoft.AspNetCore", LogLevel.Warning);
 builder.Logging.AddFilter("Microsoft.EntityFrameworkCore", LogLevel.Warning);
-builder.Services.AddDbContext<RegistrationsContext>(options => options.UseNpgsql(
-    builder.Configuration.GetConnectionString("Registrations"), npgsql => npgsql.EnableRetryOnFailure()));
+builder.Services.AddDbContext<RegistrationsContext>(options => options
+    .UseNpgsql(builder.Configuration.GetConnectionString("Registrations"), npgsql => npgsql.EnableRetryOnFailure())
+    .UseOutbox());
 
 var app = builder.Build();
 if (args is ["migrate"])

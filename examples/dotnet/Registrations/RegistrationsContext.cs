@@ -1,5 +1,4 @@
 using Microsoft.EntityFrameworkCore;
-using Outbox;
 
 namespace Registrations;
 
@@ -7,13 +6,6 @@ public class RegistrationsContext(DbContextOptions options) : DbContext(options)
 {
     public DbSet<Conference> Conferences => Set<Conference>();
     public DbSet<Registration> Registrations => Set<Registration>();
-
-    public override int SaveChanges(bool acceptAllChangesOnSuccess) =>
-        this.SaveWithEvents(base.SaveChanges, acceptAllChangesOnSuccess);
-
-    public override Task<int> SaveChangesAsync(
-        bool acceptAllChangesOnSuccess, CancellationToken cancellationToken = default) =>
-        this.SaveWithEventsAsync(base.SaveChangesAsync, acceptAllChangesOnSuccess, cancellationToken);
 
     protected override void OnConfiguring(DbContextOptionsBuilder optionsBuilder) =>
         optionsBuilder.UseSnakeCaseNamingConvention();

@@ -1,0 +1,219 @@
+using System.Data.Common;
+using Microsoft.EntityFrameworkCore.Diagnostics;
+using Microsoft.EntityFrameworkCore.Infrastructure;
+using Npgsql;
+
+namespace Recipes;
+
+// An application's hooks, retries, pools and providers work with Producer.cs as they do without it.
+public sealed class Fitting() : Edition("extension")
+{
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task ARetryRunsNoHookAgain(bool sync)
+    {
+        var hooks = new Hooks();
+        await using var db = ConnectWith(hooks, new FailsOnce("INSERT"));
+        hooks.Before = () => AddOrder(db).Raise("intercepted", 0);
+        db.SavingChanges += (_, _) => AddOrder(db).Raise("handled", 0);
+
+        await Save(db, sync);
+
+        Assert.Equal(2, await Orders(db).CountAsync());
+        Assert.Equal(["handled", "intercepted"], (await EventTypes()).Order());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task HooksAfterASaveFindItsKeysCommitted(bool sync)
+    {
+        var hooks = new Hooks();
+        await using Shop db = ConnectWith(hooks), other = Connect();
+        var order = AddOrder(db);
+        order.Raise("placed", 0);
+        List<bool> found = [];
+        hooks.After = () => found.Add(other.Orders.Any(o => o.Id == order.Id));
+        db.SavedChanges += (_, _) => hooks.After();
+
+        await Save(db, sync);
+
+        Assert.Equal([true, true], found);
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task AChangeAfterASaveLeavesWithTheNextOne(bool nested)
+    {
+        var hooks = new Hooks();
+        await using var db = ConnectWith(hooks);
+        var order = AddOrder(db);
+        order.Raise("placed", 0);
+        hooks.After = () =>
+        {
+            hooks.After = null;
+            order.Total = 1;
+            order.Raise("changed", 1);
+            if (nested)
+            {
+                db.SaveChanges();
+            }
+        };
+
+        await db.SaveChangesAsync();
+        Assert.Equal(nested ? 2 : 1, (await EventTypes()).Count);
+        await db.SaveChangesAsync();
+
+        Assert.Equal(1, await Orders(db).SumAsync(o => o.Total));
+        Assert.Equal(["placed", "changed"], await EventTypes());
+    }
+
+    [Fact]
+    public async Task AHookThatThrowsLeavesNoRowWithoutItsEvent()
+    {
+        await using var db = Connect();
+        await using var transaction = await db.Database.BeginTransactionAsync();
+        db.SavedChanges += (_, _) => throw new IOException("planned");
+        AddOrder(db).Raise("placed", 0);
+
+        await Assert.ThrowsAsync<IOException>(() => db.SaveChangesAsync());
+        await transaction.CommitAsync();
+
+        Assert.Equal(1, await Orders(db).CountAsync());
+        Assert.Equal(["placed"], await EventTypes());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task ASaveWithoutEventsNeedsNoPostgreSql(bool sync)
+    {
+        await using var db = new Shop(new DbContextOptionsBuilder().UseInMemoryDatabase(Name).UseOutbox().Options);
+        AddOrder(db);
+        Assert.Equal(1, await Save(db, sync));
+
+        AddOrder(db);
+        Assert.Equal(1, db.SaveChanges(false));
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task AnEmptySaveDoesNotConnect(bool sync)
+    {
+        await using var db = Connect("no_such_role");
+
+        Assert.Equal(0, await Save(db, sync));
+    }
+
+    [Theory, InlineData("INSERT"), InlineData("enqueue_text")]
+    public async Task TheCallersStrategyCanRepeatASave(string failing)
+    {
+        await using var db = ConnectWith(new FailsOnce(failing));
+        AddOrder(db).Raise("placed", 0);
+
+        await SaveInStrategy(db, () => { });
+
+        Assert.Equal(1, await Orders(db).CountAsync());
+        Assert.Equal(["placed"], await EventTypes());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task ARetryThatReloadsOrRaisesAgainIsRefused(bool reloads)
+    {
+        await using var db = ConnectWith(new FailsOnce("UPDATE"));
+        var order = AddOrder(db);
+        await db.SaveChangesAsync();
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => SaveInStrategy(db, () =>
+        {
+            if (reloads && order.Total == 1)
+            {
+                db.Entry(order).Reload();
+                return;
+            }
+            order.Total = 1;
+            order.Raise("changed", 1);
+        }));
+
+        Assert.Empty(await EventTypes());
+    }
+
+    [Fact]
+    public async Task LoadingAnEntityRepeatsNoEventOfItsConstructor()
+    {
+        await using Shop creator = Connect(), loader = Connect();
+        creator.Add(new Coupon(Name));
+        await creator.SaveChangesAsync();
+
+        await loader.Coupons.SingleAsync(coupon => coupon.AggregateType == Name);
+        await loader.SaveChangesAsync();
+
+        Assert.Equal(["issued"], await EventTypes());
+    }
+
+    [Fact]
+    public async Task APooledContextForgetsUnsavedEvents()
+    {
+        var options = new DbContextOptionsBuilder<Shop>();
+        Configure(options, "producer", retry: true);
+        var pool = new PooledDbContextFactory<Shop>(options.Options);
+        var first = pool.CreateDbContext();
+        AddOrder(first).Raise("abandoned", 0);
+        await first.DisposeAsync();
+
+        await using var second = pool.CreateDbContext();
+        AddOrder(second).Raise("placed", 0);
+        await second.SaveChangesAsync();
+
+        Assert.Same(first, second);
+        Assert.Equal(["placed"], await EventTypes());
+    }
+
+    private static Task SaveInStrategy(Shop db, Action change) =>
+        db.Database.CreateExecutionStrategy().ExecuteAsync(async () =>
+        {
+            await using var transaction = await db.Database.BeginTransactionAsync();
+            change();
+            await db.SaveChangesAsync();
+            await transaction.CommitAsync();
+        });
+
+    private Shop ConnectWith(params IInterceptor[] interceptors) =>
+        new(Configure(new(), "producer", retry: true).AddInterceptors(interceptors).Options);
+
+    private sealed class Hooks : SaveChangesInterceptor
+    {
+        public Action? Before { get; set; }
+        public Action? After { get; set; }
+
+        public override InterceptionResult<int> SavingChanges(
+            DbContextEventData eventData, InterceptionResult<int> result)
+        {
+            Before?.Invoke();
+            return result;
+        }
+
+        public override int SavedChanges(SaveChangesCompletedEventData eventData, int result)
+        {
+            After?.Invoke();
+            return result;
+        }
+
+        public override ValueTask<InterceptionResult<int>> SavingChangesAsync(
+            DbContextEventData eventData, InterceptionResult<int> result, CancellationToken cancellationToken) =>
+            new(SavingChanges(eventData, result));
+
+        public override ValueTask<int> SavedChangesAsync(
+            SaveChangesCompletedEventData eventData, int result, CancellationToken cancellationToken) =>
+            new(SavedChanges(eventData, result));
+    }
+
+    // Has the server answer the first command that contains the word with a transient error.
+    private sealed class FailsOnce(string word) : DbCommandInterceptor
+    {
+        private bool hasFailed;
+
+        public override DbCommand CommandInitialized(CommandEndEventData eventData, DbCommand result)
+        {
+            if (!hasFailed && result.CommandText.Contains(word, StringComparison.Ordinal))
+            {
+                hasFailed = true;
+                result.CommandText = $"DO $$ BEGIN RAISE SQLSTATE '{PostgresErrorCodes.SerializationFailure}'; END $$";
+            }
+            return result;
+        }
+    }
+}
