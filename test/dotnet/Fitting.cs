@@ -131,6 +131,51 @@ public sealed class Fitting() : Edition("extension")
         Assert.Empty(await EventTypes());
     }
 
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task AnEntityWhoseEventsWereRolledBackIsNotSavedAgain(bool sync)
+    {
+        await using Shop db = Connect(), other = Connect();
+        var changed = AddOrder(db);
+        await db.SaveChangesAsync();
+        var added = AddOrder(db);
+        await using (await db.Database.BeginTransactionAsync())
+        {
+            added.Raise("placed", 0);
+            changed.Total = 1;
+            changed.Raise("changed", 1);
+            await Save(db, sync);
+        }
+
+        // This row would have no event, and that event no change.
+        other.Add(added);
+        await Assert.ThrowsAsync<InvalidOperationException>(() => Save(other, sync));
+        changed.Total = 1;
+        changed.Raise("changed", 1);
+        await Assert.ThrowsAsync<InvalidOperationException>(() => Save(db, sync));
+
+        Assert.Equal([0], await Orders(db).Select(o => o.Total).ToListAsync());
+        Assert.Empty(await EventTypes());
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task AnEntityIsSavedAgainBeforeAndAfterItsCommit(bool sync)
+    {
+        await using var db = Connect();
+        var order = AddOrder(db);
+        await using (var transaction = await db.Database.BeginTransactionAsync())
+        {
+            order.Raise("placed", 0);
+            await Save(db, sync);
+            order.Raise("paid", 0);
+            await Save(db, sync);
+            await transaction.CommitAsync();
+        }
+        order.Raise("shipped", 0);
+        await Save(db, sync);
+
+        Assert.Equal(["placed", "paid", "shipped"], await EventTypes());
+    }
+
     [Fact]
     public async Task LoadingAnEntityRepeatsNoEventOfItsConstructor()
     {

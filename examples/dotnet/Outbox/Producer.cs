@@ -122,9 +122,12 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
         """;
 
     // These are SQL, because EF Core has no savepoints in a TransactionScope.
-    private const string SavepointSql = "SAVEPOINT outbox_save";
+    private const string SavepointSql = "SAVEPOINT outbox_save; SELECT pg_current_xact_id()::text";
     private const string EnqueueAndReleaseSql = EnqueueSql + "; RELEASE outbox_save";
     private const string UndoSql = "ROLLBACK TO outbox_save; RELEASE outbox_save";
+
+    // The caller's transaction in which an entity's events were last saved. Only the server knows how that has ended.
+    private static readonly ConditionalWeakTable<object, string> SavedIn = [];
 
     private DatabaseFacade Database => Context.Database;
 
@@ -140,6 +143,10 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
 
     public override int SaveChanges(bool acceptAllChangesOnSuccess)
     {
+        if (EarlierOutcomes() is { } outcomes)
+        {
+            RefuseAfterRollback(outcomes.ToList());
+        }
         if (!Events.Any())
         {
             return base.SaveChanges(acceptAllChangesOnSuccess);
@@ -169,6 +176,10 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
     public override async Task<int> SaveChangesAsync(
         bool acceptAllChangesOnSuccess, CancellationToken cancellationToken = default)
     {
+        if (EarlierOutcomes() is { } outcomes)
+        {
+            RefuseAfterRollback(await outcomes.ToListAsync(cancellationToken));
+        }
         if (!Events.Any())
         {
             return await base.SaveChangesAsync(acceptAllChangesOnSuccess, cancellationToken).ConfigureAwait(false);
@@ -212,10 +223,12 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
 
     private int WriteInSavepoint()
     {
-        Database.ExecuteSqlRaw(SavepointSql);
+        var transactions = Database.SqlQueryRaw<string>(SavepointSql).ToList();
         try
         {
-            return Write(EnqueueAndReleaseSql);
+            var rows = Write(EnqueueAndReleaseSql);
+            MarkSavedIn(transactions.Single());
+            return rows;
         }
         catch
         {
@@ -227,10 +240,12 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
     private async Task<int> WriteInSavepointAsync(CancellationToken token)
     {
         // A cancellation of this statement would abort the caller's transaction.
-        await Database.ExecuteSqlRawAsync(SavepointSql, CancellationToken.None);
+        var transactions = await Database.SqlQueryRaw<string>(SavepointSql).ToListAsync(CancellationToken.None);
         try
         {
-            return await WriteAsync(EnqueueAndReleaseSql, token);
+            var rows = await WriteAsync(EnqueueAndReleaseSql, token);
+            MarkSavedIn(transactions.Single());
+            return rows;
         }
         catch
         {
@@ -248,6 +263,39 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
         catch (Exception error) when (error is NpgsqlException or InvalidOperationException or TransactionException)
         {
             // The whole transaction is lost, and the first error says why.
+        }
+    }
+
+    private void MarkSavedIn(string transaction)
+    {
+        foreach (var entry in Entries.Where(entry => Producer.EventsOf(entry.Entity).Any()))
+        {
+            SavedIn.AddOrUpdate(entry.Entity, transaction);
+        }
+    }
+
+    // Returns null, unless an entity that is added or has events was saved with events in a caller's transaction.
+    private IQueryable<string?>? EarlierOutcomes()
+    {
+        var transactions = Entries
+            .Where(entry => entry.EntityState == EntityState.Added || Producer.EventsOf(entry.Entity).Any())
+            .Select(entry => SavedIn.TryGetValue(entry.Entity, out var transaction) ? transaction : null)
+            .OfType<string>()
+            .Distinct()
+            .ToArray();
+        return transactions.Length == 0
+            ? null
+            : Database.SqlQuery<string?>($"SELECT pg_xact_status(unnest({transactions})::xid8)");
+    }
+
+    // A rollback gives an entity neither its events nor its changes back, so a retry would save one without the other.
+    private static void RefuseAfterRollback(List<string?> outcomes)
+    {
+        if (outcomes.Contains("aborted"))
+        {
+            throw new InvalidOperationException(
+                "The transaction that saved this entity's events was rolled back. Begin each attempt with " +
+                "ChangeTracker.Clear(), and load or create its entities within it.");
         }
     }
 
