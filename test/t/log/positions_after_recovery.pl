@@ -96,7 +96,7 @@ cmp_ok(next_position($plain), '>', $highest, 'a base backup that keeps its timel
 
 # ------------------------------------------- the manual's steps to disarm a copy
 
-my ($steps) = map { $_->{text} =~ /^pg_ctl -D copy/ ? $_->{text} : () } blocks('docs/upgrading.md');
+my ($steps) = map { $_->{text} =~ /^pg_ctl -D copy/ ? $_->{text} : () } blocks('docs/backups.md');
 $plain->stop;
 {
 	local @ENV{qw(PGHOST PGPORT COPY)} = ($plain->host, $plain->port, $plain->data_dir);
