@@ -43,7 +43,7 @@ main(int argc, char **argv)
 		fail("connect");
 	run("BEGIN", NULL, NULL);
 	run("INSERT INTO orders (id, total) VALUES ($1, $2)", argv[1], argv[2]);
-	event_id = run("SELECT outbox.enqueue('order', $1, 'order.placed', $2, headers => '{\"ce-producer\": \"c\"}')", argv[1], payload);
+	event_id = run("SELECT outbox.enqueue('order', $1, 'placed', $2, headers => '{\"ce-producer\": \"c\"}')", argv[1], payload);
 	run("COMMIT", NULL, NULL);
 	printf("placed order %s with event %s\n", argv[1], event_id);
 	free(event_id);

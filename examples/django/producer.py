@@ -51,7 +51,7 @@ def place(order_id: int, total: Decimal, trace: str) -> str:
         event = OutboxEvent.objects.create(
             aggregate_type="order",
             aggregate_id=order.id,
-            event_type="order.placed",
+            event_type="placed",
             payload={"id": order.id, "total": float(order.total)},
             headers={"ce-producer": "django"},
         )

@@ -14,7 +14,7 @@ function place(id, total, trace) {
 		await tx.execute(sql`SELECT set_config('outbox.traceparent', ${trace}, true)`)
 		await tx.insert(orders).values({ id, total })
 		const [event] = await tx.insert(events).values({
-			aggregateType: 'order', aggregateId: String(id), eventType: 'order.placed',
+			aggregateType: 'order', aggregateId: String(id), eventType: 'placed',
 			payload: { id, total: Number(total) }, headers: { 'ce-producer': 'drizzle' },
 		}).returning()
 		return event.eventId

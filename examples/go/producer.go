@@ -38,7 +38,7 @@ func place(db *sql.DB, placed order, trace string) (eventID string, err error) {
 	if _, err = tx.Exec(`INSERT INTO orders (id, total) VALUES ($1, $2)`, placed.ID, placed.Total); err != nil {
 		return "", err
 	}
-	err = tx.QueryRow(`SELECT outbox.enqueue('order', $1, 'order.placed', $2, headers => $3)`,
+	err = tx.QueryRow(`SELECT outbox.enqueue('order', $1, 'placed', $2, headers => $3)`,
 		placed.ID, string(payload), `{"ce-producer": "go"}`).Scan(&eventID)
 	if err != nil {
 		return "", err

@@ -10,7 +10,7 @@ import java.util.UUID;
 public final class Producer {
     // setString() sends a varchar, so the payload and the headers need their casts.
     private static final String ENQUEUE =
-        "SELECT outbox.enqueue('order', ?, 'order.placed', ?::jsonb, headers => ?::jsonb)";
+        "SELECT outbox.enqueue('order', ?, 'placed', ?::jsonb, headers => ?::jsonb)";
 
     private static String env(String name, String fallback) {
         return System.getenv().getOrDefault(name, fallback);

@@ -10,7 +10,7 @@ try {
 	await db.query(`SELECT set_config('outbox.traceparent', $1, true)`, [process.env.TRACEPARENT ?? ''])
 	await db.query('INSERT INTO orders (id, total) VALUES ($1, $2)', [id, total])
 	const { rows } = await db.query(
-		`SELECT outbox.enqueue('order', $1, 'order.placed', $2, headers => $3) AS event_id`,
+		`SELECT outbox.enqueue('order', $1, 'placed', $2, headers => $3) AS event_id`,
 		[id, { id: Number(id), total: Number(total) }, { 'ce-producer': 'node' }])
 	await db.query('COMMIT')
 	console.log('placed order', id, 'with event', rows[0].event_id)

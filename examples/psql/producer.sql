@@ -2,7 +2,7 @@
 \set ON_ERROR_STOP on
 BEGIN;
 INSERT INTO orders (id, total) VALUES (:id, :total);
-SELECT outbox.enqueue('order', :id, 'order.placed', jsonb_build_object('id', :id, 'total', :total),
+SELECT outbox.enqueue('order', :id, 'placed', jsonb_build_object('id', :id, 'total', :total),
     headers => '{"ce-producer": "psql"}') AS event_id \gset
 COMMIT;
 \echo placed order :id with event :event_id

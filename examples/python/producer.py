@@ -11,7 +11,7 @@ def place(connection, order_id, total):
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO orders (id, total) VALUES (%s, %s)", (order_id, total))
             cursor.execute(
-                "SELECT outbox.enqueue('order', %s, 'order.placed', %s, headers => %s)",
+                "SELECT outbox.enqueue('order', %s, 'placed', %s, headers => %s)",
                 (order_id, Json({"id": int(order_id), "total": float(total)}), Json({"ce-producer": "python"})),
             )
             return cursor.fetchone()[0]

@@ -26,7 +26,7 @@ try {
 	const event = await sequelize.transaction(async transaction => {
 		const order = await Order.create({ id, total }, { transaction })
 		return OutboxEvent.create({
-			aggregateType: 'order', aggregateId: id, eventType: 'order.placed',
+			aggregateType: 'order', aggregateId: id, eventType: 'placed',
 			payload: { id: Number(order.id), total: Number(order.total) }, headers: { 'ce-producer': 'sequelize' },
 		}, { transaction })
 	})

@@ -45,7 +45,7 @@ def place(order_id: int, total: Decimal, trace: str) -> str:
         event = OutboxEvent(
             aggregate_type="order",
             aggregate_id=order_id,
-            event_type="order.placed",
+            event_type="placed",
             payload={"id": order_id, "total": float(total)},
             headers={"ce-producer": "sqlalchemy"},
         )

@@ -178,7 +178,7 @@ sub check_producer
 
 	my @messages = messages_of('order', $id);
 	is_deeply([ map { [ $_->{subject}, decode_json($_->{payload}) ] } @messages ],
-		[ [ "outbox.order.$id.order%2Eplaced", { id => $id, total => 9.5 } ] ], "$name: the stream has its event once");
+		[ [ "outbox.order.$id.placed", { id => $id, total => 9.5 } ] ], "$name: the stream has its event once");
 	is($messages[0]{headers}{'ce-producer'}, $name, "$name: the event has its header");
 	is($messages[0]{headers}{traceparent}, $ENV{TRACEPARENT}, "$name: the event has its trace context") if $opt{traced};
 	like($out, qr/\Q$messages[0]{msg_id}\E/, "$name: knows the event's id");

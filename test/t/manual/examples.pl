@@ -92,7 +92,7 @@ sub check_consumers
 	is(revenue($edition, 'c'), "$id 47.5", 'c: the revenue');
 	# one event under an id that it had before, as after an acknowledgement that was lost
 	# and a duplicate window that has passed
-	my ($repeated) = $nats->dump('OUTBOX', 'outbox.order.1.order%2Eplaced');
+	my ($repeated) = $nats->dump('OUTBOX', 'outbox.order.1.placed');
 	$nats->tool('publish', $repeated->{subject}, $repeated->{payload}, '-H', "ce-id=$repeated->{msg_id}");
 	run_example('shop', $producer{c}->(++$id, '0.50'));
 	($ok, $out, $err) = run_example('billing', "$c/consumer", 2);
