@@ -1,6 +1,6 @@
 # The changes that migration tools write, beside a writer, in both editions and with and without "columns".
 # After each, later writes reach a consumer's copy, or health() warns and its remedy makes the copy right.
-# The exceptions are those that docs/capture.md lists. No migration and no write fails.
+# The exceptions are those that docs/schema-migrations.md lists. No migration and no write fails.
 
 use strict;
 use warnings;
@@ -263,7 +263,8 @@ foreach my $edition_name (sort keys %EDITIONS)
 	check_no_crash($edition->{node});
 }
 
-my ($list) = slurp_file("$FindBin::Bin/../../../docs/capture.md") =~ /^#+ Migrations without a warning\n(.*?)^#/ms;
+my $page = slurp_file("$FindBin::Bin/../../../docs/schema-migrations.md");
+my ($list) = $page =~ /^#+ Migrations without a warning\n(.*?)(?:^#|\z)/ms;
 is_deeply({ ($list // '') =~ /^\| (.*) \| (\w+ \w+) \|$/mg }, \%EXCEPTIONS, 'the manual lists the same exceptions');
 
 done_testing();

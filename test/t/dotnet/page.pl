@@ -1,4 +1,4 @@
-# The C# of docs/dotnet.md is the example's, and the files that users copy know nothing of that example.
+# The C# of the manual is the example's, and the files that users copy know nothing of that example.
 
 use strict;
 use warnings;
@@ -12,7 +12,7 @@ sub without_indentation { return $_[0] =~ s/^ +//mgr }
 
 my $example = checkout() . '/examples/dotnet';
 my $code = without_indentation(join('', map { slurp_file($_) } glob("$example/*/{,Migrations/}*.cs")));
-my @blocks = grep { $_->{language} eq 'csharp' } blocks('docs/dotnet.md');
+my @blocks = grep { $_->{language} eq 'csharp' } map { blocks("docs/$_.md") } qw(dotnet schema-migrations);
 
 cmp_ok(scalar(@blocks), '>=', 5, 'the page has code');
 foreach my $block (@blocks)
