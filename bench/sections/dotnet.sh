@@ -22,24 +22,27 @@ prepare_saves() {
 	done
 }
 
-# save_on plain|extension|kit
+# save_on plain|extension|kit RELAYS
 save_on() {
 	local rate
+	set_workers "$2"
 	say "$1 $seconds" >&"${writers[1]}"
 	read -r rate <&"${writers[0]}" || die 'the writers have failed'
+	set_workers 1
 	flush_relay extension
-	((round < 1)) || record "$1" "$rate"
+	((round < 1)) || record "$1_$2" "$rate"
 }
 
 measure_saves() {
-	local turns=('save_on plain' 'save_on extension' 'save_on kit')
+	local turns=('save_on extension 1' 'save_on plain 0' 'save_on extension 0' 'save_on kit 0')
 	prepare_saves
 	coproc writers { exec dotnet "$(assembly Saves)" "$(connection)" "$JSON_PAYLOAD"; }
 	warm_up in_turns "${turns[@]}"
 	each_round in_turns "${turns[@]}"
 	say end >&"${writers[1]}"
-	record_ratios ratio_extension extension plain
-	record_ratios ratio_kit kit plain
+	record_ratios ratio_extension extension_1 plain_0
+	record_ratios ratio_alone extension_0 plain_0
+	record_ratios ratio_kit kit_0 plain_0
 }
 
 # ------------------------------------------------------------------ drains
@@ -132,9 +135,10 @@ report_dotnet() {
 
 	TEXT
 	table_head '' 'saves/s' 'of the plain table'
-	table_row 'a plain outbox table, and no relay' "$(spread plain)" ''
-	table_row 'the extension, while it publishes' "$(spread extension)" "$(spread ratio_extension 2)"
-	table_row 'the kit, and no sidecar' "$(spread kit)" "$(spread ratio_kit 2)"
+	table_row 'a plain outbox table, and no relay' "$(spread plain_0)" ''
+	table_row 'the extension, and no relay' "$(spread extension_0)" "$(spread ratio_alone 2)"
+	table_row 'the extension, while it publishes' "$(spread extension_1)" "$(spread ratio_extension 2)"
+	table_row 'the kit, and no sidecar' "$(spread kit_0)" "$(spread ratio_kit 2)"
 	printf '\n%s\n\n' "The worker and then a subscription write an invoice for each of $events waiting events."
 	table_head '' 'events/s' 'of the subscription'
 	table_row subscription "$(spread subscription)" ''
