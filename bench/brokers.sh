@@ -5,12 +5,12 @@ BROKER_PIDS=()
 replicas=1
 certificate=
 
-# Clients of libnats trust the certificate through OpenSSL's variable, and the relay through outbox.tls_ca_file.
+# Clients of libnats and Node trust the certificate through their variables, and the relay through outbox.tls_ca_file.
 make_certificate() {
 	certificate=$BROKERS/certificate.pem
 	quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost \
 		-addext 'subjectAltName=DNS:localhost,IP:127.0.0.1' -keyout "$BROKERS/key.pem" -out "$certificate"
-	export SSL_CERT_FILE=$certificate
+	export SSL_CERT_FILE=$certificate NODE_EXTRA_CA_CERTS=$certificate
 }
 
 # broker_config NUMBER tls|plain: the servers of a cluster also use TLS among themselves.

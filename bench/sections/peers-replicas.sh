@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# The drains of the section "peers", into a stream with three replicas.
+# The drains of the section "peers", with TLS and into a stream with three replicas.
 
 # shellcheck source=bench/sections/peers.sh
 . "$WORK/src/bench/sections/peers.sh"
@@ -22,9 +22,10 @@ run_peers_replicas() {
 report_peers_replicas() {
 	local peer
 	cat <<-TEXT
-		## peers-replicas: other relays, on three replicas
+		## peers-replicas: other relays, with TLS and three replicas
 
-		$peer_events events of 256 bytes are drained into a cluster of three servers, without TLS. CPU is that of the relay and its sessions.
+		$peer_events events of 256 bytes are drained into a cluster, as [production.md](../docs/production.md) prescribes it.
+		Its three servers share the CPUs with all else. CPU time is that of the relay and its sessions.
 		The others send an event's id and payload, as outbox-bare does; outbox sends ten headers more.
 
 	TEXT
@@ -32,6 +33,7 @@ report_peers_replicas() {
 	for peer in "${peers[@]}"; do
 		table_row "$peer" "$(spread "$peer")" "$(spread "${peer}_cpu" 1)"
 	done
+	table_row 'outbox / best peer' "$(spread ratio_drain_outbox 2)" "$(spread ratio_cpu_outbox 2)"
 	table_row 'no relay: libnats alone' "$(spread bound)" ''
 	cat <<-TEXT
 

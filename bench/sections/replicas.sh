@@ -13,7 +13,7 @@ run_replicas() {
 
 report_replicas() {
 	cat <<-TEXT
-		## replicas: TLS and three replicas
+		## replicas: against libnats alone, with TLS and three replicas
 
 		Draining $events events of 256 bytes over 10,000 aggregates. The three servers also use TLS among themselves, and their CPU time is added up.
 		The clients are connected to a server that is not the stream's leader.
