@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# NATS as it runs in production: with TLS, or as a cluster of three whose streams have three replicas.
+# NATS as it runs in production: a cluster of three servers with TLS, whose streams have three replicas.
 
 BROKER_PIDS=()
 replicas=1
@@ -13,37 +13,36 @@ make_certificate() {
 	export SSL_CERT_FILE=$certificate NODE_EXTRA_CA_CERTS=$certificate
 }
 
-# broker_config NUMBER tls|plain: the servers of a cluster also use TLS among themselves.
+# broker_config NUMBER: the servers also use TLS among themselves.
 broker_config() {
-	local tls='' port routes=''
-	[ "$2" = plain ] || tls="tls { cert_file: '$certificate', key_file: '$BROKERS/key.pem', ca_file: '$certificate' }"
+	local port routes=''
+	local tls="tls { cert_file: '$certificate', key_file: '$BROKERS/key.pem', ca_file: '$certificate' }"
 	printf '%s\n' "server_name: n$1" "listen: 127.0.0.1:${ports[$1]}" "jetstream { store_dir: '$BROKERS/n$1' }" "$tls"
-	[ "$replicas" != 1 ] || return 0
 	for port in "${ports[@]:replicas}"; do
 		routes+="'nats://127.0.0.1:$port', "
 	done
 	printf '%s\n' 'cluster {' 'name: bench' "listen: 127.0.0.1:${ports[replicas + $1]}" 'no_advertise: true' "routes: [${routes%, }]" "$tls" '}'
 }
 
-# start_brokers COUNT tls|plain: from here on NATS_URL is the first of these servers, and streams have COUNT replicas.
+# From here on NATS_URL is the first of these servers, and streams have three replicas.
 start_brokers() {
 	local number port
 	local -a ports=()
-	replicas=$1
+	replicas=3
 	BROKERS=$(mktemp -d "$WORK/brokers.XXXXXX")
 	chmod 755 "$BROKERS"
 	while [ ${#ports[@]} -lt $((2 * replicas)) ]; do
 		port=$(free_port)
 		[[ " ${ports[*]} " == *" $port "* ]] || ports+=("$port")
 	done
-	[ "$2" = plain ] || make_certificate
+	make_certificate
 	give_to_postgres "$BROKERS"
 	for ((number = 0; number < replicas; number++)); do
-		broker_config "$number" "$2" >"$BROKERS/n$number.conf"
+		broker_config "$number" >"$BROKERS/n$number.conf"
 		"${AS_POSTGRES[@]}" nats-server -c "$BROKERS/n$number.conf" -l "$BROKERS/n$number.log" </dev/null >/dev/null 2>&1 &
 		BROKER_PIDS+=($!)
 	done
-	NATS_URL=$([ "$2" = plain ] && echo nats || echo tls)://127.0.0.1:${ports[0]}
+	NATS_URL=tls://127.0.0.1:${ports[0]}
 	export NATS_URL
 	empty_stream OUTBOX 'outbox.>'
 }

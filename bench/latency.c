@@ -39,8 +39,7 @@ static struct
 	long		count;
 	long		warm_up;
 	long		size;
-	int			acks_only;		/* the server need not send the message to this process before its ack */
-}			options = {"", "nats://127.0.0.1:4222", 2000, 200, 256, 0};
+}			options = {"", "nats://127.0.0.1:4222", 2000, 200, 256};
 
 /* The one event that is under way. */
 static struct
@@ -81,11 +80,9 @@ on_message(natsConnection *connection, natsSubscription *sub, natsMsg *msg, void
 			probe.received_us = now;
 		snprintf(probe.reply, sizeof(probe.reply), "%s", reply == NULL ? "" : reply);
 	}
-	else if ((options.acks_only || (probe.received_us != 0 && strcmp(subject, probe.reply) == 0)) && probe.acked_us == 0 &&
+	else if (probe.received_us != 0 && probe.acked_us == 0 && strcmp(subject, probe.reply) == 0 &&
 			 strstr(natsMsg_GetData(msg), "\"seq\"") != NULL)
 	{
-		if (options.acks_only)
-			probe.received_us = now;
 		probe.acked_us = now;
 		pthread_cond_signal(&probe.changed);
 	}
@@ -185,7 +182,7 @@ subscribe(void)
 	natsSubscription *sub = NULL;
 
 	check(natsConnection_ConnectTo(&connection, options.url), "connect to NATS");
-	check(natsConnection_Subscribe(&sub, connection, options.acks_only ? "_INBOX.>" : ">", on_message, NULL), "subscribe");
+	check(natsConnection_Subscribe(&sub, connection, ">", on_message, NULL), "subscribe");
 	check(natsConnection_Flush(connection), "subscribe");
 	return connection;
 }
@@ -193,7 +190,7 @@ subscribe(void)
 static void
 usage(void)
 {
-	fputs("usage: latency [-d CONNINFO] [-s URL] [--count N] [--warm-up N] [--size BYTES] [--acks-only]\n", stderr);
+	fputs("usage: latency [-d CONNINFO] [-s URL] [--count N] [--warm-up N] [--size BYTES]\n", stderr);
 	exit(2);
 }
 
@@ -203,7 +200,7 @@ parse_options(int argc, char **argv)
 	static const struct option table[] = {
 		{"dbname", required_argument, NULL, 'd'}, {"server", required_argument, NULL, 's'},
 		{"count", required_argument, NULL, 'c'}, {"warm-up", required_argument, NULL, 'w'},
-		{"size", required_argument, NULL, 'z'}, {"acks-only", no_argument, NULL, 'a'}, {NULL, 0, NULL, 0},
+		{"size", required_argument, NULL, 'z'}, {NULL, 0, NULL, 0},
 	};
 
 	if (getenv("NATS_URL") != NULL)
@@ -217,7 +214,6 @@ parse_options(int argc, char **argv)
 			case 'c': options.count = parse_number(optarg, 1); break;
 			case 'w': options.warm_up = parse_number(optarg, 0); break;
 			case 'z': options.size = parse_number(optarg, 32); break;
-			case 'a': options.acks_only = 1; break;
 			default: usage();
 		}
 	}

@@ -7,8 +7,6 @@ spread_of() {
 		END { printf "%.*f (%.*f to %.*f)", d, NR % 2 ? v[(NR + 1) / 2] : (v[NR / 2] + v[NR / 2 + 1]) / 2, d, v[1], d, v[NR] }'
 }
 
-median_of() { spread_of "$@" | cut -d' ' -f1; }
-
 # spread NAME [DECIMALS], median NAME [DECIMALS]: of a figure's rounds.
 spread() { tr ' ' '\n' <<<"${figures[$1]}" | grep . | spread_of "${2:-0}"; }
 
@@ -46,11 +44,6 @@ target() {
 			else if (how != "at_least" && v > 2 * goal) printf "missed: %.3g times the goal\n", v / goal
 			else printf "missed by %.*f %%\n", (d = (how == "at_least" ? goal - v : v - goal) / goal * 100) < 10, d }')" \
 		>>"$WORK/report/$section.targets"
-}
-
-# condition TEXT GOAL MEASURED TRUE-OR-FALSE: a target that is no comparison of numbers.
-condition() {
-	table_row "$1" "$2" "$3" "$([ "$4" = true ] && echo reached || echo missed)" >>"$WORK/report/$section.targets"
 }
 
 # plot NAME TITLE UNIT LABEL=FIGURE...: horizontal bars of medians, with whiskers.

@@ -40,7 +40,7 @@ run_million() {
 	local layout
 	local -a turns=()
 	events=$(pick 20000 60000 200000)
-	start_brokers 3 tls
+	start_brokers
 	postgres_for_brokers
 	for layout in routes_1 "${CHECKED[@]/#/partitions_}"; do
 		new_layout "$layout"

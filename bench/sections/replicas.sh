@@ -3,7 +3,7 @@
 
 run_replicas() {
 	events=$(pick 20000 80000 200000)
-	start_brokers 3 tls
+	start_brokers
 	postgres_for_brokers
 	new_layout single
 	check_same_messages single

@@ -70,7 +70,7 @@ my ($status, $out) = bench(['--all']);
 
 is($status, 0, 'a missed target does not fail the run') or diag($out);
 is_deeply([ sort @{ headings($out) } ], [ sort @sections ], '--all prints every section');
-like($out, qr/^## tls:.*rate of drain [^\n]*missed.*rate of tls [^\n]*missed/ms, 'and then the verdicts');
+like($out, qr/^## held:.*rate of drain [^\n]*missed.*rate of held [^\n]*missed/ms, 'and then the verdicts');
 is_deeply(headings(page()), \@on_page, 'the page has only its own sections');
 is_deeply(plots(), [ sort @on_page ], 'and their plots');
 unlike(page(), qr/target|verdict|missed/, 'and no verdict');
@@ -83,7 +83,7 @@ is_deeply(headings($out), \@others, 'a plain run measures only the sections of t
 is_deeply(headings(page()), \@others, 'the page has the others, and no old figures of the failed one');
 is_deeply(plots(), [ sort @others ], 'a plot that it does not show is removed');
 
-bench([qw(--keep bridge tls)]);
+bench([qw(--keep bridge held)]);
 is_deeply(headings(page()), \@on_page, '--keep puts a section in its place, if it has one');
 is(scalar(() = page() =~ /c0ffee1/g), 1, 'the commit stands once');
 
@@ -95,11 +95,11 @@ like(page(), qr/^## replay:.*\n\n.*--rounds 2/m, 'and so does one with other rou
 
 my $before = page();
 
-foreach my $arguments (['drain'], ['--quick'], [qw(--keep tls)], [qw(--keep replay)],
-	[ qw(drain tls --output), "$root/elsewhere/report.md" ])
+foreach my $arguments (['drain'], ['--quick'], [qw(--keep held)], [qw(--keep replay)],
+	[ qw(drain held --output), "$root/elsewhere/report.md" ])
 {
 	bench($arguments, commit => 'c0ffee3', failing => 'replay');
 	is(page(), $before, "the page is unchanged by @$arguments");
 }
-is_deeply(headings(slurp_file("$root/elsewhere/report.md")), [qw(drain tls)], '--output takes any section');
+is_deeply(headings(slurp_file("$root/elsewhere/report.md")), [qw(drain held)], '--output takes any section');
 done_testing();
