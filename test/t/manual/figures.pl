@@ -1,4 +1,5 @@
-# The README stays short, and it and the manual describe the present release. The README's figures are those of bench/RESULTS.md.
+# The README and the changelog stay short. The README and the manual describe the present release.
+# The README's figures are those of bench/RESULTS.md.
 
 use strict;
 use warnings;
@@ -13,6 +14,18 @@ sub count_words { return scalar(() = $_[0] =~ /\S+/g) }
 my $readme = page_text('README.md');
 
 cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1000, 'words of the README beside its code');
+
+my %changes = page_text('CHANGELOG.md') =~ /^## ([\d.]+),[^\n]*(.*?)(?=^## |\z)/msg;
+my %most_words = ('1.5.0' => 500, '1.4.0' => 750);
+
+foreach my $release (sort keys %most_words)
+{
+	my ($first_section) = $changes{$release} =~ /^### (.*)/m;
+	my $without_markers = $changes{$release} =~ s/^(?:-|#+) //mgr;
+
+	cmp_ok(count_words($without_markers), '<=', $most_words{$release}, "words of the changelog of $release");
+	is($first_section, 'Lost or wrong events', 'which begins with what matters most');
+}
 
 # The catalog's comments count too, because psql shows those that the reference leaves out.
 my $root = checkout();
