@@ -34,14 +34,16 @@ my $older = join('|', map { quotemeta } @older);
 my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,reference/}*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
 my @naming;
 
-foreach my $file ('README.md', 'SECURITY.md', grep { $_ ne 'docs/upgrading.md' } @files)
+foreach my $file ('README.md', 'SECURITY.md', grep { !m{^docs/(upgrading|limits)\.md} } @files)
 {
 	my $text = page_text($file);
 
 	$text = join("\n", $text =~ /^COMMENT ON [^']*((?:'[^']*'\s*)+)/mg) if $file =~ /\.sql$/;
 	push @naming, map { "$file: $_" } $text =~ /(?<![\d.])($older)(?!\.?\d)/g;
 }
-is(join("\n", @naming), '', 'only upgrading.md and the changelog name older releases');
+is(join("\n", @naming), '', 'only upgrading.md, limits.md and the changelog name older releases');
+is_deeply([ page_text('docs/limits.md') =~ /\b((?:this|last|next|old|older|earlier) releases?|this version)\b/gi ],
+	[], 'limits.md names releases by their versions');
 
 my $after_notes = page_text('docs/upgrading.md') =~ s/.*?^#+ From \d//msr;
 
