@@ -49,10 +49,10 @@ foreach my $block (blocks('docs/managed.md'))
 	{
 		source_sql($source, 'owner', $_) foreach (map { $_->[1] } @{ $block->{directives} }), $text;
 	}
-	elsif ($text =~ /^export OUTBOX_SOURCE='(.*)'\noutbox-sidecar (.*)\n\z/)
+	elsif ($text =~ /^export OUTBOX_SOURCE='(.*)' PGPASSWORD='(.*)'\noutbox-sidecar (.*)\n\z/)
 	{
-		local $ENV{OUTBOX_SOURCE} = $1;
-		$sidecar = OutboxSidecar->start(split(' ', $2));
+		local @ENV{qw(OUTBOX_SOURCE PGPASSWORD)} = ($1, $2);
+		$sidecar = OutboxSidecar->start(split(' ', $3));
 		ok(wait_until(60, sub { sidecar_check($data) eq "0 ok\n" }), 'the sidecar becomes healthy') or diag($sidecar->log_text);
 	}
 	else
