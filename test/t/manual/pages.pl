@@ -94,6 +94,12 @@ CONF
 	push @for_users, map { s{^\Q$root\E/}{}r } glob("$root/monitoring/*.yml $root/src/tools/*/*.c");
 	is_deeply([ grep { $internal{$_} } map { page_text($_) =~ /\boutbox\.(\w+)\(/g } @for_users ],
 		[], 'the manual, the exporters and the commands name only functions of sql/public.list');
+
+	my ($free, @taken) = page_text('CONTRIBUTING.md') =~ /`([\w-]+-expires)`/gi;
+	my $enqueue = q{SELECT outbox.enqueue('order', '1', 'placed', '{}', headers => '{"%s": "1"}')};
+	like(run_sql('reference', sprintf($enqueue, $free)), qr/ERROR:  22023: .*\Q$free\E/s,
+		'no user has the header that CONTRIBUTING.md suggests for a new option');
+	is(run_sql('reference', 'BEGIN; ' . sprintf($enqueue, $_)), '', "but users may have $_") foreach @taken;
 	$node->safe_psql('postgres', 'DROP DATABASE reference WITH (FORCE)');
 }
 
