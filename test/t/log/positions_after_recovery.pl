@@ -94,6 +94,12 @@ $again->stop;
 my $plain = restore('plain', '');
 cmp_ok(next_position($plain), '>', $highest, 'a base backup that keeps its timeline jumps, too');
 
+# The README warns of this exception: nobody has called arm() on this copy by pg_basebackup.
+my $from_copy = $plain->safe_psql($db, $enqueue);
+ok(wait_until(60, sub { grep { $_->{msg_id} eq $from_copy } $nats->dump('OUTBOX') }),
+	'a physical copy publishes into the stream of its original');
+like(page_text($_), qr/except.*physical copy.*pg_basebackup/, "as $_ says") foreach 'README.md', 'docs/concepts.md';
+
 # ------------------------------------------- the manual's steps to disarm a copy
 
 my ($steps) = map { $_->{text} =~ /^pg_ctl -D copy/ ? $_->{text} : () } blocks('docs/backups.md');
