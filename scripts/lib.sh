@@ -247,8 +247,9 @@ start_nats() {
 	fi
 	for ((attempt = 0; attempt < 5; attempt++)); do
 		NATS_PORT=${NATS_PORT:-$(free_port)}
-		setsid "${AS_POSTGRES[@]}" nats-server -a 127.0.0.1 -p "$NATS_PORT" -js -sd "$WORK/nats/store" \
-			-l "$WORK/nats/server.log" </dev/null >/dev/null 2>&1 &
+		NATS_COMMAND=("${AS_POSTGRES[@]}" "$(command -v nats-server)" -a 127.0.0.1 -p "$NATS_PORT" -js
+			-sd "$WORK/nats/store" -l "$WORK/nats/server.log")
+		setsid "${NATS_COMMAND[@]}" </dev/null >/dev/null 2>&1 &
 		NATS_PID=$!
 		disown "$NATS_PID"
 		for ((i = 0; i < 100; i++)); do
