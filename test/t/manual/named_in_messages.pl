@@ -1,0 +1,63 @@
+# Users read today's manual beside any release. So each page and section that a release names must still exist.
+
+use strict;
+use warnings;
+
+use File::Find qw(find);
+use List::Util qw(uniq);
+use OutboxDocs;
+use OutboxNode;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $releases = $ENV{OUTBOX_RELEASES} or plan skip_all => 'needs the releases from the git history';
+my %trees = map { $_ => "$releases/$_" } page_text('sql/update/RELEASED') =~ /^([\d.]+) /mg;
+
+$trees{'the checkout'} = checkout();
+
+# Returns the text of all files that have messages, catalog comments, alerts or manual pages.
+sub sources_of
+{
+	my ($tree) = @_;
+	my $text = '';
+
+	find({ no_chdir => 1, wanted => sub { $text .= slurp_file($_) if /\.(c|h|sh|sql|in|yml|json|1)$/ && -f } },
+		grep { -d } map { "$tree/$_" } qw(src sql monitoring docs/man));
+	return $text;
+}
+
+# Returns the places that a text names, each as PAGE or PAGE#ANCHOR.
+sub places_in
+{
+	my ($text) = @_;
+	my @places = $text =~ m{\b(docs/[\w/-]+\.md(?:#[\w-]+)?)}g;
+
+	push @places, "$1#" . anchor($2) while $text =~ m{\b(docs/[\w/-]+\.md), \\?"(\w[^"\\]*)\\?"}g;
+
+	# These get their page at run time. Up to 1.2.0, the reasons of health() were rows of VALUES.
+	foreach my $section (qr/SEE\("([^"]+)"\)/, qr/section => '([^']+)'/,
+		qr/^ +\('\w+', '(?:critical|warning)', '([A-Z][^']+)',/m)
+	{
+		push @places, map { 'docs/failures.md#' . anchor($_) } $text =~ /$section/g;
+	}
+	return uniq(@places);
+}
+
+my %exists;
+foreach my $page (pages())
+{
+	$exists{$_} = 1 foreach $page, map { "$page#" . anchor($_->[1]) } headings($page);
+}
+
+foreach my $name (sort keys %trees)
+{
+	my @places = places_in(sources_of($trees{$name}));
+
+	ok((grep { $_ eq 'docs/failures.md#not-armed' } @places), "$name: the reasons of health() are found");
+	is(join("\n", grep { !$exists{$_} } @places), '', "$name: all " . @places . ' pages and sections exist');
+}
+
+# The released comment of outbox.arm() names upgrading.md.
+ok((grep { $_ eq 'backups.md' } links('docs/upgrading.md')), 'upgrading.md leads on to the page on copies');
+
+done_testing();
