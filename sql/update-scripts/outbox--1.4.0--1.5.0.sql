@@ -2618,6 +2618,47 @@ SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::n
 
 -- ---- sql/install/monitor/transactions.sql
 
+CREATE OR REPLACE FUNCTION outbox.transaction_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    moment timestamptz := clock_timestamp();
+    lag interval := outbox.lag_limit();
+BEGIN
+    -- pg_locks stops the lock manager for a moment: only when there is something to see.
+    IF NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) a WHERE a.xact_start < moment - lag)
+        AND NOT EXISTS (SELECT FROM pg_prepared_xact() p WHERE p.prepared < moment - lag) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        WITH writer AS (
+            SELECT l.pid, l.virtualtransaction FROM pg_locks l
+            JOIN pg_class c ON c.oid = l.relation AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$'
+            WHERE l.locktype = 'relation' AND l.granted AND l.mode = 'RowExclusiveLock' AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
+        ), open AS (
+            SELECT format('the transaction of process %s (%s, %s)', a.pid, a.usename, a.application_name) AS who, a.xact_start AS since, coalesce(a.backend_xmin, a.backend_xid) IS NOT NULL AS holds,
+                   format('End the transaction in its session, or as a superuser run SELECT pg_terminate_backend(%s);',
+                          a.pid) AS remedy,
+                   EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
+            FROM pg_stat_activity a
+            WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
+              -- This one has committed here. Ending it would publish events that no standby has.
+              AND a.wait_event IS DISTINCT FROM 'SyncRep'
+            UNION ALL
+            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
+                   format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',
+                          coalesce('role ' || quote_ident(p.owner), 'a superuser'), p.gid),
+                   EXISTS (SELECT FROM writer w JOIN pg_locks x ON x.virtualtransaction = w.virtualtransaction AND x.pid IS NULL AND x.locktype = 'transactionid'
+                           WHERE w.pid IS NULL AND x.transactionid = p.transaction)
+            FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < moment - lag
+        )
+        SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
+               'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+        FROM open o WHERE o.writes
+        UNION ALL
+        SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy
+        FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
+END $$;
 CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction',
     meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
@@ -2626,6 +2667,58 @@ CALL outbox.declare_reason('snapshot_held', 'warning', found_by => 'outbox.trans
     section => 'Long transaction', meaning => 'a snapshot is older than 12 times outbox.lag_warning',
     remedy => 'End the transaction that holds the snapshot.');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
+
+-- ---- sql/install/monitor/standby.sql
+
+CREATE FUNCTION outbox.commits_are_stuck() RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    began_before CONSTANT timestamptz := clock_timestamp() - interval '5 s';
+BEGIN
+    FOR look IN 1 .. 2 LOOP
+        PERFORM pg_sleep(0.25) WHERE look = 2;
+        PERFORM pg_stat_clear_snapshot();
+        IF NOT EXISTS (
+            SELECT FROM pg_stat_activity a
+            WHERE a.datname = current_database() AND a.wait_event_type = 'IPC' AND a.wait_event = 'SyncRep'
+              AND greatest(a.xact_start, a.query_start) < began_before)
+        THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.commits_are_stuck() IS
+'whether a commit in this database has waited for a synchronous standby for seconds';
+CREATE FUNCTION outbox.standby_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wanted text := current_setting('synchronous_standby_names');
+    connected text;
+BEGIN
+    IF wanted = '' THEN
+        RETURN;
+    END IF;
+    SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) INTO connected
+    FROM pg_stat_replication r
+    WHERE r.sync_state IN ('sync', 'quorum') OR r.sync_state IS NULL;
+    IF connected IS NULL AND current_setting('synchronous_commit') NOT IN ('off', 'local')
+        OR outbox.commits_are_stuck()
+    THEN
+        reason := 'standby_absent';
+        detail := format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
+                         wanted, coalesce(connected, 'none'));
+        RETURN NEXT;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';
+CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.standby_findings',
+    section => 'Synchronous standby absent', meaning => 'commits wait for a synchronous standby that is away or hangs',
+    remedy => 'Start the standby, or repair its connection. Do not cancel or end the waiting sessions: that '
+              'publishes events that no standby has. If the standby is lost, have a superuser remove it from '
+              'synchronous_standby_names and reload. That gives up durability: a failover can then lose events.');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{commits_are_stuck, standby_findings}'::name[]), '1.5.0';
 
 -- ---- sql/install/monitor/trace.sql
 
@@ -2668,12 +2761,123 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
 
+-- ---- sql/install/monitor/causes.sql
+
+CREATE FUNCTION outbox.causes_of(reason text) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    no_commits CONSTANT text[] := '{standby_absent}';
+    no_workers CONSTANT text[] := '{wrong_version, not_armed, invalid_setting, launcher_missing}';
+    no_relay CONSTANT text[] := '{relay_waits_for_lock, relay_failed, relay_missing, relay_frozen, relays_off}';
+    no_stream CONSTANT text[] := '{not_connected, stream_trouble, sidecar_denied, circuit_open}';
+    no_publishing CONSTANT text[] := no_workers || no_commits || no_relay || no_stream || '{source_unreachable}';
+BEGIN
+    RETURN CASE
+        WHEN reason IN ('transaction_open', 'snapshot_held', 'tables_locked', 'relay_waits_for_lock',
+                        'worker_waits_for_lock', 'relay_frozen')
+            THEN no_commits
+        WHEN reason IN ('relay_missing', 'relays_missing')
+            THEN no_workers || '{relay_waits_for_lock}'
+        WHEN reason = 'waits_for_worker'
+            THEN '{launcher_missing}'
+        WHEN reason = 'events_retried'
+            THEN no_workers || no_stream
+        WHEN reason IN ('backlog_late', 'source_late')
+            THEN no_publishing || '{events_retried, too_many_waiting}'
+        WHEN reason IN ('max_pending_reached', 'too_many_waiting')
+            THEN no_publishing || '{aggregates_blocked, paused, events_retried}'
+        WHEN reason IN ('replay_stopped', 'source_unreachable')
+            THEN no_workers
+        WHEN reason = 'retention_held_up'
+            THEN no_workers || no_commits || '{archive_failing}'
+        WHEN reason = 'subscription_stopped'
+            THEN no_workers || no_commits || '{worker_waits_for_lock}'
+        WHEN reason = 'subscription_late'
+            THEN no_workers || no_commits || '{subscription_paused, subscription_stopped, consumer_in_use}'
+                 || '{subscription_blocked, subscription_failing, subscription_denied}'
+    END;
+END $$;
+COMMENT ON FUNCTION outbox.causes_of(text) IS 'the reasons of outbox.health() from which a reason can follow';
+CREATE FUNCTION outbox.judge_findings(findings jsonb)
+RETURNS TABLE (verdict text, reason text, detail text, remedy text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        WITH judged AS (
+            SELECT j.*, outbox.causes_of(j.reason) AS causes,
+                   substring(j.detail FROM '^subscription (\S*[^\s:])') AS subscription
+            FROM jsonb_to_recordset(findings) f (reason text, detail text, remedy text),
+                 outbox.judge_finding(f.reason, f.detail, f.remedy) j
+        )
+        SELECT j.verdict, j.reason, j.detail, coalesce(cause.remedy, j.remedy)
+        FROM judged j
+        LEFT JOIN LATERAL (
+            SELECT format(CASE j.reason
+                              WHEN 'max_pending_reached' THEN 'Raise outbox.max_pending, or resolve %s. %s'
+                              WHEN 'too_many_waiting' THEN 'Raise outbox.max_waiting_aggregates, or resolve %s. %s'
+                              ELSE 'Resolve %s first. %s' END,
+                          c.reason, c.remedy) AS remedy
+            FROM judged c
+            WHERE c.reason = ANY (j.causes) AND (c.subscription IS NULL OR c.subscription = j.subscription)
+            ORDER BY array_position(j.causes, c.reason), c.detail
+            LIMIT 1
+        ) cause ON true
+        ORDER BY j.verdict, j.reason, j.detail;
+END $$;
+COMMENT ON FUNCTION outbox.judge_findings(jsonb) IS
+'part of outbox.health(): completes and sorts the findings, and gives each consequence the remedy of its cause';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{causes_of, judge_findings}'::name[]), '1.5.0';
+
 -- ---- sql/install/monitor/health.sql
 
+CREATE FUNCTION outbox.version_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'wrong_version',
+               format('the extension has version %s, but the loaded library has version %s', e.extversion, library),
+               CASE WHEN pg_is_in_recovery()
+                    THEN 'After a failover, this server would publish nothing. If its library is the older one, '
+                         'install the new packages and restart this standby. Otherwise, update the primary.' END
+        FROM pg_extension e, outbox.library_version() library
+        WHERE e.extname = 'outbox' AND e.extversion <> library;
+END $$;
+COMMENT ON FUNCTION outbox.version_findings() IS 'a library that does not fit the SQL objects, for outbox.health()';
+CREATE OR REPLACE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    findings jsonb;
+BEGIN
+    -- A transaction otherwise keeps its first view of the other sessions.
+    PERFORM pg_stat_clear_snapshot();
+    IF EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN
+        findings := '[{"reason": "library_not_preloaded"}]';
+    ELSIF pg_is_in_recovery() THEN
+        SELECT jsonb_agg(f) INTO findings
+        FROM (SELECT * FROM outbox.version_findings()
+              UNION ALL SELECT * FROM outbox.setting_findings()
+              UNION ALL SELECT 'standby', NULL, NULL) f;
+    ELSE
+        SELECT jsonb_agg(f) INTO findings FROM outbox.findings() f;
+    END IF;
+    IF findings IS NULL THEN
+        RETURN QUERY SELECT 'ok', NULL::text, NULL::text, NULL::text;
+    ELSE
+        RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
+    END IF;
+EXCEPTION WHEN lock_not_available THEN
+    SELECT jsonb_agg(f) INTO findings
+    FROM (SELECT * FROM outbox.relay_findings()
+          UNION ALL SELECT * FROM outbox.lock_findings()
+          UNION ALL SELECT * FROM outbox.standby_findings()
+          UNION ALL SELECT 'tables_locked', NULL, NULL) f;
+    RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
+END $$;
 CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL,
     section => 'Library not preloaded', meaning => 'events are kept, but not published',
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
-CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
+CALL outbox.declare_reason('wrong_version', 'critical', found_by => 'outbox.version_findings',
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
     remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
@@ -2686,6 +2890,7 @@ CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
 CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'version_findings', NULL, '1.5.0');
 
 -- ---- sql/install/monitor/report_figures.sql
 

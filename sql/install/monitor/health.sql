@@ -33,45 +33,50 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.judge_finding IS 'part of outbox.health(): completes a finding from its reason';
 
+CREATE FUNCTION outbox.version_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'wrong_version',
+               format('the extension has version %s, but the loaded library has version %s', e.extversion, library),
+               CASE WHEN pg_is_in_recovery()
+                    THEN 'After a failover, this server would publish nothing. If its library is the older one, '
+                         'install the new packages and restart this standby. Otherwise, update the primary.' END
+        FROM pg_extension e, outbox.library_version() library
+        WHERE e.extname = 'outbox' AND e.extversion <> library;
+END $$;
+COMMENT ON FUNCTION outbox.version_findings() IS 'a library that does not fit the SQL objects, for outbox.health()';
+
 -- Waits for no lock for longer than a second.
 CREATE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' SET plan_cache_mode = force_generic_plan AS $$
-#variable_conflict use_column
 DECLARE
-    library text := outbox.library_version();
-    installed text := (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
-    alone text := CASE WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN 'library_not_preloaded'
-                      WHEN pg_is_in_recovery() THEN 'standby' END;
+    findings jsonb;
 BEGIN
     -- A transaction otherwise keeps its first view of the other sessions.
     PERFORM pg_stat_clear_snapshot();
-    IF alone = 'standby' THEN
-        RETURN QUERY
-            SELECT j.verdict, j.reason, j.detail, j.remedy
-            FROM outbox.setting_findings() f, outbox.judge_finding(f.reason, f.detail, f.remedy) j ORDER BY f.detail;
+    IF EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN
+        findings := '[{"reason": "library_not_preloaded"}]';
+    ELSIF pg_is_in_recovery() THEN
+        SELECT jsonb_agg(f) INTO findings
+        FROM (SELECT * FROM outbox.version_findings()
+              UNION ALL SELECT * FROM outbox.setting_findings()
+              UNION ALL SELECT 'standby', NULL, NULL) f;
+    ELSE
+        SELECT jsonb_agg(f) INTO findings FROM outbox.findings() f;
     END IF;
-    IF alone IS NOT NULL THEN
-        RETURN QUERY SELECT j.verdict, j.reason, j.detail, j.remedy FROM outbox.judge_finding(alone, NULL, NULL) j;
-        RETURN;
-    END IF;
-    -- The sort reads all before it gives any: none is left behind by an error.
-    RETURN QUERY
-        SELECT j.verdict, j.reason, j.detail, j.remedy
-        FROM (SELECT 'wrong_version', format('the extension has version %s, but the loaded library has version %s', installed, library), NULL WHERE library <> installed
-              UNION ALL SELECT * FROM outbox.findings()) f(reason, detail, remedy),
-             outbox.judge_finding(f.reason, f.detail, f.remedy) j
-        ORDER BY j.verdict, j.reason, f.detail;
-    IF NOT FOUND THEN
+    IF findings IS NULL THEN
         RETURN QUERY SELECT 'ok', NULL::text, NULL::text, NULL::text;
+    ELSE
+        RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
     END IF;
 EXCEPTION WHEN lock_not_available THEN
-    RETURN QUERY
-        SELECT j.verdict, j.reason, j.detail, j.remedy
-        FROM (SELECT 'tables_locked', NULL, NULL
-              UNION ALL SELECT * FROM outbox.relay_findings()
-              UNION ALL SELECT * FROM outbox.lock_findings()) f(reason, detail, remedy),
-             outbox.judge_finding(f.reason, f.detail, f.remedy) j
-        ORDER BY j.verdict, j.reason, f.detail;
+    SELECT jsonb_agg(f) INTO findings
+    FROM (SELECT * FROM outbox.relay_findings()
+          UNION ALL SELECT * FROM outbox.lock_findings()
+          UNION ALL SELECT * FROM outbox.standby_findings()
+          UNION ALL SELECT 'tables_locked', NULL, NULL) f;
+    RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
 END $$;
 COMMENT ON FUNCTION outbox.health() IS
 'reports whether this database''s events flow. It returns one row with the verdict ok, or one row with a remedy for each problem, worst first.
@@ -79,7 +84,7 @@ The verdict critical means that events are stuck or lost, and warning means that
 CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL,
     section => 'Library not preloaded', meaning => 'events are kept, but not published',
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
-CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
+CALL outbox.declare_reason('wrong_version', 'critical', found_by => 'outbox.version_findings',
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
     remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
@@ -93,3 +98,4 @@ CALL outbox.fix_settings('outbox.health');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'version_findings', NULL, '1.5.0');

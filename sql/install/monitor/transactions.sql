@@ -25,6 +25,8 @@ BEGIN
                    EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
             FROM pg_stat_activity a
             WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
+              -- This one has committed here. Ending it would publish events that no standby has.
+              AND a.wait_event IS DISTINCT FROM 'SyncRep'
             UNION ALL
             SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
                    format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',

@@ -1,0 +1,84 @@
+# outbox.health() with a synchronous standby: the primary names one that is away or hangs, and offers nothing that
+# would publish an event that no standby has. The standby says what would keep it from publishing after a failover.
+
+use strict;
+use warnings;
+
+use IPC::Run;
+use OutboxHealth;
+use OutboxLife;
+use OutboxSql;
+use OutboxTest;
+use PostgreSQL::Test::Cluster;
+use Test::More;
+
+my $db = 'postgres';
+my $nats = OutboxNats->start;
+my $primary = new_cluster('primary', nats => $nats, allows_streaming => 1, extra => <<'CONF');
+synchronous_commit = on
+wal_sender_timeout = 0
+CONF
+use_node($primary);
+create_health_waits($primary, $db);
+$primary->backup('backup');
+my $standby = PostgreSQL::Test::Cluster->new('east');
+$standby->init_from_backup($primary, 'backup', has_streaming => 1);
+$standby->start;
+alter_system($primary, q{synchronous_standby_names = 'east'}, q{outbox.lag_warning = '100ms'});
+wait_for_query($primary, $db, q{SELECT sync_state = 'sync' FROM pg_stat_replication});
+# Commits wait only when the checkpointer has read the setting.
+sql('CHECKPOINT');
+healthy('with the standby');
+
+# Starts a session, and returns it when its statement has that wait event.
+sub waiting
+{
+	my ($event, $statement) = @_;
+	my $session = IPC::Run::start([ 'psql', '-XAtq', '-d', $primary->connstr($db), '-c', $statement ],
+		'<', \'', '>', \my $output);
+
+	wait_for_query($primary, $db, qq{
+		SELECT '$event' IN (wait_event, wait_event_type) FROM pg_stat_activity WHERE query = \$q\$$statement\$q\$});
+	return $session;
+}
+
+sub enqueue { my ($id) = @_; return "SELECT outbox.enqueue('order', '$id', 'placed', '{}');" }
+
+# --- It is stopped.
+$standby->stop;
+reason('critical', 'standby_absent', q{'east'; connected: none});
+is(sql(q{SET synchronous_commit = local; SELECT count(*) FROM outbox.health() WHERE reason = 'standby_absent'}),
+	0, 'no alarm where commits do not wait');
+my @sessions = (waiting('SyncRep', enqueue(1)), waiting('Lock', enqueue(2) . enqueue(1)));
+reason('warning', 'snapshot_held', 'in progress');
+is(sql(q{SELECT count(*) FROM outbox.health() WHERE detail ~ 'uncommitted events'}),
+	1, 'only the transaction behind the commit is called uncommitted');
+is(sql(q{SELECT remedy FROM outbox.health() WHERE remedy ~ 'terminate'}), '', 'no remedy ends a session');
+like(remedy('transaction_open'), qr/Start the standby.*gives up durability/, 'a consequence has the same remedy');
+
+push @sessions, waiting('SyncRep', 'BEGIN; LOCK outbox.pauses; CREATE TABLE migrated (); COMMIT');
+like(remedy('tables_locked'), qr/Start the standby/, 'and so has the lock of a commit that waits');
+is($nats->info('OUTBOX')->{messages}, 0, 'nothing is published meanwhile');
+$standby->start;
+ok($_->finish, 'a commit ends when the standby is back') foreach @sessions;
+healthy('the standby is back');
+
+# --- It is connected, but confirms nothing.
+my $receiver = $standby->safe_psql($db, 'SELECT pid FROM pg_stat_wal_receiver');
+kill('STOP', $receiver);
+my $session = waiting('SyncRep', enqueue(3));
+reason('critical', 'standby_absent', 'connected: east');
+kill('CONT', $receiver);
+ok($session->finish, 'the commit ends when the standby answers');
+healthy('the standby answers');
+
+# --- The primary is updated, and the standby still has the old library.
+my $reasons = q{SELECT string_agg(verdict || ' ' || reason, ', ') FROM outbox.health()};
+is($standby->safe_psql($db, $reasons), 'warning standby', 'a standby that could take over has only its warning');
+sql(q{SET synchronous_commit = remote_apply; UPDATE pg_extension SET extversion = '99.0' WHERE extname = 'outbox'});
+is($standby->safe_psql($db, $reasons), 'critical wrong_version, warning standby', 'one with an old library says so');
+like($standby->safe_psql($db, 'SELECT remedy FROM outbox.health() LIMIT 1'),
+	qr/restart this standby/, 'with a remedy that works there');
+
+check_no_crash($_) foreach $primary, $standby;
+done_testing();
