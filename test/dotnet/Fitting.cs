@@ -157,6 +157,31 @@ public sealed class Fitting() : Edition("extension")
         Assert.Empty(await EventTypes());
     }
 
+    [Theory, InlineData(EntityState.Modified), InlineData(EntityState.Deleted)]
+    public async Task AChangeIsNotRepeatedWithoutItsRolledBackEvent(EntityState state)
+    {
+        await using var db = Connect();
+        var order = AddOrder(db);
+        await db.SaveChangesAsync();
+        order.Total = 1;
+        order.Raise("changed", 1);
+        await using (await db.Database.BeginTransactionAsync())
+        {
+            db.Entry(order).State = state;
+            await db.SaveChangesAsync();
+        }
+
+        db.Entry(order).State = state;
+        await Assert.ThrowsAsync<InvalidOperationException>(() => db.SaveChangesAsync());
+
+        db.ChangeTracker.Clear();
+        var fresh = await Orders(db).AsTracking().SingleAsync();
+        Assert.Equal(0, fresh.Total);
+        fresh.Raise("failed", 0);
+        await db.SaveChangesAsync();
+        Assert.Equal(["failed"], await EventTypes());
+    }
+
     [Theory, InlineData(false), InlineData(true)]
     public async Task AnEntityIsSavedAgainBeforeAndAfterItsCommit(bool sync)
     {

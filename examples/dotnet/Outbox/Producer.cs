@@ -274,11 +274,11 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
         }
     }
 
-    // Returns null, unless an entity that is added or has events was saved with events in a caller's transaction.
+    // Returns null, unless an entity that has changes or events was saved with events in a caller's transaction.
     private IQueryable<string?>? EarlierOutcomes()
     {
         var transactions = Entries
-            .Where(entry => entry.EntityState == EntityState.Added || Producer.EventsOf(entry.Entity).Any())
+            .Where(entry => entry.EntityState != EntityState.Unchanged || Producer.EventsOf(entry.Entity).Any())
             .Select(entry => SavedIn.TryGetValue(entry.Entity, out var transaction) ? transaction : null)
             .OfType<string>()
             .Distinct()
@@ -294,8 +294,8 @@ internal sealed class EventSaver(StateManagerDependencies dependencies) : StateM
         if (outcomes.Contains("aborted"))
         {
             throw new InvalidOperationException(
-                "The transaction that saved this entity's events was rolled back. Begin each attempt with " +
-                "ChangeTracker.Clear(), and load or create its entities within it.");
+                "The transaction that saved this entity's events was rolled back. This object cannot be saved " +
+                "again, even after Reload(). Call ChangeTracker.Clear(), and then query or create a new one.");
         }
     }
 
