@@ -9,8 +9,10 @@ services:
       context: .
       dockerfile: packaging/Dockerfile
     command: [postgres, -c, "outbox.nats_url=nats://nats:4222"]
-    environment:
+    environment: &postgres-environment
       POSTGRES_PASSWORD: postgres
+      # From PostgreSQL 18 on, the image's default is outside of this volume.
+      PGDATA: /var/lib/postgresql/data
     ports:
       - "127.0.0.1:${OUTBOX_POSTGRES_PORT:-5432}:5432"
     volumes:
@@ -41,8 +43,7 @@ services:
   source:
     profiles: [managed]
     image: postgres:15-bookworm
-    environment:
-      POSTGRES_PASSWORD: postgres
+    environment: *postgres-environment
     ports:
       - "127.0.0.1:${OUTBOX_SOURCE_PORT:-5433}:5432"
     volumes:
@@ -57,7 +58,7 @@ services:
       - psql
       - --dbname=postgresql://postgres:postgres@source:5432/postgres
       - --set=ON_ERROR_STOP=1
-      - --file=/usr/share/postgresql/15/extension/outbox-source.sql
+      - --file=/usr/share/outbox-source.sql
       - --command
       - |
         DO 'BEGIN

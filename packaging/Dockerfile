@@ -19,9 +19,11 @@ FROM postgres:${POSTGRES}
 COPY --from=build /packages /packages
 # The build got the newest minor release's headers, and an older server may lack their symbols. So update the server.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends postgresql-$PG_MAJOR libnss-wrapper \
+    && apt-get install -y --no-install-recommends postgresql-$PG_MAJOR ca-certificates libnss-wrapper \
         /packages/postgresql-$PG_MAJOR-outbox_*.deb /packages/outbox-tools_*.deb \
     && rm -rf /packages /var/lib/apt/lists/*
+# This path of the kit is the same for every version of PostgreSQL.
+RUN ln -s /usr/share/postgresql/$PG_MAJOR/extension/outbox-source.sql /usr/share/outbox-source.sql
 # A new cluster preloads the library, also while its init scripts run. The include comes first, so that the user's
 # own lines win. It is optional, so that the official image can still start the volume.
 RUN echo "shared_preload_libraries = 'outbox'" >/etc/outbox-preload.conf \

@@ -72,10 +72,16 @@ foreach my $name (grep { $services->{$_}{ports} } sort keys %$services)
 	is(addresses(services(qw(--profile managed))->{$name}), '127.0.0.1:15000', "$variable moves it");
 }
 
-my ($major) = page_text('packaging/Dockerfile') =~ /^ARG POSTGRES=(\d+)/m;
+# The image of PostgreSQL 18 has another default, and refuses to start with a volume that it would not use.
+is($services->{$_}{environment}{PGDATA}, $services->{$_}{volumes}[0]{target}, "$_ has its data in its volume")
+  foreach qw(postgres source);
+
+my $dockerfile = page_text('packaging/Dockerfile');
+my ($kit) = "@{ $services->{kit}{command} }" =~ /--file=(\S+)/ or die 'the service kit runs no file';
 my @named = map { page_text($_) =~ /docker compose (?:exec|start|stop) (\w+)/g } pages();
 
-like("@{ $services->{kit}{command} }", qr{/postgresql/$major/extension/}, "the kit's path has the image's version");
+like($dockerfile, qr{^RUN ln -s \S+/\$PG_MAJOR/\S+ \Q$kit\E$}m, "the kit's path fits each version of the image");
+like($dockerfile, qr/apt-get install .* ca-certificates /, 'the image installs the public certificate authorities');
 ok(@named && !grep({ !$services->{$_} } @named), "the manual's commands name services that exist") or diag("@named");
 like(page_text('docs/testing.md'), qr/'\Q$services->{nats}{image}\E'/, 'Testcontainers gets the same image of NATS');
 
