@@ -25,9 +25,8 @@
 static bool
 complain_of_errno(const char *setting, char *error)
 {
-	char reason[128];
-
-	broker_text(error, "could not read %s: %s", setting, strerror_r(errno, reason, sizeof(reason)));
+	/* glibc and musl both have %m, but their strerror_r() differ. */
+	broker_text(error, "could not read %s: %m", setting);
 	return false;
 }
 

@@ -16,10 +16,16 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 #include <zlib.h>
 #include <zstd.h>
+
+/* Older releases of musl have neither renameat2() nor its flags, so we make the system call ourselves. */
+#ifndef RENAME_NOREPLACE
+#define RENAME_NOREPLACE 1
+#endif
 
 #define OUT_SIZE (256 * 1024)
 #define PATH_SIZE (4096 + ARCHIVE_NAME_SIZE)
@@ -355,7 +361,7 @@ static bool
 give_name(char *temporary, const char *name, bool replace, ArchiveError *error)
 {
 	struct stat	status;
-	int			result = renameat2(AT_FDCWD, temporary, AT_FDCWD, name, replace ? 0 : RENAME_NOREPLACE);
+	long result = syscall(SYS_renameat2, AT_FDCWD, temporary, AT_FDCWD, name, replace ? 0 : RENAME_NOREPLACE);
 
 	/* A file system that can't look and rename in one. */
 	if (result != 0 && !replace && (errno == EINVAL || errno == ENOSYS))
