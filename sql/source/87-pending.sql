@@ -73,6 +73,12 @@ BEGIN
         -- Even with a large backlog, looking takes at most a tenth of the time.
         PERFORM pg_sleep_until(least(deadline, began + greatest('20 ms', 10 * (clock_timestamp() - began))));
     END LOOP;
+    IF NOT EXISTS (SELECT FROM outbox.source_receipt) THEN
+        RAISE WARNING object_not_in_prerequisite_state USING
+            MESSAGE = 'outbox.flush() cannot succeed while no sidecar runs',
+            DETAIL = 'No sidecar has read this database yet.',
+            HINT = 'Start a sidecar. A test without one can read outbox.history() instead.';
+    END IF;
     RETURN false;
 END $$;
 COMMENT ON FUNCTION outbox.flush IS

@@ -14,11 +14,14 @@
 
 #include "log/database.h"
 #include "log/standing.h"
+#include "log/unacknowledged.h"
 #include "relay/audit.h"
 #include "runtime/clock.h"
 #include "runtime/compat.h"
+#include "runtime/feed.h"
 #include "runtime/lock_waits.h"
 #include "runtime/relays.h"
+#include "runtime/settings.h"
 
 /* flush() looks so often; what it waits for comes in milliseconds. */
 #define FLUSH_LOOK_MS 2
@@ -81,6 +84,30 @@ lacks_lease(void)
 	return lacks;
 }
 
+/* Whether this transaction has an event of its own in the log, which the audit would wait for in vain. */
+static bool
+has_own_event(OutboxDatabase *database)
+{
+	int64 first = outbox_feed_first_position();
+	OutboxSearch search = {.after = first - 1, .up_to = first, .slots = PG_UINT64_MAX, .max = 1};
+
+	/* A rollback to a savepoint may have removed the event. */
+	return first > 0 && outbox_unacknowledged_step(&search, database) && search.count > 0;
+}
+
+/* Explains a timeout if the server starts no relay, as in tests without NATS, and no outside relay is there. */
+static void
+warn_without_relay(OutboxDatabase *database)
+{
+	if (outbox_workers > 0 || outbox_shmem_has_relays(database))
+		return;
+	ereport(WARNING,
+			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+			 errmsg("outbox.flush() cannot succeed while no relay runs"),
+			 errdetail("\"outbox.workers\" is 0, and no outside relay is connected."),
+			 errhint("Raise \"outbox.workers\". A test without NATS can read outbox.history() instead.")));
+}
+
 /*
  * outbox.flush(timeout interval): waits until everything that was committed
  * before the call is published or a dead letter. False: not within the timeout.
@@ -107,6 +134,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 	database = outbox_database_attach(outbox_database_catalog(false));
 	outbox_standing_require();
 	(void) lacks_lease();
+	hopeless = hopeless || has_own_event(database);
 	end = pg_atomic_read_u64(&database->max_assigned);
 	call = pg_atomic_add_fetch_u64(&database->relays->flush_calls, 1);
 	outbox_shmem_wake_relays(database);
@@ -118,7 +146,10 @@ outbox_flush(PG_FUNCTION_ARGS)
 			!lacks_lease())
 			PG_RETURN_BOOL(true);
 		if (outbox_clock_now() >= until)
+		{
+			warn_without_relay(database);
 			PG_RETURN_BOOL(false);
+		}
 		/* Only a relay can answer, and the last one may have given its worker back. */
 		outbox_shmem_call_relay(database);
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, FLUSH_LOOK_MS, OUTBOX_WAIT_EVENT("OutboxFlush"));
@@ -128,7 +159,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 	ereport(WARNING,
 			(errcode(ERRCODE_ACTIVE_SQL_TRANSACTION),
 			 errmsg("outbox.flush() cannot succeed before this transaction ends"),
-			 errdetail("The transaction has created the extension, has redriven events, or holds a lock that a relay needs."),
+			 errdetail("The transaction has enqueued or redriven events, has created the extension, or holds a lock that a relay needs."),
 			 errhint("Call outbox.flush() after the commit.")));
 	PG_RETURN_BOOL(false);
 }

@@ -91,6 +91,13 @@ outbox_feed_has_enqueued(void)
 	return my_database != NULL;
 }
 
+/* Returns the first position that the current transaction has drawn, or 0. */
+int64
+outbox_feed_first_position(void)
+{
+	return run_count > 0 ? runs[0].lo : 0;
+}
+
 static void
 merge_closest_runs(void)
 {

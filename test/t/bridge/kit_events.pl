@@ -192,6 +192,9 @@ like(($node->psql($kit, 'BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT outbox.fl
 	qr/ERROR: .*READ COMMITTED/, 'flush() is refused where it could see nothing new');
 like(join('|', $node->psql($kit, "BEGIN; $plain; SELECT outbox.flush()")), qr/^0\|f\|.*after the commit/s,
 	"and does not wait for its own transaction's events");
+like(join('|', $node->psql($_->[0], q{SELECT outbox.flush('1 ms')})), qr/^0\|f\|.*WARNING: .*$_->[1]/s,
+	"flush() says that $_->[1] publishes")
+  foreach [ $kit, 'no sidecar' ], [ $extension, 'no relay' ];
 
 # ---------------------------------------------------------------- a second run, and a restore
 

@@ -33,6 +33,14 @@ like(attempt("$_; SELECT outbox.flush('1 day')"), qr/^f$ .* WARNING: .*this[ ]tr
   foreach 'SELECT outbox.reset()', 'SELECT outbox.redrive()';
 like(attempt(q{LOCK outbox.inbox; SELECT outbox.flush('1 day')}), qr/^t$/m, 'a lock that no relay needs does not matter to flush()');
 
+my $enqueue = q{SELECT outbox.enqueue('good', '2', 'e', '{}')};
+my $repeat = q{SELECT outbox.enqueue('good', '1', 'e', '{}', event_id => event_id, on_conflict => 'return')
+	FROM outbox.history('good', '1')};
+like(attempt("SAVEPOINT s; $enqueue; RELEASE s; SELECT outbox.flush('1 day')"), qr/^f$ .* WARNING: .*has[ ]enqueued/msx,
+	"flush() does not wait for its transaction's own events, and says so");
+like(attempt("$repeat; SAVEPOINT s; $enqueue; ROLLBACK TO s; SELECT outbox.flush('1 day')"), qr/^t\n\z/m,
+	'a repeated or rolled-back event does not matter to it');
+
 $node->safe_psql($db, 'CREATE DATABASE fresh');
 foreach my $call (q{purge('0 s')}, 'verify()', q{flush('1 day')})
 {
