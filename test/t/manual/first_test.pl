@@ -13,6 +13,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 needs_npm();
+plan skip_all => 'no Django' if grep { !-e "/usr/lib/python3/dist-packages/$_" } qw(django psycopg2);
 
 my ($node) = start_shop();
 my ($test, $testcontainers, $stock_test) = map { $_->{text} } grep { $_->{language} eq 'js' } blocks('docs/testing.md');
@@ -91,6 +92,20 @@ sub check_shared_database
 	return;
 }
 
+sub check_django
+{
+	my ($edition) = @_;
+
+	# PgBouncer's connection of the owner is older than the permission to reset.
+	local @{ $edition->{environment} }{qw(PGHOST PGPORT PGDATABASE)} =
+	  ($edition->{node}->host, $edition->{node}->port, 'tests');
+	my ($passed, @output) =
+	  run_example($edition->{owner}, '/usr/bin/python3', checkout() . '/test/drivers/django_tests.py');
+
+	ok($passed, "Django's test cases work with a captured table") or diag(@output);
+	return;
+}
+
 # PgBouncer's idle connections would keep a database from being copied or dropped.
 sub check_template
 {
@@ -141,8 +156,8 @@ sub check_without_nats
 }
 
 in_both_editions($_)
-  foreach \&check_first_test, \&check_new_database, \&check_shared_database, \&check_template, \&check_producing,
-  \&check_without_nats;
+  foreach \&check_first_test, \&check_new_database, \&check_shared_database, \&check_django, \&check_template,
+  \&check_producing, \&check_without_nats;
 is_deeply($sent{kit}, $sent{extension}, 'producing.md sends the same messages in both editions');
 
 append_to_file("$application/containers.mjs", $testcontainers);

@@ -1,0 +1,16 @@
+# frozen_string_literal: true
+
+# Enqueues events in the current transaction.
+module Outbox
+  # @param aggregate_type [String]
+  # @param aggregate_id [#to_s]
+  # @param event_type [String]
+  # @param payload [#to_json]
+  # @return [String] the event's id
+  def self.enqueue(aggregate_type, aggregate_id, event_type, payload)
+    values = [aggregate_type, aggregate_id.to_s, event_type, payload.to_json]
+    sql = ApplicationRecord.sanitize_sql(['SELECT outbox.enqueue(?, ?, ?, ?) AS id', *values])
+    # With select_value, the query cache would answer a second, equal call, and its event would be lost.
+    ApplicationRecord.connection.exec_query(sql).first['id']
+  end
+end
