@@ -13,13 +13,15 @@ outbox_consumer_watched:
     - durable: {usage: "LABEL", description: "durable consumer"}
     - info: {usage: "GAUGE", description: "always 1"}
 
+# A standby refuses stream_consumers(), so the condition must come before that call.
 outbox_consumer:
   query: |
     SELECT current_database() AS datname, w.stream, c.durable,
            c.backlog + c.unacknowledged AS waiting_messages, c.ack_floor
-    FROM (SELECT stream, array_agg(durable) AS durables FROM public.watched_consumers GROUP BY stream) w,
+    FROM (SELECT stream, array_agg(durable) AS durables FROM public.watched_consumers
+          WHERE NOT pg_is_in_recovery() GROUP BY stream) w,
          outbox.stream_consumers(w.stream) c
-    WHERE NOT pg_is_in_recovery() AND c.durable = ANY (w.durables) AND c.error IS NULL
+    WHERE c.durable = ANY (w.durables) AND c.error IS NULL
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}

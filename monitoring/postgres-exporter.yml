@@ -1,5 +1,6 @@
 # Queries of outbox for prometheus-postgres-exporter (--extend.query-path=...), run in each database that has the
 # extension (its data source names one). The exporter's user needs pg_monitor. docs/monitoring.md lists the metrics.
+# A standby reports only its health, because its tables repeat the primary's.
 
 outbox_health:
   query: "SELECT current_database() AS datname, CASE verdict WHEN 'ok' THEN 0 WHEN 'warning' THEN 1 ELSE 2 END AS status FROM outbox.health() LIMIT 1"
@@ -46,7 +47,7 @@ outbox_stream:
     - dead_letters_total: {usage: "COUNTER", description: "events that became dead letters"}
 
 outbox_stream_status:
-  query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+  query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
@@ -56,7 +57,7 @@ outbox_stream_status:
     - scheduled_events: {usage: "GAUGE", description: "events of the backlog that are not due yet"}
 
 outbox_stream_loss:
-  query: "SELECT current_database() AS datname, stream, (l.losses IS NOT NULL)::int AS active FROM outbox.stream_status s FULL JOIN outbox.stream_losses l USING (stream)"
+  query: "SELECT current_database() AS datname, stream, (l.losses IS NOT NULL)::int AS active FROM outbox.stream_status s FULL JOIN outbox.stream_losses l USING (stream) WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
@@ -82,7 +83,7 @@ outbox_errors:
     - total: {usage: "COUNTER", description: "failed attempts"}
 
 outbox_trouble:
-  query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble()"
+  query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble() WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - dead_letters: {usage: "GAUGE", description: "dead letters that wait for an operator"}
@@ -90,7 +91,7 @@ outbox_trouble:
     - retried_events: {usage: "GAUGE", description: "events that wait for another attempt"}
 
 outbox_subscription:
-  query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+  query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
@@ -102,16 +103,16 @@ outbox_subscription:
     - parked_messages_total: {usage: "COUNTER", description: "messages given up"}
 
 outbox_subscription_state:
-  query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions"
+  query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
     - durable: {usage: "LABEL", description: "durable consumer"}
-    - state: {usage: "LABEL", description: "as in outbox.subscriptions"}
+    - state: {usage: "LABEL", description: "as in outbox.subscriptions WHERE NOT pg_is_in_recovery()"}
     - info: {usage: "GAUGE", description: "1, with the state as a label"}
 
 outbox_subscription_lag:
-  query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions"
+  query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
@@ -119,7 +120,7 @@ outbox_subscription_lag:
     - seconds: {usage: "GAUGE", description: "age of the oldest unhandled message; NaN if it is not known"}
 
 outbox_subscription_parked:
-  query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) GROUP BY stream, durable"
+  query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) WHERE NOT pg_is_in_recovery() GROUP BY stream, durable"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
@@ -127,14 +128,14 @@ outbox_subscription_parked:
     - now: {usage: "GAUGE", description: "parked messages that wait for an operator"}
 
 outbox_source:
-  query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
+  query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - lag_seconds: {usage: "GAUGE", description: "how far the sidecar is behind its source; NaN if it is not known"}
     - silence_seconds: {usage: "GAUGE", description: "time since the source last answered; NaN if it never has"}
 
 outbox_latency:
-  query: "SELECT current_database() AS datname, replace(stage, ' ', '_') AS stage, le AS seconds, bucket AS seconds_bucket, sum AS seconds_sum, count AS seconds_count FROM outbox.latency_buckets()"
+  query: "SELECT current_database() AS datname, replace(stage, ' ', '_') AS stage, le AS seconds, bucket AS seconds_bucket, sum AS seconds_sum, count AS seconds_count FROM outbox.latency_buckets() WHERE NOT pg_is_in_recovery()"
   metrics:
     - datname: {usage: "LABEL", description: "database"}
     - stage: {usage: "LABEL", description: "enqueue_to_commit, commit_to_ack or ack_to_settle"}

@@ -7,8 +7,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "events of database {{ $labels.datname }} are stuck"
-          description: "SELECT * FROM outbox.health() there says why, and what to do."
+          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host }} is critical"
+          description: >-
+            Events are stuck or lost, or would be if this standby or spare sidecar took over.
+            SELECT * FROM outbox.health() there says why, and what to do.
       - alert: OutboxStreamFailing
         expr: outbox_stream_status_failing == 1
         for: 1m
@@ -24,13 +26,17 @@ groups:
           description: "SELECT remedy FROM outbox.stream_losses there gives the call that verifies and repairs it."
       - alert: OutboxWarning
         # A healthy standby and a spare sidecar have the verdict warning.
+        # So has a sidecar whose subscriptions another sidecar runs.
         expr: >-
           outbox_health_status == 1
-          and ignoring (verdict, reason) outbox_health_reason_active{reason!~"standby|sidecar_spare"}
+          and ignoring (verdict, reason) (
+            outbox_health_reason_active{reason!~"standby|sidecar_spare"}
+            unless (outbox_health_reason_active{reason="subscription_standby"}
+              and on (datname) min by (datname) (max by (datname, stream, durable) (outbox_subscription_active)) == 1))
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "outbox.health() of database {{ $labels.datname }} warns"
+          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host }} warns"
           description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxEventsLate
         expr: max by (datname) (outbox_health_reason_active{reason="backlog_late"})
@@ -80,14 +86,14 @@ groups:
           summary: "events of database {{ $labels.datname }} for stream {{ $labels.stream }} became dead letters"
           description: "SELECT * FROM outbox.dead_letters there lists them, and SELECT outbox.redrive() sends them again."
       - alert: OutboxNoMetrics
-        # Either nothing reports, or no primary does for a database that had one within the last day.
+        # Either nothing reports, or no primary or active sidecar does for a database that had one within the last day.
         expr: >-
           absent(outbox_health_status)
           or on () (
             count by (datname) (count_over_time(
-              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"})[1d:1m]))
+              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason=~"standby|sidecar_spare"})[1d:1m]))
             unless on (datname)
-              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason="standby"}))
+              (outbox_health_status unless ignoring (verdict, reason) outbox_health_reason_active{reason=~"standby|sidecar_spare"}))
         for: 5m
         labels: {severity: critical}
         annotations:

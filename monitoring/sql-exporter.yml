@@ -5,7 +5,7 @@ jobs:
   - name: outbox
     interval: 15s
     connections:
-      - postgres://monitor@localhost:5432/postgres?sslmode=disable   # one for each database
+      - postgres://monitor@localhost:5432/postgres?sslmode=disable   # one for each database, also on standbys
     queries:
       - name: outbox_health_status
         help: "verdict of outbox.health(): 0 ok, 1 warning, 2 critical"
@@ -101,31 +101,31 @@ jobs:
         labels: [datname, stream]
         values: [failing]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_stream_status_backlog_events
         help: "events that wait for the stream"
         labels: [datname, stream]
         values: [backlog_events]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_stream_status_scheduled_events
         help: "events of the backlog that are not due yet"
         labels: [datname, stream]
         values: [scheduled_events]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_stream_status_oldest_pending_age_seconds
         help: "how long the oldest of them has been due, 0 if none is"
         labels: [datname, stream]
         values: [oldest_pending_age_seconds]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status"
+        query: "SELECT current_database() AS datname, stream, (state IN ('refusing', 'stream unavailable', 'broker unavailable'))::int AS failing, coalesce(backlog, 0) AS backlog_events, coalesce(extract(epoch FROM oldest_pending_age), 0)::float8 AS oldest_pending_age_seconds, coalesce(scheduled, 0) AS scheduled_events FROM outbox.stream_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_stream_loss_active
         help: "1 if the stream may have lost events, and they are not verified yet"
         labels: [datname, stream]
         values: [active]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, (l.losses IS NOT NULL)::int AS active FROM outbox.stream_status s FULL JOIN outbox.stream_losses l USING (stream)"
+        query: "SELECT current_database() AS datname, stream, (l.losses IS NOT NULL)::int AS active FROM outbox.stream_status s FULL JOIN outbox.stream_losses l USING (stream) WHERE NOT pg_is_in_recovery()"
       - name: outbox_aggregate_type_published_events_total
         help: "events acknowledged"
         labels: [datname, aggregate_type]
@@ -161,79 +161,79 @@ jobs:
         labels: [datname]
         values: [dead_letters]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble()"
+        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble() WHERE NOT pg_is_in_recovery()"
       - name: outbox_trouble_blocked_aggregates
         help: "aggregates that a failed event holds up"
         labels: [datname]
         values: [blocked_aggregates]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble()"
+        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble() WHERE NOT pg_is_in_recovery()"
       - name: outbox_trouble_retried_events
         help: "events that wait for another attempt"
         labels: [datname]
         values: [retried_events]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble()"
+        query: "SELECT current_database() AS datname, dead_letters, blocked_aggregates, retried AS retried_events FROM outbox.trouble() WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_active
         help: "1 if messages are handled"
         labels: [datname, stream, durable]
         values: [active]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_pending_messages
         help: "messages in the stream that were not received yet"
         labels: [datname, stream, durable]
         values: [pending_messages]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_applied_messages_total
         help: "messages handled"
         labels: [datname, stream, durable]
         values: [applied_messages_total]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_failures_total
         help: "calls of the handler that failed"
         labels: [datname, stream, durable]
         values: [failures_total]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_parked_messages_total
         help: "messages given up"
         labels: [datname, stream, durable]
         values: [parked_messages_total]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, (state = 'active')::int AS active, coalesce(pending, 0) AS pending_messages, coalesce(applied, 0) AS applied_messages_total, coalesce(failures, 0) AS failures_total, coalesce(parked, 0) AS parked_messages_total FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_state_info
         help: "1, with the state as a label"
         labels: [datname, stream, durable, state]
         values: [info]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, state, 1 AS info FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_lag_seconds
         help: "age of the oldest unhandled message; NaN if it is not known"
         labels: [datname, stream, durable]
         values: [seconds]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions"
+        query: "SELECT current_database() AS datname, stream, durable, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS seconds FROM outbox.subscriptions WHERE NOT pg_is_in_recovery()"
       - name: outbox_subscription_parked_now
         help: "parked messages that wait for an operator"
         labels: [datname, stream, durable]
         values: [now]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) GROUP BY stream, durable"
+        query: "SELECT current_database() AS datname, stream, durable, count(p.id) AS now FROM outbox.subscriptions LEFT JOIN outbox.parked_messages p USING (stream, durable) WHERE NOT pg_is_in_recovery() GROUP BY stream, durable"
       - name: outbox_source_lag_seconds
         help: "how far the sidecar is behind its source; NaN if it is not known"
         labels: [datname]
         values: [lag_seconds]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
+        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_source_silence_seconds
         help: "time since the source last answered; NaN if it never has"
         labels: [datname]
         values: [silence_seconds]
         allow_zero_rows: true
-        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status"
+        query: "SELECT current_database() AS datname, coalesce(extract(epoch FROM lag)::float8, 'NaN') AS lag_seconds, coalesce(extract(epoch FROM clock_timestamp() - last_contact_at)::float8, 'NaN') AS silence_seconds FROM outbox.bridge_status WHERE NOT pg_is_in_recovery()"
       - name: outbox_latency_quantile_seconds
         help: "time that events took in this stage since the last reset"
         labels: [datname, stage, quantile]

@@ -23,8 +23,8 @@ sub reports
 
 sub standby
 {
-	my ($values) = @_;
-	my $labels = 'instance="b", datname="shop", verdict="warning", reason="standby"';
+	my ($values, $reason) = @_;
+	my $labels = 'instance="b", datname="shop", verdict="warning", reason="' . ($reason // 'standby') . '"';
 
 	return { series => "outbox_health_reason_active{$labels}", values => $values };
 }
@@ -44,6 +44,7 @@ sub alerts_are
 my $stopped = reports('a', 'shop', $at_first);
 alerts_are(1, 'the only server stops', $stopped);
 alerts_are(1, 'a primary stops beside its standby', $stopped, reports('b', 'shop', $always), standby($always));
+alerts_are(1, 'or beside a spare sidecar', $stopped, reports('b', 'shop', $always), standby($always, 'sidecar_spare'));
 alerts_are(1, 'or beside the server of another database', $stopped, reports('b', 'billing', $always));
 alerts_are(0, 'a promotion ends the alert', $stopped, reports('b', 'shop', $always), standby('1+0x20 stale'));
 alerts_are(0, 'a standby may go', reports('a', 'shop', $always), reports('b', 'shop', $at_first), standby($at_first));

@@ -213,6 +213,8 @@ foreach my $target (map { @{ $_->{targets} } } @{ $dashboard->{panels} })
 	$queries++;
 }
 cmp_ok($queries, '>=', 15, 'the dashboard has queries');
+is_deeply([ map { $_->{title} } grep { $_->{targets}[0]{instant} } @{ $dashboard->{panels} } ], [qw(Health Reasons)],
+	'the verdict and its reasons are those of the present');
 
 # --- alerts
 sub alerts

@@ -1,5 +1,5 @@
 # No alert fires on a healthy deployment of the manual. The real exporter reads each one, and promtool evaluates
-# the rules over half an hour of those values.
+# the rules and the dashboard's queries over half an hour of those values.
 
 use strict;
 use warnings;
@@ -9,6 +9,7 @@ use IPC::Run;
 use JSON::PP;
 use OutboxCluster;
 use OutboxNode;
+use OutboxPrometheus qw(panel_queries);
 use OutboxSource;
 use OutboxSql;
 use OutboxTest;
@@ -30,39 +31,61 @@ CONF
 
 sub scrape
 {
-	my ($server, $db) = @_;
+	my ($server, $db, $queries) = @_;
+	my $file = "$monitoring/" . ($queries // 'postgres-exporter.yml');
 	my $port = PostgreSQL::Test::Cluster::get_free_port();
 	my $metrics = '';
 	local $ENV{DATA_SOURCE_NAME} = source_conninfo($server, 'watcher', $db) . ' sslmode=disable';
 	my $exporter = IPC::Run::start(
 		[ 'prometheus-postgres-exporter', "--web.listen-address=127.0.0.1:$port", '--disable-default-metrics',
-			'--disable-settings-metrics', "--extend.query-path=$monitoring/postgres-exporter.yml" ], '>&', '/dev/null');
+			'--disable-settings-metrics', "--extend.query-path=$file" ], '>&', '/dev/null');
 
 	wait_until(60,
 		sub { ($metrics = HTTP::Tiny->new->get("http://127.0.0.1:$port/metrics")->{content}) =~ /^outbox_/m });
 	$exporter->kill_kill;
+	$metrics =~ /^pg_exporter_last_scrape_error 0$/m or die "a query fails in $db";
+
+	# Each outbox-sidecar has a server of its own, and the same name for its database.
+	$metrics =~ s/datname="(first|second)"/datname="sidecar",instance="$1"/g;
 	return map { /^(outbox_.*) (\S+)$/ ? { series => $1, values => "$2+0x30" } : () } split(/\n/, $metrics);
+}
+
+my ($health) = panel_queries(qr/^Health$/);
+my ($reasons) = panel_queries(qr/^Reasons$/);
+my ($parked) = grep { /parked/ } panel_queries(qr/^Subscriptions/);
+
+# A check for promtool: the query has one series for each of these values of the label, and no other.
+sub once_each
+{
+	my ($query, $label, $values) = @_;
+
+	return { expr => "count by ($label) ($query)",
+		exp_samples => [ map { { labels => qq({$label="$_"}), value => 1 } } @{ $values // [] } ] };
 }
 
 sub evaluate
 {
-	my ($series, @alerts) = @_;
+	my ($series, %expected) = @_;
 	my $file = PostgreSQL::Test::Utils::tempdir() . '/test.yml';
-	my $check = { expr => 'count by (alertname) (ALERTS)', eval_time => '30m',
-		exp_samples => [ map { { labels => qq({alertname="$_"}), value => 1 } } @alerts ] };
+	my @checks = (
+		once_each('ALERTS', 'alertname', $expected{alerts}),
+		once_each($reasons, 'reason', $expected{reasons}),
+		{ expr => $health, exp_samples => [ { value => $expected{health} // 0 } ] },
+		{ expr => "sum($parked) or vector(0)", exp_samples => [ { value => $expected{parked} // 0 } ] });
 
+	$_->{eval_time} = '30m' foreach @checks;
 	append_to_file($file, encode_json({ rule_files => ["$monitoring/prometheus-rules.yml"],
-		tests => [ { interval => '1m', input_series => $series, promql_expr_test => [$check] } ] }));
+		tests => [ { interval => '1m', input_series => $series, promql_expr_test => \@checks } ] }));
 	return join('', run_command([ qw(promtool test rules), $file ]));
 }
 
 # It scrapes again, because a passing state, such as a relay's start, would count for half an hour.
 sub alerts_are
 {
-	my ($name, $scrape, @alerts) = @_;
+	my ($name, $scrape, %expected) = @_;
 	my $answer;
 
-	return ok(wait_until(20, sub { ($answer = evaluate([ $scrape->() ], @alerts)) =~ /SUCCESS/ }), $name)
+	return ok(wait_until(20, sub { ($answer = evaluate([ $scrape->() ], %expected)) =~ /SUCCESS/ }), $name)
 	  || diag($answer);
 }
 
@@ -88,12 +111,24 @@ $node->backup('base');
 my $standby = OutboxCluster->new('standby');
 $standby->init_from_backup($node, 'base', has_streaming => 1);
 $standby->start;
-my @standby = scrape($standby, 'postgres');
-$standby->stop;
-alerts_are('its standby', sub { @standby });
-sql(q{SELECT outbox.pause('invoice')});
-alerts_are("the standby does not hide the primary's warning",
-	sub { (@standby, scrape($node, 'postgres')) }, 'OutboxWarning');
+
+sub scrape_both
+{
+	my @arguments = @_;
+
+	$node->wait_for_catchup($standby);
+	return map { scrape($_, @arguments) } $node, $standby;
+}
+
+alerts_are('with its standby', sub { scrape_both('postgres') });
+alerts_are('a standby alone is not ok', sub { scrape($standby, 'postgres') }, health => 1, reasons => ['standby']);
+
+sql(q{
+	CREATE FUNCTION refuse(outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'refused'; END$$;
+	SELECT outbox.subscribe('OUTBOX', 'refusing', 'public.refuse', subject => 'outbox.orders.>', max_attempts => 1)});
+await('postgres', 'SELECT count(*) = 1 FROM outbox.parked_messages');
+alerts_are("the standby neither hides nor repeats the primary's warning", sub { scrape_both('postgres') },
+	alerts => ['OutboxWarning'], health => 1, reasons => ['messages_parked'], parked => 1);
 
 add_source($node);
 source_sql($node, 'owner', q{SELECT outbox.grant_monitor('watcher'), outbox.enqueue('order', '1', 'placed', '{}')});
@@ -105,9 +140,25 @@ foreach my $case ([ first => 'active' ], [ second => 'waiting' ])
 	sql_in($db, q{CREATE EXTENSION outbox; SELECT outbox.bridge('} . source_conninfo($node) . q{')});
 	await($db, "SELECT state = '$state' FROM outbox.bridge_status");
 	wait_relay($node, $db) or die 'no relay';
-	alerts_are("a sidecar that is $state", sub { scrape($node, $db) });
 }
-alerts_are('their source', sub { scrape($node, 'shop') });
+
+sub scrape_sidecars { return map { scrape($node, $_) } qw(first second) }
+
+alerts_are('a sidecar and its spare', \&scrape_sidecars);
+alerts_are('a spare alone is not ok', sub { scrape($node, 'second') }, health => 1, reasons => ['sidecar_spare']);
+alerts_are('their source and its standby', sub { scrape_both('shop', 'postgres-exporter-source.yml') });
+$standby->stop;
+
+my $subscribe = q{
+	CREATE FUNCTION handle(outbox.message) RETURNS void LANGUAGE sql AS '';
+	SELECT outbox.subscribe('OUTBOX', 'shared', 'public.handle')};
+sql_in('first', $subscribe);
+await('first', 'SELECT applied > 0 FROM outbox.subscriptions');
+sql_in('second', $subscribe);
+await('second', q{SELECT bool_or(reason = 'subscription_standby') FROM outbox.health()});
+alerts_are('both sidecars have a subscription', \&scrape_sidecars);
+alerts_are('no sidecar is known to run it', sub { scrape($node, 'second') },
+	alerts => ['OutboxWarning'], health => 1, reasons => [qw(sidecar_spare subscription_standby)]);
 
 $node->append_conf('postgresql.conf', 'outbox.workers = 0');
 $node->restart;
