@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host }} is critical"
+          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host $labels.instance }} is critical"
           description: >-
             Events are stuck or lost, or would be if this standby or spare sidecar took over.
             SELECT * FROM outbox.health() there says why, and what to do.
@@ -36,7 +36,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host }} warns"
+          summary: "outbox.health() of database {{ $labels.datname }} at {{ or $labels.server $labels.host $labels.instance }} warns"
           description: "SELECT * FROM outbox.health() there says why, and what to do."
       - alert: OutboxEventsLate
         expr: max by (datname) (outbox_health_reason_active{reason="backlog_late"})
