@@ -36,7 +36,7 @@ EXCEPTION WHEN OTHERS THEN
     RAISE WARNING 'capture "%" of table % could not record the former name "%"', rule.name, rule.target, old_name
         USING DETAIL = format('The cause is: %s.', SQLERRM),
               HINT = 'If another column or table takes that name, outbox.health() will not warn. '
-                     'See docs/capture.md, "Migrations".';
+                     'See docs/schema-migrations.md, "Changing a captured table".';
 END $$;
 COMMENT ON FUNCTION outbox.capture_leave_name IS 'records in a capture''s definition that a rename has left a name';
 
