@@ -219,6 +219,12 @@ unpack_from_debian() {
 		dpkg -x "$download/$3"_*.deb "$WORK/$2" && chmod -R a+rX "$WORK/$2"
 }
 
+# conda_create NAME PACKAGE...: installs packages of conda-forge into $WORK/conda/NAME.
+conda_create() {
+	quietly env HOME="$WORK/conda" micromamba create -y -r "$WORK/conda/root" -p "$WORK/conda/$1" \
+		-c conda-forge --override-channels "${@:2}"
+}
+
 # find_conda_programs PROGRAM...: puts programs on the PATH that Debian lacks and conda-forge has, each in a package
 # of its name. Without micromamba they stay missing, and their tests skip.
 find_conda_programs() {
@@ -227,7 +233,17 @@ find_conda_programs() {
 		command -v "$program" >/dev/null || missing+=("$program")
 	done
 	[ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null || return 0
-	quietly env HOME="$WORK/conda" micromamba create -y -r "$WORK/conda/root" -p "$WORK/conda/programs" \
-		-c conda-forge --override-channels "${missing[@]}" || go_on_without "${missing[*]}"
+	conda_create programs "${missing[@]}" || go_on_without "${missing[*]}"
 	PATH=$PATH:$WORK/conda/programs/bin
+}
+
+# Exports NEWER_NODE_BIN as the folder of a Node.js that MikroORM runs on: the system's, or else conda-forge's.
+# Without micromamba it can stay unset, and that test skips.
+find_newer_node() {
+	if dpkg --compare-versions "$(node --print process.versions.node)" ge 22.17; then
+		NEWER_NODE_BIN=$(dirname "$(command -v node)")
+	elif command -v micromamba >/dev/null && conda_create node nodejs=24; then
+		NEWER_NODE_BIN=$WORK/conda/node/bin
+	fi
+	export NEWER_NODE_BIN
 }

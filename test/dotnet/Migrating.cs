@@ -1,11 +1,15 @@
+using DbUp;
+using DbUp.Builder;
 using Microsoft.EntityFrameworkCore.Infrastructure;
+using Microsoft.EntityFrameworkCore.Metadata;
 using Microsoft.EntityFrameworkCore.Migrations;
+using Microsoft.EntityFrameworkCore.Storage;
 using Npgsql;
 using Registrations;
 
 namespace Recipes;
 
-// The manual's ways to install either edition, and to capture a table, with EF Core. Each test has a new database.
+// What docs/schema-migrations.md says of EF Core and DbUp. Each test has a new database.
 public sealed class Migrating
 {
     [Theory, InlineData("extension"), InlineData("kit")]
@@ -24,14 +28,58 @@ public sealed class Migrating
     }
 
     [Fact]
-    public async Task AMigrationInstallsTheKit()
+    public async Task AnIdempotentScriptCannotSelect()
     {
-        await using var db = new WithKit(await NewDatabase("owner"));
+        await using var db = new WithSelect(await NewDatabase("postgres"));
 
+        var error = await Assert.ThrowsAsync<PostgresException>(() => RunScriptTwice(db));
+
+        Assert.Equal(PostgresErrorCodes.SyntaxError, error.SqlState);
+    }
+
+    [Theory, InlineData("extension"), InlineData("kit")]
+    public async Task AGeneratedMigrationKeepsAnUnpublishedEvent(string edition)
+    {
+        var options = await NewDatabase(edition == "kit" ? "owner" : "postgres");
+        await using DbContext installer = edition == "kit" ? new WithKit(options) : new WithExtension(options);
+        await using var db = new RegistrationsContext(options);
+        await using var next = new WithVenues(options);
+        await installer.Database.MigrateAsync();
         await db.Database.MigrateAsync();
+        await StopPublishing(db, edition);
+        db.Add(new Conference("pgconf", 250));
+        await db.SaveChangesAsync();
 
-        await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue('order', 1, 'placed', '1')");
-        Assert.Equal(["placed"], await EventTypes(db));
+        await next.GetService<IMigrationCommandExecutor>()
+            .ExecuteNonQueryAsync(GenerateMigration(db, next), next.GetService<IRelationalConnection>());
+
+        await Run(next, "UPDATE conferences SET venue = 'Riga'");
+        Assert.Equal(["conference.created", "conference.updated"], await PendingEventTypes(next));
+    }
+
+    [Theory, InlineData("extension"), InlineData("kit")]
+    public async Task DbUpKeepsAnUnpublishedEvent(string edition)
+    {
+        await using var db = new DbContext(await NewDatabase(edition == "kit" ? "owner" : "postgres"));
+        Assert.Null(FirstScripts(db, edition).WithVariablesDisabled().Build().PerformUpgrade().Error);
+        await StopPublishing(db, edition);
+        await Run(db, "INSERT INTO orders VALUES (1)");
+
+        var next = FirstScripts(db, edition).WithScript("4_note", "ALTER TABLE orders ADD note text;");
+        Assert.Null(next.WithVariablesDisabled().Build().PerformUpgrade().Error);
+
+        await Run(db, "UPDATE orders SET note = 'urgent'");
+        Assert.Equal(["order.created", "order.updated"], await PendingEventTypes(db));
+    }
+
+    [Fact]
+    public async Task DbUpTakesTheKitsQuotesForVariables()
+    {
+        await using var db = new DbContext(await NewDatabase("owner"));
+
+        var result = FirstScripts(db, "kit").Build().PerformUpgrade();
+
+        Assert.Equal("Variable kit has no value defined", result.Error?.Message);
     }
 
     [Fact]
@@ -61,6 +109,27 @@ public sealed class Migrating
         .UseOutbox()
         .Options;
 
+    // The kit has no sidecar here.
+    private static Task StopPublishing(DbContext db, string edition) =>
+        edition == "kit" ? Task.CompletedTask : Run(db, "SELECT outbox.disarm('a test')");
+
+    private static UpgradeEngineBuilder FirstScripts(DbContext db, string edition) => DeployChanges.To
+        .PostgresqlDatabase(db.Database.GetConnectionString()!)
+        .WithScript("1_outbox", edition == "kit" ? InstallKit.Sql : InstallExtension.Sql)
+        .WithScript("2_orders", "CREATE TABLE orders (id integer PRIMARY KEY);")
+        .WithScript("3_capture", "DO $$ BEGIN PERFORM outbox.capture('orders', 'order'); END $$;");
+
+    // "dotnet ef migrations add" makes this comparison of the last migration's snapshot with the new model.
+    private static IReadOnlyList<MigrationCommand> GenerateMigration(DbContext last, DbContext next)
+    {
+        var snapshot = last.GetService<IMigrationsAssembly>().ModelSnapshot!.Model;
+        var before = last.GetService<IModelRuntimeInitializer>().Initialize(snapshot);
+        var after = next.GetService<IDesignTimeModel>().Model;
+        var operations = next.GetService<IMigrationsModelDiffer>()
+            .GetDifferences(before.GetRelationalModel(), after.GetRelationalModel());
+        return next.GetService<IMigrationsSqlGenerator>().Generate(operations, after);
+    }
+
     // This is the script that "dotnet ef migrations script --idempotent" prints.
     private static async Task RunScriptTwice(DbContext db)
     {
@@ -78,7 +147,22 @@ public sealed class Migrating
 
     private static Task<List<string>> EventTypes(DbContext db) =>
         db.Database.SqlQuery<string>($"SELECT event_type FROM outbox.events").ToListAsync();
+
+    private static Task<List<string>> PendingEventTypes(DbContext db) => db.Database
+        .SqlQuery<string>($"SELECT event_type FROM outbox.events WHERE publish_state = 'pending' ORDER BY position")
+        .ToListAsync();
 }
+
+public sealed class WithVenues(DbContextOptions options) : RegistrationsContext(options)
+{
+    protected override void OnModelCreating(ModelBuilder modelBuilder)
+    {
+        base.OnModelCreating(modelBuilder);
+        modelBuilder.Entity<Conference>().Property<string?>("Venue");
+    }
+}
+
+public sealed class WithSelect(DbContextOptions options) : DbContext(options);
 
 public sealed class WithKit(DbContextOptions options) : DbContext(options);
 
@@ -87,12 +171,22 @@ public sealed class WithExtension(DbContextOptions options) : DbContext(options)
 [DbContext(typeof(WithKit)), Migration("20260101000000_InstallKit")]
 public sealed class InstallKit : Migration
 {
-    protected override void Up(MigrationBuilder migrationBuilder) =>
-        migrationBuilder.Sql(File.ReadAllText(Edition.Setting("TEST_KIT")));
+    internal static string Sql => File.ReadAllText(Edition.Setting("TEST_KIT"));
+
+    protected override void Up(MigrationBuilder migrationBuilder) => migrationBuilder.Sql(Sql);
 }
 
 [DbContext(typeof(WithExtension)), Migration("20260101000000_InstallExtension")]
 public sealed class InstallExtension : Migration
 {
-    protected override void Up(MigrationBuilder migrationBuilder) => migrationBuilder.Sql("CREATE EXTENSION outbox;");
+    internal const string Sql = "CREATE EXTENSION IF NOT EXISTS outbox;";
+
+    protected override void Up(MigrationBuilder migrationBuilder) => migrationBuilder.Sql(Sql);
+}
+
+[DbContext(typeof(WithSelect)), Migration("20260101000000_GrantWithSelect")]
+public sealed class GrantWithSelect : Migration
+{
+    protected override void Up(MigrationBuilder migrationBuilder) =>
+        migrationBuilder.Sql($"{InstallExtension.Sql} SELECT outbox.grant_producer('owner');");
 }

@@ -48,6 +48,7 @@ sub npm_folder
 	$cache //= PostgreSQL::Test::Utils::tempdir('npm');
 	PostgreSQL::Test::RecursiveCopy::copypath(checkout() . "/$name", $dir, filterfn => sub { $_[0] !~ /node_modules/ });
 	local $ENV{HOME} = $cache;
+	local $ENV{npm_config_update_notifier} = 'false';
 	IPC::Run::run(
 		[ 'npm', '--prefix', $dir, '--cache', "$cache/cache", 'ci', '--ignore-scripts', '--no-audit', '--no-fund', '--loglevel=error' ],
 		'<', \'', '>', \$out, '2>&1', IPC::Run::timeout(300)) or croak "npm ci in $name: exit $?: $out";
