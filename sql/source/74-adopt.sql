@@ -3,6 +3,7 @@
 
 -- @from log/citus.sql citus_tables citus_refuse
 -- @from enqueue/adopt_presets.sql adoption_column adoption_spring_listener adoption_preset adoption_advise
+-- @from enqueue/adopt_presets.sql adoption_advise_ef_core
 -- @from enqueue/adopt_row.sql adoption_complaint adoption_valid_headers adoption_valid_metadata adoption_enqueue
 -- @from enqueue/adopt.sql adoption_call adoption_marking adoption_columns adoption_install adopt unadopt
 -- @from enqueue/adopt.sql adoptions adoption_findings
@@ -33,7 +34,7 @@ COMMENT ON FUNCTION outbox.source_unsafe_adoptions IS 'part of outbox.health(): 
 INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE', unnest('{
     citus_tables, citus_refuse,
-    adoption_column, adoption_spring_listener, adoption_preset, adoption_advise,
+    adoption_column, adoption_spring_listener, adoption_preset, adoption_advise, adoption_advise_ef_core,
     adoption_complaint, adoption_valid_headers, adoption_valid_metadata, adoption_enqueue,
     adoption_call, adoption_marking, adoption_columns, adoption_install, adopt, unadopt}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');

@@ -382,9 +382,168 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'lastval_notice', NUL
 
 -- ---- sql/install/enqueue/adopt_presets.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_preset(
+    "table" regclass, preset text,
+    OUT aggregate_type text, OUT aggregate_id text, OUT event_type text, OUT payload text, OUT event_id text, OUT occurred_at text,
+    OUT not_before text, OUT content_type text, OUT condition text, OUT sort text, OUT mark text, OUT required text[], OUT sure boolean)
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    processed text;
+    completion text;
+    locked text;
+    id text := outbox.adoption_column("table", 'id');
+    id_type regtype;
+    id_sequence text;
+    name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
+BEGIN
+    IF preset IS NULL THEN
+        RETURN;
+    END IF;
+    -- whether a row that is there tells by itself that nobody has published it
+    sure := true;
+    event_id := id;
+    SELECT a.atttypid, pg_get_serial_sequence("table"::text, a.attname) INTO id_type, id_sequence
+    FROM pg_attribute a WHERE a.attrelid = "table" AND quote_ident(a.attname) = id;
+    -- Where a row tells no aggregate, each is its own: writers of one aggregate wait for each other until they commit,
+    -- which an application that never had that doesn't expect.
+    CASE preset
+    WHEN 'debezium' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'timestamp', 'createdat');
+        sure := false;
+        required := ARRAY['aggregatetype', 'aggregateid', 'type', 'payload'];
+    WHEN 'ef-core' THEN
+        aggregate_type := name;
+        aggregate_id := id;
+        IF id_type IS DISTINCT FROM 'uuid'::regtype THEN
+            event_id := coalesce(outbox.adoption_column("table", 'messageid'), id);
+        END IF;
+        event_type := outbox.adoption_column("table", 'type', 'eventtype');
+        payload := outbox.adoption_column("table", 'content', 'payload', 'data', 'eventdata');
+        occurred_at := outbox.adoption_column("table", 'occurredonutc', 'occurredon', 'occurredatutc', 'occurredat', 'createdonutc', 'createdatutc',
+                                              'createdutc', 'createdat', 'creationdate');
+        processed := outbox.adoption_column("table", 'processedonutc', 'processedon', 'processedatutc', 'processedat', 'processeddate', 'sentutc', 'sentat');
+        required := ARRAY['id', 'type', 'content', 'processed_on_utc'];
+    WHEN 'masstransit' THEN
+        aggregate_type := name;
+        -- the unit in which MassTransit keeps the order
+        aggregate_id := 'coalesce(' || outbox.adoption_column("table", 'outboxid') || ', ' || outbox.adoption_column("table", 'inboxmessageid') || ')';
+        event_type := 'left(split_part(' || outbox.adoption_column("table", 'messagetype') || ', '';'', 1), 255)';
+        payload := outbox.adoption_column("table", 'body');
+        content_type := outbox.adoption_column("table", 'contenttype');
+        event_id := outbox.adoption_column("table", 'messageid');
+        occurred_at := outbox.adoption_column("table", 'senttime');
+        not_before := outbox.adoption_column("table", 'enqueuetime');
+        -- A scheduled message must not hold up the others of its transaction.
+        IF num_nulls(not_before, aggregate_id, event_id) = 0 THEN
+            aggregate_id := format('CASE WHEN %s IS NULL THEN (%s)::text ELSE %s::text END',
+                                   not_before, aggregate_id, event_id);
+        END IF;
+        -- A consumer's response is awaited on the bus. The consumer sends it even if the delivery service is off.
+        condition := outbox.adoption_column("table", 'inboxmessageid') || ' IS NULL OR '
+                     || outbox.adoption_column("table", 'requestid') || ' IS NULL';
+        sort := outbox.adoption_column("table", 'sequencenumber');
+        mark := 'delete';
+        required := ARRAY['outbox_id', 'inbox_message_id', 'message_type', 'body'];
+    WHEN 'wolverine' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'body');
+        -- An envelope begins with the time at which it was sent: eight bytes, the lowest first.
+        SELECT string_agg(format('substr(%s, %s, 1)', payload, byte), ' || ' ORDER BY byte DESC) || ', ctid' INTO sort
+        FROM pg_attribute a, generate_series(1, 8) byte
+        WHERE a.attrelid = "table" AND quote_ident(a.attname) = payload AND a.atttypid = 'bytea'::regtype;
+        mark := 'delete';
+        required := ARRAY['id', 'message_type', 'body'];
+    WHEN 'spring-modulith' THEN
+        aggregate_type := name;
+        aggregate_id := event_id;
+        event_type := outbox.adoption_column("table", 'eventtype');
+        payload := outbox.adoption_column("table", 'serializedevent');
+        occurred_at := outbox.adoption_column("table", 'publicationdate');
+        processed := outbox.adoption_column("table", 'completiondate');
+        condition := outbox.adoption_spring_listener("table");
+        -- From 2.0 on, a row counts as incomplete until its status says otherwise.
+        SELECT quote_ident(a.attname) || ' = ''COMPLETED''' INTO completion
+        FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+        WHERE a.attrelid = "table" AND lower(a.attname) = 'status' AND t.typcategory IN ('S', 'E');
+        required := ARRAY['id', 'listener_id', 'event_type', 'serialized_event', 'completion_date'];
+    WHEN 'pg-transactional-outbox' THEN
+        aggregate_type := outbox.adoption_column("table", 'aggregatetype');
+        aggregate_id := outbox.adoption_column("table", 'aggregateid');
+        event_type := outbox.adoption_column("table", 'messagetype');
+        payload := outbox.adoption_column("table", 'payload');
+        occurred_at := outbox.adoption_column("table", 'createdat');
+        processed := outbox.adoption_column("table", 'processedat');
+        condition := outbox.adoption_column("table", 'abandonedat') || ' IS NULL';
+        -- A row that is not scheduled has a time in 1970.
+        locked := outbox.adoption_column("table", 'lockeduntil');
+        not_before := 'CASE WHEN ' || locked || ' > clock_timestamp() THEN ' || locked || ' END';
+        required := ARRAY['aggregate_type', 'aggregate_id', 'message_type', 'payload', 'processed_at'];
+    ELSE
+        RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
+            HINT = 'Presets are debezium, ef-core, masstransit, wolverine, spring-modulith and pg-transactional-outbox; or map the columns yourself.';
+    END CASE;
+    -- A sequence records the order of the INSERTs. Numbers that writers take in blocks only settle equal times.
+    sort := CASE
+        WHEN sort IS NOT NULL THEN sort
+        WHEN id_sequence IS NOT NULL THEN id
+        WHEN id_type IN ('integer'::regtype, 'bigint'::regtype) THEN concat_ws(', ', occurred_at, id)
+        ELSE concat_ws(', ', occurred_at, 'ctid') END;
+    IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
+        condition := concat_ws(' AND ', processed || ' IS NULL', condition);
+        mark := processed || ' = pg_catalog.clock_timestamp()' || coalesce(', ' || completion, '');
+        sure := processed IS NOT NULL;
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.adoption_advise("table" regclass, preset text, has_preset_condition boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    has_only_others boolean;
+BEGIN
+    IF preset IN ('masstransit', 'wolverine') AND has_preset_condition THEN
+        RAISE NOTICE 'preset "%" forwards commands as well as events', preset USING
+            DETAIL = 'By default a forwarded row is deleted, so its message may never reach the bus.',
+            HINT = 'Name the messages that move in a condition, as docs/migrating.md shows.';
+    END IF;
+    IF preset = 'masstransit' THEN
+        RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
+            USING HINT = 'Schedule the clean-up in docs/migrating.md, "MassTransit".';
+    ELSIF preset = 'spring-modulith' AND has_preset_condition THEN
+        EXECUTE format('SELECT EXISTS (SELECT FROM %1$s) AND NOT EXISTS (SELECT FROM %1$s WHERE %2$s)',
+                       "table", coalesce(outbox.adoption_spring_listener("table"), 'true')) INTO has_only_others;
+        IF has_only_others THEN
+            RAISE WARNING 'no row of table % belongs to a listener that the preset forwards', "table" USING
+                DETAIL = 'It forwards the rows of EventExternalizerModuleListener and DelegatingEventExternalizer.',
+                HINT = 'Enable event externalization, or pass a condition that selects your listener''s open rows.';
+        END IF;
+    END IF;
+END $$;
+CREATE FUNCTION outbox.adoption_advise_ef_core("table" regclass)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
+        DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
+        HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
+    IF EXISTS (SELECT FROM pg_constraint k
+               JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = k.conkey[1]
+               WHERE k.conrelid = "table" AND k.contype = 'p' AND a.atttypid = 'uuid'::regtype) THEN
+        RAISE WARNING 'the events of one save to table % can be out of order', "table" USING
+            DETAIL = 'EF Core sorts its INSERTs by the primary key, which is a uuid.',
+            HINT = 'Give the table a numeric key, and keep the uuid as "MessageId". See docs/migrating.md, "EF Core".';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_advise_ef_core IS
+'part of outbox.adopt(): tells the caller what EF Core does to rows that share aggregates';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'adoption_advise_ef_core', NULL, '1.5.0');
 
 -- ---- sql/install/enqueue/adopt_row.sql
 
@@ -423,6 +582,84 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoptio
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_call(
+    "table" regclass, aggregate_type text, aggregate_id text, event_type text, payload text, event_id text, occurred_at text, not_before text,
+    headers text, content_type text, subject text)
+RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    type regtype;
+    call text;
+    suffix text;
+    part record;
+    conversion text;
+    -- Without metadata that must be parsed, a row needs no adoption_enqueue(), which costs as much as its event.
+    is_direct boolean := num_nonnulls(headers, content_type, subject) = 0;
+    moment text := 'NULL::timestamptz';
+BEGIN
+    EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
+    call := CASE type
+        WHEN 'jsonb'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'json'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'text'::regtype THEN format('coalesce(%s, ''null'')', payload)
+        WHEN 'varchar'::regtype THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN 'bytea'::regtype THEN format('coalesce(%s, '''')', payload)
+    END;
+    IF call IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
+            HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
+    END IF;
+    suffix := CASE type WHEN 'jsonb'::regtype THEN '' WHEN 'bytea'::regtype THEN '_bytes' ELSE '_text' END;
+    -- A missing privilege must fail this call, and not the application's first INSERT.
+    CASE type
+        WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
+        WHEN 'bytea'::regtype THEN PERFORM outbox.enqueue_bytes('', '', '', NULL::bytea) LIMIT 0;
+        ELSE PERFORM outbox.enqueue_text('', '', '', NULL::text) LIMIT 0;
+    END CASE;
+    FOR part IN
+        SELECT * FROM (VALUES ('aggregate_type', aggregate_type, 'text'), ('aggregate_id', aggregate_id, 'text'), ('event_type', event_type, 'text'),
+            ('event_id', event_id, 'uuid'), ('occurred_at', occurred_at, 'timestamptz'), ('not_before', not_before, 'timestamptz'),
+            ('headers', headers, 'jsonb'), ('content_type', content_type, 'text'), ('subject', subject, 'text')) p(name, expression, wanted)
+        WHERE expression IS NOT NULL
+    LOOP
+        EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', part.expression, "table") INTO type;
+        IF part.name = 'event_id' AND type <> 'uuid'::regtype AND upper(part.expression) <> 'NULL' THEN
+            RAISE WARNING datatype_mismatch USING
+                MESSAGE = format('event_id is not used, because %s is of type %s', part.expression, type),
+                DETAIL = 'Each event gets a new id.',
+                HINT = CASE WHEN (SELECT t.typcategory = 'S' OR t.typbasetype = 'uuid'::regtype
+                                  FROM pg_type t WHERE t.oid = type)
+                    THEN format('If all values are UUIDs, adopt the table with event_id => %L.',
+                                format('(%s)::uuid', part.expression))
+                    ELSE 'Pass a column of type uuid as event_id, or ''NULL'' if there is none.' END;
+            CONTINUE;
+        END IF;
+        conversion := CASE
+            WHEN part.wanted = 'text' THEN '(%s)::text'
+            -- A time without a zone is UTC.
+            WHEN part.wanted = 'timestamptz' AND type = 'timestamp'::regtype THEN '((%s) AT TIME ZONE ''UTC'')'
+            WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
+                  FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
+            ELSE '(%s)::' || part.wanted END;
+        IF is_direct AND part.name = 'occurred_at' THEN
+            is_direct := type IN ('timestamp'::regtype, 'timestamptz'::regtype);
+            moment := format(conversion, part.expression);
+            CONTINUE WHEN is_direct;
+        END IF;
+        -- adoption_enqueue() parses the optional values itself, so that a malformed one fails no INSERT.
+        call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
+                               CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
+                                    WHEN part.name = 'not_before' THEN '::timestamptz' END);
+    END LOOP;
+    IF NOT is_direct THEN
+        RETURN format('outbox.adoption_enqueue(payload%s => %s)', suffix, call);
+    END IF;
+    RETURN format(
+        'outbox.enqueue%1$s(payload => %2$s, occurred_at => CASE WHEN %3$s <@ %4$L::tstzrange THEN %3$s END, '
+        'headers => CASE WHEN NOT %3$s <@ %4$L::tstzrange THEN '
+        '(outbox.adoption_valid_metadata((%5$s)::text, NULL, NULL, NULL, %3$s::text, NULL, NULL)).headers::jsonb END, '
+        'on_conflict => ''return'')', suffix, call, moment, '[0001-01-01 +00,10000-01-01 +00)', aggregate_type);
+END $$;
 CALL outbox.fix_settings('outbox.adoption_marking');
 CREATE OR REPLACE FUNCTION outbox.adoption_columns("table" regclass, expressions text)
 RETURNS text LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
@@ -588,7 +825,10 @@ BEGIN
     IF expiry IS NOT NULL THEN
         call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
     END IF;
-    PERFORM outbox.adoption_advise("table", preset, condition = known.condition);
+    PERFORM outbox.adoption_advise("table", preset, condition IS NOT DISTINCT FROM known.condition);
+    IF preset = 'ef-core' AND aggregate_id IS DISTINCT FROM known.aggregate_id THEN
+        PERFORM outbox.adoption_advise_ef_core("table");
+    END IF;
     condition := coalesce(condition, 'true');
     is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
     backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));

@@ -33,6 +33,9 @@ DECLARE
     processed text;
     completion text;
     locked text;
+    id text := outbox.adoption_column("table", 'id');
+    id_type regtype;
+    id_sequence text;
     name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
 BEGIN
     IF preset IS NULL THEN
@@ -40,7 +43,9 @@ BEGIN
     END IF;
     -- whether a row that is there tells by itself that nobody has published it
     sure := true;
-    event_id := outbox.adoption_column("table", 'id');
+    event_id := id;
+    SELECT a.atttypid, pg_get_serial_sequence("table"::text, a.attname) INTO id_type, id_sequence
+    FROM pg_attribute a WHERE a.attrelid = "table" AND quote_ident(a.attname) = id;
     -- Where a row tells no aggregate, each is its own: writers of one aggregate wait for each other until they commit,
     -- which an application that never had that doesn't expect.
     CASE preset
@@ -50,17 +55,18 @@ BEGIN
         event_type := outbox.adoption_column("table", 'type', 'eventtype');
         payload := outbox.adoption_column("table", 'payload');
         occurred_at := outbox.adoption_column("table", 'timestamp', 'createdat');
-        sort := occurred_at;
         sure := false;
         required := ARRAY['aggregatetype', 'aggregateid', 'type', 'payload'];
     WHEN 'ef-core' THEN
         aggregate_type := name;
-        aggregate_id := event_id;
+        aggregate_id := id;
+        IF id_type IS DISTINCT FROM 'uuid'::regtype THEN
+            event_id := coalesce(outbox.adoption_column("table", 'messageid'), id);
+        END IF;
         event_type := outbox.adoption_column("table", 'type', 'eventtype');
         payload := outbox.adoption_column("table", 'content', 'payload', 'data', 'eventdata');
         occurred_at := outbox.adoption_column("table", 'occurredonutc', 'occurredon', 'occurredatutc', 'occurredat', 'createdonutc', 'createdatutc',
                                               'createdutc', 'createdat', 'creationdate');
-        sort := occurred_at;
         processed := outbox.adoption_column("table", 'processedonutc', 'processedon', 'processedatutc', 'processedat', 'processeddate', 'sentutc', 'sentat');
         required := ARRAY['id', 'type', 'content', 'processed_on_utc'];
     WHEN 'masstransit' THEN
@@ -73,6 +79,14 @@ BEGIN
         event_id := outbox.adoption_column("table", 'messageid');
         occurred_at := outbox.adoption_column("table", 'senttime');
         not_before := outbox.adoption_column("table", 'enqueuetime');
+        -- A scheduled message must not hold up the others of its transaction.
+        IF num_nulls(not_before, aggregate_id, event_id) = 0 THEN
+            aggregate_id := format('CASE WHEN %s IS NULL THEN (%s)::text ELSE %s::text END',
+                                   not_before, aggregate_id, event_id);
+        END IF;
+        -- A consumer's response is awaited on the bus. The consumer sends it even if the delivery service is off.
+        condition := outbox.adoption_column("table", 'inboxmessageid') || ' IS NULL OR '
+                     || outbox.adoption_column("table", 'requestid') || ' IS NULL';
         sort := outbox.adoption_column("table", 'sequencenumber');
         mark := 'delete';
         required := ARRAY['outbox_id', 'inbox_message_id', 'message_type', 'body'];
@@ -81,6 +95,10 @@ BEGIN
         aggregate_id := event_id;
         event_type := outbox.adoption_column("table", 'messagetype');
         payload := outbox.adoption_column("table", 'body');
+        -- An envelope begins with the time at which it was sent: eight bytes, the lowest first.
+        SELECT string_agg(format('substr(%s, %s, 1)', payload, byte), ' || ' ORDER BY byte DESC) || ', ctid' INTO sort
+        FROM pg_attribute a, generate_series(1, 8) byte
+        WHERE a.attrelid = "table" AND quote_ident(a.attname) = payload AND a.atttypid = 'bytea'::regtype;
         mark := 'delete';
         required := ARRAY['id', 'message_type', 'body'];
     WHEN 'spring-modulith' THEN
@@ -89,7 +107,6 @@ BEGIN
         event_type := outbox.adoption_column("table", 'eventtype');
         payload := outbox.adoption_column("table", 'serializedevent');
         occurred_at := outbox.adoption_column("table", 'publicationdate');
-        sort := occurred_at;
         processed := outbox.adoption_column("table", 'completiondate');
         condition := outbox.adoption_spring_listener("table");
         -- From 2.0 on, a row counts as incomplete until its status says otherwise.
@@ -103,7 +120,6 @@ BEGIN
         event_type := outbox.adoption_column("table", 'messagetype');
         payload := outbox.adoption_column("table", 'payload');
         occurred_at := outbox.adoption_column("table", 'createdat');
-        sort := occurred_at;
         processed := outbox.adoption_column("table", 'processedat');
         condition := outbox.adoption_column("table", 'abandonedat') || ' IS NULL';
         -- A row that is not scheduled has a time in 1970.
@@ -114,6 +130,12 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
             HINT = 'Presets are debezium, ef-core, masstransit, wolverine, spring-modulith and pg-transactional-outbox; or map the columns yourself.';
     END CASE;
+    -- A sequence records the order of the INSERTs. Numbers that writers take in blocks only settle equal times.
+    sort := CASE
+        WHEN sort IS NOT NULL THEN sort
+        WHEN id_sequence IS NOT NULL THEN id
+        WHEN id_type IN ('integer'::regtype, 'bigint'::regtype) THEN concat_ws(', ', occurred_at, id)
+        ELSE concat_ws(', ', occurred_at, 'ctid') END;
     IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
         condition := concat_ws(' AND ', processed || ' IS NULL', condition);
         mark := processed || ' = pg_catalog.clock_timestamp()' || coalesce(', ' || completion, '');
@@ -128,6 +150,11 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     has_only_others boolean;
 BEGIN
+    IF preset IN ('masstransit', 'wolverine') AND has_preset_condition THEN
+        RAISE NOTICE 'preset "%" forwards commands as well as events', preset USING
+            DETAIL = 'By default a forwarded row is deleted, so its message may never reach the bus.',
+            HINT = 'Name the messages that move in a condition, as docs/migrating.md shows.';
+    END IF;
     IF preset = 'masstransit' THEN
         RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
             USING HINT = 'Schedule the clean-up in docs/migrating.md, "MassTransit".';
@@ -143,8 +170,26 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.adoption_advise IS 'part of outbox.adopt(): tells the caller what a preset leaves undone';
 
+CREATE FUNCTION outbox.adoption_advise_ef_core("table" regclass)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
+        DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
+        HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
+    IF EXISTS (SELECT FROM pg_constraint k
+               JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = k.conkey[1]
+               WHERE k.conrelid = "table" AND k.contype = 'p' AND a.atttypid = 'uuid'::regtype) THEN
+        RAISE WARNING 'the events of one save to table % can be out of order', "table" USING
+            DETAIL = 'EF Core sorts its INSERTs by the primary key, which is a uuid.',
+            HINT = 'Give the table a numeric key, and keep the uuid as "MessageId". See docs/migrating.md, "EF Core".';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.adoption_advise_ef_core IS
+'part of outbox.adopt(): tells the caller what EF Core does to rows that share aggregates';
+
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 -- These are public, because a role may have got its privileges by hand under an earlier release.
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'adoption_advise_ef_core', NULL, '1.5.0');
