@@ -7,7 +7,6 @@ use strict;
 use warnings;
 
 use IPC::Run;
-use OutboxNode qw(checkout);
 use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
@@ -161,25 +160,6 @@ sql('SELECT change(1)');
 is(sql(q{SELECT old_relay(); SELECT count(*) FROM published_by_the_old_relay o JOIN outbox.events e ON e.event_id = o.id}) =~ s/\n//r, 0, 'the old relay repeats nothing of ours');
 is(sql(q{SELECT count(*) FROM "OutboxMessages" WHERE "ProcessedOnUtc" IS NULL}), 0, '... and publishes what is new');
 is(sql(q{SELECT outbox.adopt('"OutboxMessages"', 'ef-core')}), 0, 'adopted again, it has nothing left to take over');
-
-# ------------------------------------------------- docs/migrating.md, tried on all the tables
-
-my ($ddl, $documented) = map { slurp_file(checkout() . "/$_") } qw(sql/adopt.sql docs/migrating.md);
-my @tables = $ddl =~ /^(CREATE TABLE .*?;)$/msg;
-my @statements = map { s/^(?:BEGIN|COMMIT);.*$//mgr } grep { /adopt\(/ } $documented =~ /^```sql\n(.*?)^```/msg;
-$node->safe_psql($db, 'CREATE DATABASE documented');
-$node->safe_psql('documented', join("\n", 'CREATE EXTENSION outbox; CREATE SCHEMA shop;', @tables,
-	'ALTER TABLE outbox_pto RENAME TO outbox;',
-	'CREATE TABLE shop.events (id uuid PRIMARY KEY, order_id text, kind text, body bytea, created_at timestamptz, sent_at timestamptz);'));
-cmp_ok(scalar(@statements), '>=', 8, 'statements in the document');
-foreach my $statement (@statements)
-{
-	my ($table) = $statement =~ /adopt\('([^']+)'/;
-	my ($failed, $out, $why) = $node->psql('documented', "BEGIN; $statement; SELECT 'adopted ' || \"table\" FROM outbox.adoptions; ROLLBACK", on_error_stop => 1);
-
-	is($failed, 0, "$table as documented") or diag($why);
-	like($out, qr/^adopted /m, '... is adopted');
-}
 
 check_no_crash($node);
 done_testing();

@@ -173,7 +173,7 @@ sub run_example
 my ($run, $not_run) = (0, 0);
 # These pages have tests of their own, which run all their blocks and look at more.
 my %elsewhere = ('docs/wire-format.md' => 'manual/wire_format', 'docs/capture.md' => 'capture/events_and_order',
-	'docs/migrating.md' => 'enqueue/adopt', 'docs/recovery.md' => 'manual/runbook_streams',
+	'docs/migrating.md' => 'enqueue/adopt_recipes', 'docs/recovery.md' => 'manual/runbook_streams',
 	'docs/uninstalling.md' => 'manual/uninstalling',
 	'docs/managed.md' => 'manual/managed', 'docs/tutorial.md' => 'manual/tutorial',
 	'docs/read-models.md' => 'manual/read_models');
