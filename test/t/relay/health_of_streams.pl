@@ -39,6 +39,8 @@ burst($node, $db, 'hosted', 1);
 ok(wait_until(60, sub { failures() >= 3 }), 'an event fails again and again');
 like($node->safe_psql($db, q{SELECT detail FROM outbox.health() WHERE reason = 'stream_trouble'}), qr/$cause/, '... and health() still has the cause');
 like(remedy('stream_trouble'), qr/outbox\.stream_config/, '... with the setting in its remedy');
+like($node->safe_psql($db, 'SELECT outbox.named_stream_remedy(stream, state, last_error) FROM outbox.status()'),
+	qr/outbox\.stream_config or in the route/, '... which a routed stream gets for this error too');
 alter_system($node, q{outbox.stream_config = '{"max_bytes": 900000}'});
 ok(wait_published($node, $db, 1), 'the setting mends it, although three replicas would not fit');
 healthy('max_bytes is set');
