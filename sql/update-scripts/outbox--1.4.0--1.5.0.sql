@@ -170,6 +170,7 @@ DECLARE
     item record;
     highest bigint;
     keys bigint[];
+    archives text;
 BEGIN
     -- Waits for those who are just loading something.
     LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
@@ -217,10 +218,25 @@ BEGIN
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.branch_lineage();
     PERFORM outbox.identify(), outbox.tell_armed();
+    -- An operator may not see the values.
+    SELECT string_agg(s, ' and ') INTO archives
+    FROM unnest('{outbox.archive_directory, outbox.archive_url}'::text[]) s WHERE current_setting(s, true) <> '';
+    IF archives IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = format('this database will archive its events to %s', archives),
+            DETAIL = 'If the original has the same archive, its replays can include the events of this copy.',
+            HINT = 'For a test copy, have a superuser empty outbox.archive_directory and outbox.archive_url.';
+    END IF;
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
         DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
 END $$;
+COMMENT ON FUNCTION outbox.arm() IS
+'lets a copy of a database publish its pending events, run its subscriptions and remove old events. Call it only when the original no longer does so.
+Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() fail with SQLSTATE 55000.
+
+New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
+It gives a notice if an archive is set, because a test copy must not write to the original''s.
+It is refused while an enabled subscription of logical replication writes into the log. See docs/upgrading.md';
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
@@ -900,6 +916,18 @@ COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that 
 COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
 COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
 COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
+CREATE OR REPLACE FUNCTION outbox.adoption_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'adoption_disabled', format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog. '
+                      'They then arrive after newer rows.',
+                      c.relowner::regrole, a."table")
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
+END $$;
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
     remedy => 'Enable the trigger outbox_adopted.');
@@ -1015,6 +1043,43 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_rela
 
 -- ---- sql/install/relay/failures.sql
 
+CREATE OR REPLACE FUNCTION outbox.failure_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    n bigint;
+    aggregates bigint;
+    example bigint;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
+        'SELECT outbox.redrive(); to give up one event instead, run '
+        'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
+    price CONSTANT text := ' -- Under the policy skip, a redriven event arrives after later ones of its aggregate.';
+BEGIN
+    SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)),
+                   format(advice, 'blocked_aggregates', example)
+            FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
+                SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
+    END IF;
+    SELECT count(*) INTO n FROM (SELECT FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
+                                            (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
+    END IF;
+    SELECT count(*), min(x.position) INTO n, example
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
+                   format(advice, 'dead_letters', example) || price;
+    END IF;
+END $$;
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
     section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
     remedy => 'Repair the cause and redrive the failed events, or discard them.');
@@ -1032,8 +1097,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, fail
 
 CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox.duplicate_findings',
     section => 'Event id used before', meaning => 'the stream recently dropped a new event as a duplicate',
-    remedy => 'Give each event its own event_id, and enqueue the missing events again. To end this warning, run '
-              'SELECT outbox.reset_stats();');
+    remedy => 'Give each event its own event_id, and enqueue the missing events again. They then arrive after '
+              'later ones. To end this warning, run SELECT outbox.reset_stats();');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
@@ -1094,7 +1159,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
 CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
     section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
-    remedy => 'Give the account''s streams a max_age or max_bytes, remove messages, or raise the limit.');
+    remedy => 'Raise the limit. Or give the account''s streams a max_age or max_bytes, or remove messages: a '
+              'consumer that has not read the removed messages loses them.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
 
@@ -1111,6 +1177,20 @@ COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet ans
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+CREATE OR REPLACE FUNCTION outbox.named_stream_remedy(stream text, state text, last_error text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and each needs a connection of its own: check the limits on connections of NATS and of the account.'
+            WHEN last_error ~ '"no_ack"' THEN format('Set "no_ack" to false in the configuration of stream %s.', stream)
+            WHEN last_error ~ 'lost its consumers' THEN format('Create the consumers of stream %s again.', stream)
+            WHEN last_error ~ 'could not create' THEN format('Correct what the detail names, in outbox.stream_config or in the route, or create stream %s yourself.', stream)
+            WHEN last_error ~* 'no permission to publish|permissions violation' THEN format('Permit the NATS user to publish to the subjects of stream %s.', stream)
+            WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)
+                THEN format('Restore or create stream %s. The relay does not create it during the pause.', stream)
+            WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
+            WHEN last_error ~ 'error 10077: maximum'
+                THEN format('Make room in stream %s: raise its limits, or remove messages. '
+                            'A consumer that has not read them loses them.', stream)
+            ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
+                        outbox.shell_word(stream)) END;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
     ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
@@ -1196,6 +1276,38 @@ SELECT 'owner', 'ALL', unnest('{stream_is_unchecked, unchecked_streams, check_tr
 -- ---- sql/install/retention/ranges.sql
 
 CALL outbox.fix_settings('outbox.ranges');
+CREATE OR REPLACE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    IF EXISTS (SELECT FROM outbox.unchecked_streams() u WHERE u.is_tried) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up',
+                   format('the range that was closed at %s has not been removed: %s', r.closed_at, t.trouble),
+                   'Let the relay reach the stream, and watch the free disk space until then. If the disk fills, or '
+                   'the stream is gone for good, run SELECT * FROM outbox.purge(); that gives up repairing the '
+                   'removed events.'
+            FROM outbox.ring r, outbox.retention_cutoffs() c, outbox.check_trouble(r.child) t (trouble)
+            WHERE t.trouble IS NOT NULL AND c.before IS NOT NULL AND NOT r.closed_at <@ outbox.stamps_since(c.before)
+            ORDER BY r.generation LIMIT 1;
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();'
+                        ELSE outbox.release_remedy(v.reason) END
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
+                 coalesce(outbox.range_trouble(r.child), outbox.check_trouble(r.child)) t(trouble)
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+END $$;
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
@@ -1296,6 +1408,28 @@ COMMENT ON COLUMN outbox.replays.note IS
 CALL outbox.copy_comments('outbox.replays', 'outbox.replay_progress');
 COMMENT ON COLUMN outbox.replay_progress.rate IS 'events per second of the current run';
 COMMENT ON COLUMN outbox.replay_progress.eta IS 'time left at that rate';
+CREATE OR REPLACE FUNCTION outbox.replay_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'replay_stopped', format('replay %s is %s; it has reached position %s, and was last updated at %s%s', j.batch_id, j.state, j.position_reached,
+                                        coalesce(j.updated_at, j.requested_at),
+                                        ': ' || outbox.without_source_text(j.last_error)),
+               CASE WHEN j.state = 'stopped' AND j.last_error LIKE '%; start a new replay %'
+                    THEN 'Start a new replay as the error says; to abandon this one'
+                    WHEN j.state = 'stopped'
+                    THEN format('Repair the cause, then run SELECT outbox.replay_resume(%L);', j.batch_id)
+                         || ' to abandon the replay instead'
+                    WHEN j.state = 'running' AND j.last_error IS NOT NULL
+                    THEN 'Repair what the error names, and the replay continues; to abandon it instead'
+                    ELSE 'See the server log, and check that one of max_worker_processes is free;'
+                         || ' to abandon the replay instead'
+               END || format(', run SELECT outbox.replay_cancel(%L);', j.batch_id)
+        FROM outbox.replay_job j
+        WHERE j.source <> 'verify' -- Its caller gets the error.
+          AND (j.state = 'stopped' OR j.state IN ('queued', 'running') AND (j.last_error IS NOT NULL OR greatest(j.requested_at, j.updated_at) < clock_timestamp() - interval '1 min'));
+END $$;
 CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.replay_findings',
     section => 'Replay stopped', meaning => 'a replay has stopped, or has no worker',
     remedy => 'See the server log, and check that one of max_worker_processes is free.');
@@ -1347,6 +1481,52 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE FUNCTION outbox.release_remedy(trouble text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT format('Restore or repair stream %s as in docs/recovery.md. If it is gone for good, run '
+                      'SELECT outbox.forget_loss(%1$L); and then, in another transaction, '
+                      'SELECT * FROM outbox.purge(); that gives up the events that it has lost.', s.stream)
+        FROM (SELECT l.stream FROM outbox.stream_loss l UNION SELECT m.stream FROM outbox.stream_mark m) s
+        WHERE starts_with(trouble, format('stream %s ', s.stream))
+        LIMIT 1);
+END $$;
+COMMENT ON FUNCTION outbox.release_remedy(text) IS
+'the remedy for a range that is kept for a result of outbox.loss_trouble(); null for any other text';
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L); -- This gives up the events that no verify can judge.',
+                                l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
+                         ' Consumers get old events again, after newer ones.'
+                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones.' END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true);');
@@ -1357,6 +1537,7 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.4.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'release_remedy', NULL, '1.5.0');
 
 -- ---- sql/install/verify/verify.sql
 
@@ -2467,6 +2648,8 @@ BEGIN
                format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
                       CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
                           ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               CASE WHEN EXISTS (SELECT FROM outbox.stream_losses x WHERE x.stream = s.stream COLLATE "C")
+                    THEN 'Resolve stream_lost_events first: repair the stream as in docs/recovery.md. ' ELSE '' END ||
                format('Unless a repair has sent all events again, backfill() a capture, or follow "A consumer needs '
                       'old events again" in docs/replay.md. Replayed events arrive after newer ones, and overwrite '
                       'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '
@@ -2504,6 +2687,89 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    waits CONSTANT text := 'waits for its NATS consumer';
+BEGIN
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE WHEN s.state = 'paused' THEN 'subscription_paused'
+                        WHEN s.state <> 'not connected' OR starts_with(s.last_error, waits) IS NOT TRUE
+                        THEN 'subscription_stopped'
+                        -- A spare has the same subscriptions as the active sidecar, and must pass its check.
+                        WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                        THEN 'subscription_standby'
+                        ELSE 'consumer_in_use' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           -- A sidecar gets the declared remedy of subscription_standby.
+                           WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                           THEN NULL
+                           WHEN starts_with(s.last_error, waits)
+                           THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
+                                       'the consumer, run SELECT outbox.take_over_consumer(%L, %L); '
+                                       'its present reader can then miss messages.',
+                                       s.stream, s.durable)
+                           WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
+                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
+                                'create consumers on it. The subscription keeps trying.' END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+                AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
+            UNION ALL
+            SELECT 'subscription_stopped',
+                   format('subscription %s/%s cannot start again: role "%s" was renamed or dropped, or can''t log in',
+                          s.stream, s.durable, s.run_as),
+                   format('As a superuser, replace ROLE by a login role in SELECT outbox.alter_subscription(%L, %L, '
+                          'run_as => ''ROLE'');', coalesce(s.route, s.stream), s.durable)
+            FROM outbox.subscription s
+            WHERE NOT s.paused AND s.run_as NOT IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin)
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+            UNION ALL
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(s.waiting, 1)), NULL
+            FROM outbox.subscriptions s WHERE s.lag > outbox.lag_limit()
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at
+                  FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format(CASE WHEN max(p.attempts) = 0
+                          THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                          ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
+                          s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
+                   || ' -- Under the policy skip, a retried message is handled after later ones of its aggregate.'
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
     also_found_by => 'outbox.partition_findings',
     section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
@@ -2546,6 +2812,26 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/bridge/configuration.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_configuration() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
+BEGIN
+    RETURN (SELECT jsonb_object_agg(c.key, c.value) FROM (
+        SELECT e.key, e.value FROM outbox.bridge_saved s, jsonb_each(s.configuration) e
+        WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
+        UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
+        UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
+        UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
+        UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
+        UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
+                  FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
+        UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
+            SELECT current_setting('outbox.stream', true)
+            UNION ALL SELECT unnest(r.streams) FROM outbox.routes r
+            UNION ALL SELECT m.stream FROM outbox.stream_mark m
+            UNION ALL SELECT j.target_stream FROM outbox.replay_job j WHERE j.target_url IS NULL) streams (s)
+        WHERE s <> '') c);
+END $$;
 CREATE OR REPLACE FUNCTION outbox.bridge_configure(answer jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -2581,6 +2867,8 @@ BEGIN
         ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
             INSERT INTO outbox.stream_loss
             SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
+        ELSIF changed = 'rewound' THEN
+            UPDATE outbox.bridge_source SET rewound_at = (loaded->>changed)::timestamptz WHERE true;
         END IF;
         PERFORM outbox.tell_relays();
     END LOOP;
@@ -2612,6 +2900,33 @@ SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, brid
 
 -- ---- sql/install/bridge/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- This comes first, because any other error would put a password into the server's log with the statement.
+    PERFORM outbox.check_conninfo(conninfo);
+    IF conninfo IS NULL OR keep IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'conninfo and keep must not be null';
+    ELSIF keep NOT BETWEEN '0' AND '100 years' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must be between 0 and 100 years';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE feature_not_supported USING MESSAGE = 'a sidecar''s database must have the encoding UTF8',
+            DETAIL = 'No other encoding can hold the events of every source.',
+            HINT = 'Create a database with ENCODING UTF8 for the bridge.';
+    END IF;
+    PERFORM outbox.tell_consumers(true), outbox.tell_relays();
+    IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
+            DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
+            HINT = 'Raise outbox.retention, or give a shorter keep.';
+    END IF;
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep, rewound_at)
+    VALUES (conninfo, keep, (SELECT (s.configuration->>'rewound')::timestamptz FROM outbox.bridge_saved s))
+    ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
+        last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.unbridge() RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lease text := outbox.lease_state();
@@ -2657,6 +2972,7 @@ COMMENT ON COLUMN outbox.bridge_status.saved IS
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '
+              'If reads time out, check the source''s own health: they wait for its locks and its synchronous standby. '
               'To change the password or address of outbox-sidecar, restart it with a new OUTBOX_SOURCE.');
 CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',
@@ -2894,6 +3210,7 @@ BEGIN
         )
         SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
                'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+               || ' -- Unless it commits, its changes and its events are lost.'
         FROM open o WHERE o.writes
         UNION ALL
         SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy
@@ -2945,10 +3262,11 @@ BEGIN
     IF connected IS NULL AND current_setting('synchronous_commit') NOT IN ('off', 'local')
         OR outbox.commits_are_stuck()
     THEN
-        reason := 'standby_absent';
-        detail := format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
-                         wanted, coalesce(connected, 'none'));
-        RETURN NEXT;
+        RETURN QUERY
+            SELECT 'standby_absent',
+                   format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
+                          wanted, coalesce(connected, 'none')),
+                   NULL;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';
@@ -3071,6 +3389,22 @@ SELECT 'owner', 'ALL', unnest('{causes_of, judge_findings}'::name[]), '1.5.0';
 
 -- ---- sql/install/monitor/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.judge_finding(INOUT reason text, INOUT detail text, INOUT remedy text, OUT verdict text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    declared record;
+BEGIN
+    SELECT * INTO declared FROM outbox.declared_reasons() r WHERE r.reason = reason;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('health finding has the unknown reason %L', reason),
+            DETAIL = format('The finding is: %s.', coalesce(detail, 'without a detail')),
+            HINT = 'This is a bug in the extension. Please report it.';
+    END IF;
+    verdict := declared.verdict;
+    detail := coalesce(detail, declared.meaning);
+    remedy := outbox.remedy_text(coalesce(remedy, declared.remedy), declared.section);
+END $$;
 CREATE FUNCTION outbox.version_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -3106,7 +3440,7 @@ BEGIN
     ELSE
         RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
     END IF;
-EXCEPTION WHEN lock_not_available THEN
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     SELECT jsonb_agg(f) INTO findings
     FROM (SELECT * FROM outbox.relay_findings()
           UNION ALL SELECT * FROM outbox.lock_findings()
@@ -3127,6 +3461,9 @@ CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
     section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
     remedy => 'End the transaction that holds the lock. To find it, run SELECT pid, relation::regclass, mode FROM '
               'pg_locks WHERE granted AND mode = ''AccessExclusiveLock'' AND relation IS NOT NULL;');
+CALL outbox.declare_reason('check_failed', 'critical', found_by => NULL,
+    section => 'Check failed', meaning => 'a check has raised an error, so a problem may be hidden',
+    remedy => 'Ask again in a new transaction. If the error lasts, correct what it names.');
 CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
@@ -3268,6 +3605,16 @@ DECLARE
     declared jsonb := pg_catalog.current_setting('outbox_install.reasons');
     reasons text;
     finders text;
+    -- One finder's error must not hide what the others find. A lock ends the search, because each would wait for it.
+    guarded_call CONSTANT text := $call$
+        BEGIN
+            RETURN QUERY SELECT * FROM outbox.%1$I();
+        EXCEPTION
+            WHEN lock_not_available OR deadlock_detected THEN
+                RAISE;
+            WHEN OTHERS THEN
+                RETURN QUERY SELECT 'check_failed', format('%1$s: SQLSTATE %%s: %%s', SQLSTATE, SQLERRM), NULL;
+        END;$call$;
 BEGIN
     -- The update runs this again.
     SELECT pg_catalog.string_agg(
@@ -3276,14 +3623,19 @@ BEGIN
     INTO reasons
     FROM pg_catalog.jsonb_each(declared) d,
          pg_catalog.jsonb_to_record(d.value) r (verdict text, meaning text, remedy text, section text);
-    SELECT pg_catalog.string_agg(DISTINCT 'SELECT * FROM outbox.' || f || '()' COLLATE "C", ' UNION ALL ') INTO finders
+    SELECT pg_catalog.string_agg(DISTINCT pg_catalog.format(guarded_call, f) COLLATE "C", '') INTO finders
     FROM pg_catalog.jsonb_each(declared) d, pg_catalog.jsonb_array_elements_text(d.value -> 'finders') f;
     EXECUTE pg_catalog.format('CREATE OR REPLACE VIEW outbox.health_reasons AS
         SELECT * FROM (VALUES %s) r (reason, verdict, meaning, remedy, section)', reasons);
     EXECUTE pg_catalog.format(
+        'CREATE OR REPLACE FUNCTION outbox.declared_reasons()
+         RETURNS TABLE (reason text, verdict text, meaning text, remedy text, section text)
+         LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS %L',
+        'BEGIN RETURN QUERY VALUES ' || reasons || '; END');
+    EXECUTE pg_catalog.format(
         'CREATE OR REPLACE FUNCTION outbox.findings(OUT reason text, OUT detail text, OUT remedy text)
          RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS %L',
-        'BEGIN RETURN QUERY ' || finders || '; END');
+        'BEGIN' || finders || ' END');
 END $$;
 COMMENT ON COLUMN outbox.health_reasons.reason IS 'the reason''s name';
 COMMENT ON COLUMN outbox.health_reasons.verdict IS
@@ -3291,8 +3643,10 @@ COMMENT ON COLUMN outbox.health_reasons.verdict IS
 COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
 COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
 COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
+COMMENT ON FUNCTION outbox.declared_reasons() IS 'part of outbox.health(): the rows of outbox.health_reasons';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'health_reasons');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'findings', NULL, '1.3.0');
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'declared_reasons', NULL, '1.5.0');
 
 -- ---- sql/install/drop_helpers.sql
 

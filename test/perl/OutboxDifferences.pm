@@ -20,6 +20,8 @@ use List::Util qw(all any first);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
 our @LIST = (
+	{ changelog => 'Remedies say what they give up',
+		part => 'subscriptions', topic => qr/^health$/, apply => \&_price_of_a_retry },
 	{ changelog => 'projection that has queried a table keeps its aggregate locked',
 		part => 'captures', topic => qr/two writers$/, apply => \&_wait_for_a_kept_lock },
 	{ changelog => '`lint()` says when `STABLE` is safe',
@@ -152,6 +154,17 @@ sub _notices_of_lastval
 
 	return if $facts->{history} !~ /AS IDENTITY PRIMARY KEY|PRIMARY KEY \(code\b/;
 	return grep { $_->{query} =~ /outbox\.capture\(/ && $_->{text} =~ /^NOTICE \| 00000 \| lastval\(\) cannot/ } @$new;
+}
+
+# --------------------------------------------------------------- subscriptions
+
+sub _price_of_a_retry
+{
+	my ($old, $new) = @_;
+
+	$_->{text} =~ s/ Under the policy skip, a retried message is handled after later ones of its aggregate\.//
+	  foreach @$new;
+	return;
 }
 
 # --------------------------------------------------------------- the changelog

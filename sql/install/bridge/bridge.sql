@@ -72,7 +72,8 @@ BEGIN
             DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
             HINT = 'Raise outbox.retention, or give a shorter keep.';
     END IF;
-    INSERT INTO outbox.bridge_source AS b (conninfo, keep) VALUES (conninfo, keep)
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep, rewound_at)
+    VALUES (conninfo, keep, (SELECT (s.configuration->>'rewound')::timestamptz FROM outbox.bridge_saved s))
     ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
     SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
         last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
@@ -179,6 +180,7 @@ COMMENT ON FUNCTION outbox.bridge_findings() IS 'what is wrong with the source, 
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '
+              'If reads time out, check the source''s own health: they wait for its locks and its synchronous standby. '
               'To change the password or address of outbox-sidecar, restart it with a new OUTBOX_SOURCE.');
 CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Spare sidecar', meaning => 'another sidecar publishes the source''s events',

@@ -1,5 +1,5 @@
 -- ------------------------------------------- what decides where events go
--- The source keeps one JSON object, with a key for the ce-source and for each route, pause, stream and loss.
+-- The source keeps one JSON object, with keys for the ce-source, a rewind, and each route, pause, stream and loss.
 
 CREATE TABLE outbox.bridge_saved (
     configured_at timestamptz PRIMARY KEY,  -- by the source's clock
@@ -33,6 +33,7 @@ BEGIN
         SELECT e.key, e.value FROM outbox.bridge_saved s, jsonb_each(s.configuration) e
         WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
+        UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
         UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
@@ -83,6 +84,8 @@ BEGIN
         ELSIF changed ^@ 'loss ' AND loaded ? changed THEN
             INSERT INTO outbox.stream_loss
             SELECT * FROM jsonb_populate_record(NULL::outbox.stream_loss, loaded->changed);
+        ELSIF changed = 'rewound' THEN
+            UPDATE outbox.bridge_source SET rewound_at = (loaded->>changed)::timestamptz WHERE true;
         END IF;
         PERFORM outbox.tell_relays();
     END LOOP;

@@ -29,7 +29,8 @@ BEGIN
                            THEN NULL
                            WHEN starts_with(s.last_error, waits)
                            THEN format('Unsubscribe, and subscribe under another durable name. If nobody else needs '
-                                       'the consumer, run SELECT outbox.take_over_consumer(%L, %L);',
+                                       'the consumer, run SELECT outbox.take_over_consumer(%L, %L); '
+                                       'its present reader can then miss messages.',
                                        s.stream, s.durable)
                            WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
                            ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
@@ -77,6 +78,7 @@ BEGIN
                           'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
                           'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
                           s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
+                   || ' -- Under the policy skip, a retried message is handled after later ones of its aggregate.'
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
             WHERE NOT p.waits GROUP BY s.stream, s.durable;
     END IF;

@@ -23,6 +23,8 @@ BEGIN
                format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
                       CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
                           ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               CASE WHEN EXISTS (SELECT FROM outbox.stream_losses x WHERE x.stream = s.stream COLLATE "C")
+                    THEN 'Resolve stream_lost_events first: repair the stream as in docs/recovery.md. ' ELSE '' END ||
                format('Unless a repair has sent all events again, backfill() a capture, or follow "A consumer needs '
                       'old events again" in docs/replay.md. Replayed events arrive after newer ones, and overwrite '
                       'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '

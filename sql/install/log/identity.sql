@@ -62,6 +62,7 @@ DECLARE
     item record;
     highest bigint;
     keys bigint[];
+    archives text;
 BEGIN
     -- Waits for those who are just loading something.
     LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
@@ -109,6 +110,14 @@ BEGIN
     PERFORM setval('outbox.origin', 0);
     PERFORM outbox.branch_lineage();
     PERFORM outbox.identify(), outbox.tell_armed();
+    -- An operator may not see the values.
+    SELECT string_agg(s, ' and ') INTO archives
+    FROM unnest('{outbox.archive_directory, outbox.archive_url}'::text[]) s WHERE current_setting(s, true) <> '';
+    IF archives IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = format('this database will archive its events to %s', archives),
+            DETAIL = 'If the original has the same archive, its replays can include the events of this copy.',
+            HINT = 'For a test copy, have a superuser empty outbox.archive_directory and outbox.archive_url.';
+    END IF;
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
         DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
@@ -118,6 +127,7 @@ COMMENT ON FUNCTION outbox.arm() IS
 Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() fail with SQLSTATE 55000.
 
 New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
+It gives a notice if an archive is set, because a test copy must not write to the original''s.
 It is refused while an enabled subscription of logical replication writes into the log. See docs/upgrading.md';
 
 CREATE FUNCTION outbox.disarm(reason text DEFAULT NULL) RETURNS boolean

@@ -21,7 +21,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     declared record;
 BEGIN
-    SELECT * INTO declared FROM outbox.health_reasons r WHERE r.reason = reason;
+    SELECT * INTO declared FROM outbox.declared_reasons() r WHERE r.reason = reason;
     IF NOT FOUND THEN
         RAISE undefined_object USING MESSAGE = format('health finding has the unknown reason %L', reason),
             DETAIL = format('The finding is: %s.', coalesce(detail, 'without a detail')),
@@ -70,7 +70,7 @@ BEGIN
     ELSE
         RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
     END IF;
-EXCEPTION WHEN lock_not_available THEN
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     SELECT jsonb_agg(f) INTO findings
     FROM (SELECT * FROM outbox.relay_findings()
           UNION ALL SELECT * FROM outbox.lock_findings()
@@ -94,6 +94,9 @@ CALL outbox.declare_reason('tables_locked', 'critical', found_by => NULL,
     section => 'Tables locked', meaning => 'a table of the extension is locked, so some checks could not run',
     remedy => 'End the transaction that holds the lock. To find it, run SELECT pid, relation::regclass, mode FROM '
               'pg_locks WHERE granted AND mode = ''AccessExclusiveLock'' AND relation IS NOT NULL;');
+CALL outbox.declare_reason('check_failed', 'critical', found_by => NULL,
+    section => 'Check failed', meaning => 'a check has raised an error, so a problem may be hidden',
+    remedy => 'Ask again in a new transaction. If the error lasts, correct what it names.');
 CALL outbox.fix_settings('outbox.health');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');

@@ -39,10 +39,11 @@ BEGIN
     IF connected IS NULL AND current_setting('synchronous_commit') NOT IN ('off', 'local')
         OR outbox.commits_are_stuck()
     THEN
-        reason := 'standby_absent';
-        detail := format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
-                         wanted, coalesce(connected, 'none'));
-        RETURN NEXT;
+        RETURN QUERY
+            SELECT 'standby_absent',
+                   format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
+                          wanted, coalesce(connected, 'none')),
+                   NULL;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';

@@ -37,6 +37,7 @@ BEGIN
         )
         SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
                'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+               || ' -- Unless it commits, its changes and its events are lost.'
         FROM open o WHERE o.writes
         UNION ALL
         SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy

@@ -42,6 +42,7 @@ DECLARE
     advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
         'SELECT outbox.redrive(); to give up one event instead, run '
         'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
+    price CONSTANT text := ' -- Under the policy skip, a redriven event arrives after later ones of its aggregate.';
 BEGIN
     SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
@@ -64,7 +65,7 @@ BEGIN
     IF n > 0 THEN
         RETURN QUERY
             SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
-                   format(advice, 'dead_letters', example);
+                   format(advice, 'dead_letters', example) || price;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.failure_findings() IS 'events that have failed, for outbox.health(): up to 1,000 of each kind are counted';

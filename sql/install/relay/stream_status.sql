@@ -92,7 +92,9 @@ RETURN CASE WHEN state = 'not connected' THEN 'Other streams are connected, and 
             WHEN last_error ~ 'does not exist' AND outbox.stream_is_paused(stream)
                 THEN format('Restore or create stream %s. The relay does not create it during the pause.', stream)
             WHEN last_error ~ 'does not exist' THEN format('Create stream %s, or set outbox.stream_create to on and reload.', stream)
-            WHEN last_error ~ 'error 10077: maximum' THEN format('Make room in stream %s: raise its limits, or remove messages.', stream)
+            WHEN last_error ~ 'error 10077: maximum'
+                THEN format('Make room in stream %s: raise its limits, or remove messages. '
+                            'A consumer that has not read them loses them.', stream)
             ELSE format('Run nats stream info %s to check that it has a leader, has storage and takes the subjects.',
                         outbox.shell_word(stream)) END;
 COMMENT ON FUNCTION outbox.named_stream_remedy(text, text, text) IS 'part of outbox.health(): the remedy for one of several streams';

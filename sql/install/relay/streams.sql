@@ -152,7 +152,8 @@ END $$;
 COMMENT ON FUNCTION outbox.storage_findings() IS 'storage of NATS that will soon refuse events, for outbox.health()';
 CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
     section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
-    remedy => 'Give the account''s streams a max_age or max_bytes, remove messages, or raise the limit.');
+    remedy => 'Raise the limit. Or give the account''s streams a max_age or max_bytes, or remove messages: a '
+              'consumer that has not read the removed messages loses them.');
 
 CREATE FUNCTION outbox.relay_hint(connected boolean, last_error text) RETURNS text
 LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'outbox_relay_hint';

@@ -180,6 +180,8 @@ BEGIN
                     WHEN j.state = 'stopped'
                     THEN format('Repair the cause, then run SELECT outbox.replay_resume(%L);', j.batch_id)
                          || ' to abandon the replay instead'
+                    WHEN j.state = 'running' AND j.last_error IS NOT NULL
+                    THEN 'Repair what the error names, and the replay continues; to abandon it instead'
                     ELSE 'See the server log, and check that one of max_worker_processes is free;'
                          || ' to abandon the replay instead'
                END || format(', run SELECT outbox.replay_cancel(%L);', j.batch_id)

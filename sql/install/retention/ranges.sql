@@ -179,7 +179,9 @@ BEGIN
         RETURN QUERY
             SELECT 'retention_held_up',
                    format('the range that was closed at %s has not been removed: %s', r.closed_at, t.trouble),
-                   'Let the relay reach the stream, and watch the free disk space until then.'
+                   'Let the relay reach the stream, and watch the free disk space until then. If the disk fills, or '
+                   'the stream is gone for good, run SELECT * FROM outbox.purge(); that gives up repairing the '
+                   'removed events.'
             FROM outbox.ring r, outbox.retention_cutoffs() c, outbox.check_trouble(r.child) t (trouble)
             WHERE t.trouble IS NOT NULL AND c.before IS NOT NULL AND NOT r.closed_at <@ outbox.stamps_since(c.before)
             ORDER BY r.generation LIMIT 1;
@@ -191,7 +193,8 @@ BEGIN
         RETURN QUERY
             SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
                           coalesce(v.reason, t.trouble, 'the cause is not known')),
-                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();' END
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();'
+                        ELSE outbox.release_remedy(v.reason) END
             FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
                  outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 10000) v,
                  coalesce(outbox.range_trouble(r.child), outbox.check_trouble(r.child)) t(trouble)

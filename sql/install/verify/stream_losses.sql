@@ -209,6 +209,20 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.loss_trouble(integer) IS 'which loss or absent stream keeps a range from being removed; null: none';
 
+CREATE FUNCTION outbox.release_remedy(trouble text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT format('Restore or repair stream %s as in docs/recovery.md. If it is gone for good, run '
+                      'SELECT outbox.forget_loss(%1$L); and then, in another transaction, '
+                      'SELECT * FROM outbox.purge(); that gives up the events that it has lost.', s.stream)
+        FROM (SELECT l.stream FROM outbox.stream_loss l UNION SELECT m.stream FROM outbox.stream_mark m) s
+        WHERE starts_with(trouble, format('stream %s ', s.stream))
+        LIMIT 1);
+END $$;
+COMMENT ON FUNCTION outbox.release_remedy(text) IS
+'the remedy for a range that is kept for a result of outbox.loss_trouble(); null for any other text';
+
 -- This updates a row that relays write, but they have nothing to write while the stream is absent.
 CREATE FUNCTION outbox.end_absence(stream text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -322,11 +336,13 @@ BEGIN
                         SELECT FROM outbox.stream_loss s
                         JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
                         WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
-                    THEN format('SELECT outbox.forget_loss(%L);', l.stream)
+                    THEN format('SELECT outbox.forget_loss(%L); -- This gives up the events that no verify can judge.',
+                                l.stream)
                     WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
                     THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
                          'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
-                    ELSE l.remedy END
+                         ' Consumers get old events again, after newer ones.'
+                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones.' END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.
     IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
@@ -352,3 +368,4 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.4.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'release_remedy', NULL, '1.5.0');

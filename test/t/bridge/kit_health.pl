@@ -74,6 +74,16 @@ owner(q{BEGIN; LOCK outbox.source_event; PREPARE TRANSACTION 'events'});
 like(health(), qr/^critical\|tables_locked\|/, 'a locked table gives a verdict');
 owner(q{ROLLBACK PREPARED 'events'});
 
+like(($node->psql('shop', q{
+	BEGIN; ALTER TABLE outbox.source_gap RENAME TO gone; SELECT * FROM outbox.health(); ROLLBACK}))[1],
+	qr/^critical\|check_failed\|.*source_gap/, 'and so does an error');
+
+last_read('-13 s');
+$node->append_conf('postgresql.conf', "synchronous_commit = on\nsynchronous_standby_names = 'east'");
+$node->reload;
+wait_for_query($node, 'shop', 'SHOW synchronous_standby_names', expected => 'east');
+like(health(), qr/^critical\|standby_absent\|.*east/, 'an absent standby is named, and not the sidecar');
+
 $node->set_standby_mode;
 $node->restart;
 like(health(), qr/^warning\|standby\|/, 'a standby does not judge by its copy of the receipts');

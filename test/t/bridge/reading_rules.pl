@@ -116,7 +116,18 @@ $source->start;
 put($source, 1, 'new');
 arrives('new', 'after a rewind, new events arrive and known ones are skipped');
 reason('warning', 'source_rewound', 'read again');
+wait_bridge($node, 'postgres', 'saved');
+$node->safe_psql('postgres', 'SELECT outbox.unbridge()');
+bridge_to($node, 'postgres', $source);
+like(reasons(), qr/source_rewound/, 'the alarm outlasts the bridge');
+$node->safe_psql('postgres', 'CREATE DATABASE successor');
+wait_bridge($node, 'postgres', q{state = 'active' AND saved});
+$node->safe_psql('successor', 'CREATE EXTENSION outbox');
+bridge_to($node, 'successor', $source);
+ok(wait_bridge($node, 'successor', 'rewound_at IS NOT NULL'), 'and an empty sidecar gets it from the source');
 is($node->safe_psql('postgres', 'SELECT outbox.forget_bridge_alarm()'), 't', 'the alarm stays until it is forgotten');
+ok(wait_bridge($node, 'successor', 'rewound_at IS NULL'), 'which ends it on the other sidecar too');
+$node->safe_psql('postgres', 'DROP DATABASE successor WITH (FORCE)');
 healthy('after the rewind');
 
 # A dump brings the receipts with another xmin, and events with transaction ids that are yet to come.

@@ -61,6 +61,7 @@ sql('UPDATE gate SET refused = 1');
 publish('s.a', 's.b');
 ok(handled(1), 'another aggregate goes on');
 reason('warning', 'subscription_late', 'S/d .* 1$');
+ok(wait_until(60, sub { remedy('subscription_late') =~ /Repair the handler/ }), 'with the remedy of its cause');
 shows(q{lag BETWEEN '1 s' AND '1 hour'}, "the difference of the clocks is not counted");
 
 # --- the subscription receives no more

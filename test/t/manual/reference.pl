@@ -51,6 +51,24 @@ is_deeply([ grep { $kit_page !~ /\b$_\(/ } @granted ], [], "the kit's page has i
 is_deeply([ grep { $kit_page !~ /`$_`/ || page_text('docs/failures.md') !~ /`$_`/ } @reasons ],
 	[], 'that page and failures.md have its reasons');
 
+# A remedy names a section of failures.md, and the first line of that section names the reason.
+my %first_line = page_text('docs/failures.md') =~ /^### (.+)\n(.+)/mg;
+my @leads = map { [ split(/\|/) ] } split(/\n/, sql('SELECT reason, section FROM outbox.health_reasons'));
+my $kit_health = sql_in('kit', q{SELECT pg_get_functiondef('outbox.health'::regproc)});
+my ($standby_remedy) = $kit_health =~ /standby_remedy CONSTANT (.*?);/s;
+foreach my $statement ($kit_health =~ /RETURN QUERY(.*?);$/msg)
+{
+	my ($reason) = $statement =~ /'(?:warning|critical)', '(\w+)'/ or next;
+	my ($section) = ($reason eq 'standby_absent' ? $standby_remedy : $statement) =~ /failures\.md, "([^"]+)"/;
+
+	push @leads, [ $reason, $section // 'no section' ];
+}
+is(join(', ', map { "@$_" } grep { ($first_line{ $_->[1] } // '') !~ /^Reasons?: .*`$_->[0]`/ } @leads),
+	'', 'each reason of the extension and of the kit leads to its section, where a search finds it');
+my %is_reason = map { $_->[0] => 1 } @leads;
+is_deeply([ grep { !$is_reason{$_} } map { /`(\w+)`/g } grep { /^Reasons?: / } values %first_line ],
+	[], 'and the sections list no other reasons');
+
 # The first column of the table of differences has names, and links to whole pages of the reference.
 my ($differences) = page_text('docs/managed.md') =~ /^## Differences from the extension$(.*?)^## /ms;
 my $subjects = join(' ', $differences =~ /^\|(.*?)\|/mg);

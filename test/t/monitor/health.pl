@@ -49,6 +49,9 @@ ok(activity(q{wait_event_type = 'Extension' AND wait_event IN ('OutboxRelayIdle'
 	is_deeply([ grep { my ($reason, $verdict) = @$_; $tests !~ /'$verdict', '$reason'|'$verdict $reason'/ } @rows ], [], 'each has a test');
 	is_deeply([ grep { my ($reason, $verdict, $meaning) = @$_; $documented !~ /^\| `$reason` \| $verdict \| \Q$meaning\E \|$/m } @rows ],
 		[], 'and a line in docs/reference/monitoring.md');
+	is($node->safe_psql($db, q{
+		SELECT unnest(outbox.causes_of(reason)) FROM outbox.health_reasons
+		EXCEPT SELECT reason FROM outbox.health_reasons}), '', 'each cause is a reason');
 }
 
 # --- the broker is gone; its events become late
@@ -63,6 +66,7 @@ enqueue(1);
 reason('critical', 'not_connected', 'not connected since \d');
 ok(activity(q{query ~ 'connects to NATS: .'}), 'so does pg_stat_activity');
 reason('warning', 'backlog_late', 'has been waiting since \d');
+like(remedy('backlog_late'), qr/not_connected.*outbox\.nats_url/, 'late events have the remedy of their cause');
 $node->wait_for_log(qr/WARNING:  outbox events wait for longer/, $log);
 # a scheduled event isn't late
 enqueue(2, not_before => 'infinity');
@@ -90,6 +94,8 @@ enqueue(4);
 reason('critical', 'relay_waits_for_lock', 'has been waiting since .* for a lock on outbox.ledger_0 held by process \d+');
 $session->query_safe('LOCK TABLE outbox.delivery IN ACCESS EXCLUSIVE MODE');
 reason('critical', 'tables_locked', 'some checks could not run');
+$session->query_safe('LOCK TABLE outbox.health_reasons IN ACCESS EXCLUSIVE MODE');
+like(($node->psql($db, 'SELECT reason FROM outbox.health()'))[1], qr/tables_locked/, 'also with the lock of an update');
 $session->query_safe('COMMIT');
 $session->quit;
 healthy('unlocked');
@@ -101,6 +107,13 @@ $node->safe_psql($db, 'SELECT pg_terminate_backend(' . relay_pid($node, $db) . '
 reason('warning', 'relay_starting', 'starting since');
 $node->safe_psql($db, "$original; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'outbox relay'");
 healthy('started');
+
+# --- a check raises an error
+my (undef, $findings) = $node->psql($db, q{
+	BEGIN; SELECT outbox.pause(); ALTER FUNCTION outbox.clock_history RENAME TO gone;
+	SELECT concat_ws(' ', verdict, reason, detail) FROM outbox.health(); ROLLBACK});
+ok(index($findings, 'critical check_failed') >= 0, 'an error is a finding');
+like($findings, qr/clock_history.*^warning paused/ms, 'with its message, and it hides no other');
 
 # --- versions
 $node->safe_psql($db, q{UPDATE pg_extension SET extversion = '0.0' WHERE extname = 'outbox'});

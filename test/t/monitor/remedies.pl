@@ -53,6 +53,16 @@ sql(q{SELECT outbox.pause('it''s; odd', 'outbox.>')});
 cure('paused');
 sql('SELECT outbox.disarm()');
 cure('not_armed');
+foreach my $archive (q{archive_url = 'http://user:secret@archive.invalid/events'}, q{archive_directory = '/secret'})
+{
+	my ($name) = $archive =~ /(\w+)/;
+	my $notice = ($node->psql('postgres', qq{
+		BEGIN; SET LOCAL outbox.$archive; SET LOCAL ROLE on_call; SELECT outbox.disarm(), outbox.arm(); ROLLBACK}))[2];
+
+	like($notice, qr/NOTICE: .*outbox\.$name$/m, "arm() tells an operator of $name");
+	unlike($notice, qr/secret/, 'but not its value');
+}
+is(($node->psql('postgres', 'BEGIN; SELECT outbox.disarm(), outbox.arm(); ROLLBACK'))[2], '', 'and is otherwise quiet');
 sql('ALTER SEQUENCE outbox.position CYCLE');
 cure('sequence_altered');
 
@@ -74,6 +84,7 @@ my $logged = qr/becomes a dead letter\n.*\n.*HINT: (.*)\n/;
 $node->wait_for_log($logged, $log);
 is(follow_remedy(slurp_file($node->logfile, $log) =~ $logged), 1, "the log's hint redrives it");
 await('dead_letters', 1);
+like(remedy('dead_letters'), qr/give up.*after later ones/, 'the remedy names the price of each choice');
 is(follow_remedy(error_of("SELECT outbox.discard('$id')") =~ /HINT: (.*)/), 1, 'an id as the reason gets a hint');
 await('dead_letters', 0);
 
@@ -86,12 +97,20 @@ as_app(q{
 	SELECT outbox.subscribe('OUTBOX', 'it''s', 'public.handle', max_attempts => 1)});
 $id = as_app(q{SELECT outbox.enqueue('order', '1', 'placed', '{}')});
 await('messages_parked', 1);
+like(remedy('messages_parked'), qr/give up.*after later ones/, 'the remedy names the price of each choice');
 $logged = qr/is parked\n.*\n.*HINT: (.*)\n/;
 my ($listing) = remedy_statements(slurp_file($node->logfile, $log) =~ $logged);
 like(as_app($listing // ''), qr/$id/, "the log's hint shows the consumer its parked message");
 as_app(q{SELECT outbox.pause_subscription('OUTBOX', 'it''s')});
 like(cure('messages_parked'), qr/$id.*\n1\n1\n0$/, 'the remedy lists, retries and discards it');
 cure('subscription_paused');
+
+sql('SELECT outbox.disarm()');
+await($_, 1) foreach qw(not_armed subscription_stopped);
+my $first = sql('SELECT remedy FROM outbox.health() LIMIT 1');
+like($first, qr/outbox\.arm\(\)/, 'the first remedy of a copy with a subscription is to arm it');
+follow_remedy($first);
+healthy('armed');
 
 as_app(q{
 	CREATE OR REPLACE FUNCTION handle(outbox.message) RETURNS void LANGUAGE plpgsql

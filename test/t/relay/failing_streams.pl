@@ -86,7 +86,8 @@ cmp_ok(relay_megabytes() - $before, '<', 24, 'the relay does not hold what waits
 
 ok(becomes(qq{SELECT string_agg(verdict || ' ' || split_part(detail, ' since ', 1) || ': ' || split_part(remedy, ' See docs', 1), E'\\n' ORDER BY detail) $STREAM_ROWS},
 		join("\n",
-			'critical stream FULL: refusing: Make room in stream FULL: raise its limits, or remove messages.',
+			'critical stream FULL: refusing: Make room in stream FULL: raise its limits, or remove messages. '
+			  . 'A consumer that has not read them loses them.',
 			'critical stream MISSING: stream unavailable: Create stream MISSING, or set outbox.stream_create to on and reload.',
 			'critical stream SECRET: refusing: Permit the NATS user to publish to the subjects of stream SECRET.')),
 	'health() has one row for each, with its remedy');

@@ -57,6 +57,7 @@ await_outage();
 within(2, \&is_empty_after_reload);
 is(logged(), 20, 'due events stay while NATS is down') or die 'there is nothing left to test';
 reason('warning', 'retention_held_up', 'cannot check stream OUTBOX');
+like(remedy('retention_held_up'), qr/outbox\.purge\(\).*gives up/, 'the remedy names purge() and its price');
 ok(wait_until(60, sub { sql('SELECT kept_because FROM outbox.ranges()') =~ /stream OUTBOX.*\n.*stream BILLING/ }),
 	'each range names its stream');
 
@@ -78,6 +79,21 @@ ok(wait_until(60, sub { is_empty_after_reload(); losses() eq 'BILLING:1 OUTBOX:1
 run_remedy();
 is($nats->info($_)->{messages}, 10, "all events of $_ are repaired") foreach qw(OUTBOX BILLING);
 ok(wait_until(60, \&is_empty_after_reload), 'and are then removed');
+
+# --- A stream is gone for good.
+closed_range('invoice');
+marked($nats, 'BILLING');
+sql(q{SELECT outbox.unroute('invoice')});
+wait_for_query($node, $db, q{SELECT bool_and(stream = 'OUTBOX') FROM outbox.stream_status});
+$nats->tool('delete', 'BILLING');
+wait_until(60, sub { $node->reload; losses() =~ /BILLING/ });
+sql(q{UPDATE outbox.ring SET closed_at = closed_at - interval '1 day'});
+wait_until(60, sub {
+	is_empty_after_reload();
+	sql(q{SELECT detail FROM outbox.health() WHERE reason = 'retention_held_up'}) =~ /stream BILLING (?:may|does not)/;
+});
+like(remedy('retention_held_up', run => 1), qr/outbox\.purge\(\).*gives up/, 'a lost stream: the same');
+ok(wait_until(60, \&is_empty_after_reload), 'and the remedy releases its events');
 
 # --- The operator needs the space.
 closed_range('order');

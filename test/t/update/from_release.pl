@@ -201,6 +201,8 @@ SQL
 	is($server->safe_psql($db, q{SET enable_seqscan = off; SELECT count(*), min(publish_state), max(publish_state) FROM outbox.history('between', '1')}),
 		'300|pending|pending', "$name: events are enqueued, and found by their aggregate");
 	like($server->safe_psql($db, 'SET ROLE a_monitor; SELECT reason FROM outbox.health()'), qr/^wrong_version$/m, "$name: health() says why they wait");
+	is($server->safe_psql($db, q{SELECT detail FROM outbox.health() WHERE reason = 'check_failed'}),
+		'', "$name: and all its checks run");
 	return;
 }
 

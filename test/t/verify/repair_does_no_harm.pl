@@ -83,9 +83,9 @@ create_again('UNSURE');
 $node->reload;
 wait_until(60, sub { alarms('UNSURE') }) or die 'the loss was not noticed';
 like(verified($node, q{stream => 'UNSURE'}), qr/missing=.*unverifiable=/, 'a verify finds missing events beside unverifiable ones');
-like(advice('UNSURE'), qr/repair => true/, 'health() still advises the repair');
+like(advice('UNSURE'), qr/repair => true.*after newer/, 'health() still advises the repair');
 run_remedy('UNSURE');
-like(advice('UNSURE'), qr/forget_loss/, 'and only then to forget the loss');
+like(advice('UNSURE'), qr/forget_loss.*gives up/, 'and only then to forget the loss');
 
 route('LATEST', '{"max_msgs_per_subject": 1}');
 publish($node, 'latest', 5, aggregates => 5);
