@@ -1049,6 +1049,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     most CONSTANT integer := 1000;
     n bigint;
+    store_failed CONSTANT integer := 10077;
     aggregates bigint;
     example bigint;
     advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
@@ -1070,7 +1071,11 @@ BEGIN
         RETURN QUERY
             SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
                                             (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
-                                             ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)),
+                   (SELECT 'A stream is full, or cannot store: raise its limits, or remove messages. A consumer that '
+                           'has not read them loses them. The events then follow by themselves.'
+                    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                    HAVING bool_and(x.last_code = store_failed));
     END IF;
     SELECT count(*), min(x.position) INTO n, example
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
@@ -2720,8 +2725,9 @@ BEGIN
                                        'its present reader can then miss messages.',
                                        s.stream, s.durable)
                            WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
-                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
-                                'create consumers on it. The subscription keeps trying.' END END
+                           ELSE 'Check that NATS is reachable, that the stream exists and most of its servers run, '
+                                'and that the NATS user may create consumers on it. The subscription keeps trying.'
+                           END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
                 AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
             UNION ALL

@@ -46,7 +46,7 @@ static const Remedy stream_remedies[] = {
 	{"permissions violation", "Permit the NATS user to publish to the subject that the error names." SEE("Stream not permitted")},
 	{"no permission", "Permit the NATS user to publish to the subjects of the events, and to \"$JS.API.STREAM.INFO.*\"." SEE("Stream not permitted")},
 	{"could not create", "Correct what the error names, or create the stream yourself." SEE("Stream not created")},
-	{NULL, "Check that the stream exists, takes the events' subjects and has room." SEE("Stream unavailable")},
+	{NULL, "Check that most of the stream's servers run, and that it exists, takes the events' subjects and has room." SEE("Stream unavailable")},
 };
 
 const char *

@@ -42,5 +42,7 @@ main(void)
 	leads_to(OUTBOX_TROUBLE_STREAM, "could not look up stream \"PERMISSIONS\": Timeout", "Stream unavailable");
 	ok(strstr(outbox_remedy(OUTBOX_TROUBLE_CONNECTION, "could not connect to nats://h: maximum connections exceeded"), "limit") != NULL,
 	   "a limit on connections is named");
+	ok(strstr(outbox_remedy(OUTBOX_TROUBLE_STREAM, "its leader does not answer"), "servers") != NULL,
+	   "a stream without a leader points to its servers");
 	return unit_done();
 }

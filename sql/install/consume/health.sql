@@ -33,8 +33,9 @@ BEGIN
                                        'its present reader can then miss messages.',
                                        s.stream, s.durable)
                            WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
-                           ELSE 'Check that NATS is reachable, that the stream exists, and that the NATS user may '
-                                'create consumers on it. The subscription keeps trying.' END END
+                           ELSE 'Check that NATS is reachable, that the stream exists and most of its servers run, '
+                                'and that the NATS user may create consumers on it. The subscription keeps trying.'
+                           END END
             FROM outbox.subscriptions s WHERE s.state <> 'active'
                 AND (s.state = 'paused' OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin))
             UNION ALL

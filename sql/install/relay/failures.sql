@@ -37,6 +37,7 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 DECLARE
     most CONSTANT integer := 1000;
     n bigint;
+    store_failed CONSTANT integer := 10077;
     aggregates bigint;
     example bigint;
     advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
@@ -58,7 +59,11 @@ BEGIN
         RETURN QUERY
             SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
                                             (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
-                                             ORDER BY x.next_attempt_at DESC LIMIT 1)), NULL::text;
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)),
+                   (SELECT 'A stream is full, or cannot store: raise its limits, or remove messages. A consumer that '
+                           'has not read them loses them. The events then follow by themselves.'
+                    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                    HAVING bool_and(x.last_code = store_failed));
     END IF;
     SELECT count(*), min(x.position) INTO n, example
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;

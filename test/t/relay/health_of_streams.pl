@@ -99,6 +99,8 @@ healthy('purged');
 make_stream($nats, 'SMALL', verb => 'UPDATE', subjects => ['small.>'], max_msgs => 5, discard => 'new');
 fill(4);
 reason('warning', 'storage_nearly_full', 'stream SMALL held 4 of at most 5 messages');
+fill(2);
+ok(wait_until(60, sub { remedy('events_retried') =~ /raise its limits/ }), 'a refused event has the remedy for that');
 
 check_no_crash($node);
 done_testing();
