@@ -3369,7 +3369,7 @@ BEGIN
     RETURN QUERY
         WITH judged AS (
             SELECT j.*, outbox.causes_of(j.reason) AS causes,
-                   substring(j.detail FROM '^subscription (\S*[^\s:])') AS subscription
+                   substring(j.detail FROM '^subscription ([^ ]*[^ :])') AS subscription
             FROM jsonb_to_recordset(findings) f (reason text, detail text, remedy text),
                  outbox.judge_finding(f.reason, f.detail, f.remedy) j
         )
@@ -3614,7 +3614,7 @@ DECLARE
     -- One finder's error must not hide what the others find. A lock ends the search, because each would wait for it.
     guarded_call CONSTANT text := $call$
         BEGIN
-            RETURN QUERY SELECT * FROM outbox.%1$I();
+            RETURN QUERY SELECT * FROM outbox.%1$s();
         EXCEPTION
             WHEN lock_not_available OR deadlock_detected THEN
                 RAISE;

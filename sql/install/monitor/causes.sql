@@ -46,7 +46,7 @@ BEGIN
     RETURN QUERY
         WITH judged AS (
             SELECT j.*, outbox.causes_of(j.reason) AS causes,
-                   substring(j.detail FROM '^subscription (\S*[^\s:])') AS subscription
+                   substring(j.detail FROM '^subscription ([^ ]*[^ :])') AS subscription
             FROM jsonb_to_recordset(findings) f (reason text, detail text, remedy text),
                  outbox.judge_finding(f.reason, f.detail, f.remedy) j
         )

@@ -11,7 +11,7 @@ DECLARE
     -- One finder's error must not hide what the others find. A lock ends the search, because each would wait for it.
     guarded_call CONSTANT text := $call$
         BEGIN
-            RETURN QUERY SELECT * FROM outbox.%1$I();
+            RETURN QUERY SELECT * FROM outbox.%1$s();
         EXCEPTION
             WHEN lock_not_available OR deadlock_detected THEN
                 RAISE;
