@@ -128,7 +128,7 @@ Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() f
 
 New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
 It gives a notice if an archive is set, because a test copy must not write to the original''s.
-It is refused while an enabled subscription of logical replication writes into the log. See docs/upgrading.md';
+It is refused while an enabled subscription of logical replication writes into the log. See docs/backups.md';
 
 CREATE FUNCTION outbox.disarm(reason text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
