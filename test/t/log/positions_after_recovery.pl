@@ -108,7 +108,7 @@ $plain->stop;
 	local @ENV{qw(PGHOST PGPORT COPY)} = ($plain->host, $plain->port, $plain->data_dir);
 
 	$steps =~ s/-D copy/-D "\$COPY"/g;
-	is(system('sh', '-ec', 'exec >>"$0" 2>&1; ' . $steps =~ s/-d app/-d $db/r, $plain->logfile), 0, 'the steps to disarm a physical copy run');
+	is(system('sh', '-ec', 'exec >>"$0" 2>&1; ' . $steps =~ s/-d app/-d $db/gr, $plain->logfile), 0, 'the steps to disarm a physical copy run');
 }
 $plain->_update_pid(1);
 is($plain->safe_psql($db, q{SELECT current_setting('shared_preload_libraries'), outbox.not_armed_because() IS NOT NULL}), 'outbox|t',
