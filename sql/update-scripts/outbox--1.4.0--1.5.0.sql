@@ -409,6 +409,7 @@ DECLARE
     completion text;
     locked text;
     id text := outbox.adoption_column("table", 'id');
+    message_id text := outbox.adoption_column("table", 'messageid');
     id_type regtype;
     id_sequence text;
     name text := quote_literal((SELECT c.relname FROM pg_class c WHERE c.oid = "table"));
@@ -435,8 +436,14 @@ BEGIN
     WHEN 'ef-core' THEN
         aggregate_type := name;
         aggregate_id := id;
-        IF id_type IS DISTINCT FROM 'uuid'::regtype THEN
-            event_id := coalesce(outbox.adoption_column("table", 'messageid'), id);
+        -- Rows with the same event id make one event, so MessageId counts only if it cannot repeat.
+        IF id_type IS DISTINCT FROM 'uuid'::regtype AND EXISTS (
+            SELECT FROM pg_index i
+            JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[0]
+            WHERE i.indrelid = "table" AND quote_ident(a.attname) = message_id
+              AND i.indisunique AND i.indisvalid AND i.indnkeyatts = 1 AND i.indpred IS NULL)
+        THEN
+            event_id := message_id;
         END IF;
         event_type := outbox.adoption_column("table", 'type', 'eventtype');
         payload := outbox.adoption_column("table", 'content', 'payload', 'data', 'eventdata');
@@ -451,7 +458,7 @@ BEGIN
         event_type := 'left(split_part(' || outbox.adoption_column("table", 'messagetype') || ', '';'', 1), 255)';
         payload := outbox.adoption_column("table", 'body');
         content_type := outbox.adoption_column("table", 'contenttype');
-        event_id := outbox.adoption_column("table", 'messageid');
+        event_id := message_id;
         occurred_at := outbox.adoption_column("table", 'senttime');
         not_before := outbox.adoption_column("table", 'enqueuetime');
         -- A scheduled message must not hold up the others of its transaction.
@@ -505,11 +512,13 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('there is no preset "%s"', preset),
             HINT = 'Presets are debezium, ef-core, masstransit, wolverine, spring-modulith and pg-transactional-outbox; or map the columns yourself.';
     END CASE;
-    -- A sequence records the order of the INSERTs. Numbers that writers take in blocks only settle equal times.
+    -- The time comes first: a key that was added later has numbered the older rows in their physical order.
+    -- Writers may take numbers without a sequence in blocks, so these only settle equal times.
     sort := CASE
         WHEN sort IS NOT NULL THEN sort
-        WHEN id_sequence IS NOT NULL THEN id
-        WHEN id_type IN ('integer'::regtype, 'bigint'::regtype) THEN concat_ws(', ', occurred_at, id)
+        WHEN id_sequence IS NOT NULL THEN concat_ws(', ', occurred_at, id)
+        WHEN id_type IN ('integer'::regtype, 'bigint'::regtype) AND occurred_at IS NOT NULL
+            THEN concat_ws(', ', occurred_at, id)
         ELSE concat_ws(', ', occurred_at, 'ctid') END;
     IF preset IN ('ef-core', 'spring-modulith', 'pg-transactional-outbox') THEN
         condition := concat_ws(' AND ', processed || ' IS NULL', condition);
@@ -540,9 +549,23 @@ BEGIN
         END IF;
     END IF;
 END $$;
-CREATE FUNCTION outbox.adoption_advise_ef_core("table" regclass)
+CREATE FUNCTION outbox.adoption_advise_ef_core("table" regclass, has_preset_event_id boolean, has_aggregates boolean)
 RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    message_id text := outbox.adoption_column("table", 'messageid');
+    event_id text := (outbox.adoption_preset("table", 'ef-core')).event_id;
+    uuid_columns text[] := ARRAY(
+        SELECT quote_ident(a.attname) FROM pg_attribute a WHERE a.attrelid = "table" AND a.atttypid = 'uuid'::regtype);
 BEGIN
+    IF has_preset_event_id AND message_id = ANY (uuid_columns) AND (event_id = ANY (uuid_columns)) IS NOT TRUE THEN
+        RAISE NOTICE 'column % of table % is not used as the event''s id', message_id, "table" USING
+            DETAIL = 'It has no unique index of its own, and rows with the same id would make only one event.',
+            HINT = format('If each row has its own value, add that index or pass event_id => %L, and adopt again. '
+                          'See docs/migrating.md, "Change an adoption".', message_id);
+    END IF;
+    IF NOT has_aggregates THEN
+        RETURN;
+    END IF;
     RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
         DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
         HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
@@ -555,7 +578,7 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.adoption_advise_ef_core IS
-'part of outbox.adopt(): tells the caller what EF Core does to rows that share aggregates';
+'part of outbox.adopt(): tells the caller of an unused MessageId, and what EF Core does to rows of one aggregate';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
@@ -842,8 +865,9 @@ BEGIN
         call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
     END IF;
     PERFORM outbox.adoption_advise("table", preset, condition IS NOT DISTINCT FROM known.condition);
-    IF preset = 'ef-core' AND aggregate_id IS DISTINCT FROM known.aggregate_id THEN
-        PERFORM outbox.adoption_advise_ef_core("table");
+    IF preset = 'ef-core' THEN
+        PERFORM outbox.adoption_advise_ef_core("table", event_id IS NOT DISTINCT FROM known.event_id,
+                                               aggregate_id IS DISTINCT FROM known.aggregate_id);
     END IF;
     condition := coalesce(condition, 'true');
     is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
