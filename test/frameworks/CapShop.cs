@@ -20,10 +20,10 @@ internal static class CapShop
         if (!isAdopted)
         {
             // CAP's ids begin with the worker's, so these earlier messages have the higher ones.
-            await RunHost(worker: 2, publisher => publisher.PublishAsync("sale.started", new SaleStarted()));
+            await RunHost(worker: 2, publisher => publisher.PublishAsync("shop.sale.started", new SaleStarted()));
         }
         await RunHost(worker: 1, publisher =>
-            publisher.PublishDelayAsync(TimeSpan.FromHours(26), "order.changed", new OrderChanged(1, 0)));
+            publisher.PublishDelayAsync(TimeSpan.FromHours(26), "shop.order.changed", new OrderChanged(1, 0)));
     }
 
     private static async Task RunHost(int worker, Func<ICapPublisher, Task> publishFirst)
@@ -41,7 +41,7 @@ internal static class CapShop
                 cap.FailedRetryInterval = 1;
             }
         });
-        services.SkipAdoptedTopics("order.changed", "sale.started");
+        services.SkipAdoptedTopics("shop.order.changed", "shop.sale.started");
         services.AddSingleton<ISnowflakeId>(new SnowflakeId(worker));
 
         // A host would start CAP in the background, without a way to wait for its tables.
@@ -61,7 +61,7 @@ internal static class CapShop
         using var transaction = db.Database.BeginTransaction(publisher);
         foreach (var message in await Workload.Change(db, order))
         {
-            await publisher.PublishAsync(message is ShipOrder ? "order.ship" : "order.changed", message);
+            await publisher.PublishAsync(message is ShipOrder ? "shop.order.ship" : "shop.order.changed", message);
         }
         await (commits ? transaction.CommitAsync() : transaction.RollbackAsync());
     }

@@ -14,11 +14,15 @@ using Wolverine.Transports.Sending;
 
 namespace Shop;
 
-// Wolverine with its outbox for EF Core. Commands share the events' old endpoint, and sales also go to a second one.
+public sealed record NeverSent;
+
+// Wolverine with its outbox for EF Core. Sales also go to a second endpoint.
+// Commands share the events' old endpoint at first. The new routes give them their own, so they don't keep it durable.
 internal sealed class WolverineShop(DbContextOptions<WolverineShop> options) : DbContext(options)
 {
     private static readonly Uri Exchange = new("rabbitmq://exchange/shop");
     private static readonly Uri Newsletter = new("rabbitmq://queue/newsletter");
+    private static readonly Uri Shipping = new("rabbitmq://queue/shipping");
 
     public static async Task Run(bool isAdopted)
     {
@@ -44,6 +48,7 @@ internal sealed class WolverineShop(DbContextOptions<WolverineShop> options) : D
         if (!hasNewRoutes)
         {
             await bus.PublishAsync(new SaleStarted(), new DeliveryOptions().WithHeader("long", new string('ü', 200)));
+            await bus.ScheduleAsync(new OrderChanged(4, 1), TimeSpan.FromDays(1));
         }
         if (isAdopted)
         {
@@ -65,12 +70,13 @@ internal sealed class WolverineShop(DbContextOptions<WolverineShop> options) : D
         options.PersistMessagesWithPostgresql(Workload.Database);
         options.UseEntityFrameworkCoreTransactions();
         options.Transports.Add(broker);
-        options.PublishMessage<ShipOrder>().To(Exchange).UseDurableOutbox();
+        options.PublishMessage<ShipOrder>().To(hasNewRoutes ? Shipping : Exchange).UseDurableOutbox();
         options.PublishMessage<SaleStarted>().To(Newsletter).UseDurableOutbox();
         if (hasNewRoutes)
         {
             options.PublishMessage<OrderChanged>().To(options.OutboxEndpoint());
             options.PublishMessage<SaleStarted>().To(options.OutboxEndpoint());
+            options.PublishMessage<NeverSent>().To("rabbitmq://exchange/shop").UseDurableOutbox();
         }
         else
         {
@@ -93,7 +99,7 @@ internal sealed class WolverineShop(DbContextOptions<WolverineShop> options) : D
 
     private sealed class Broker(bool isUp) : TransportBase<BrokerEndpoint>("rabbitmq", "stand-in", [])
     {
-        private readonly BrokerEndpoint[] all = [new(Exchange, isUp), new(Newsletter, isUp)];
+        private readonly BrokerEndpoint[] all = [new(Exchange, isUp), new(Newsletter, isUp), new(Shipping, isUp)];
 
         protected override IEnumerable<BrokerEndpoint> endpoints() => all;
 

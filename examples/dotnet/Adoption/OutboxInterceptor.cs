@@ -14,6 +14,7 @@ public interface IHasEvents
     List<object> Events { get; }
 }
 
+[Index(nameof(MessageId), IsUnique = true)]
 public sealed class OutboxMessage
 {
     // With a key that the database generates, EF Core inserts messages in the order in which they were added.

@@ -66,7 +66,7 @@ sub run_application
 # Moves an application by the page's call, and returns what its old broker gets afterwards.
 sub move
 {
-	my ($name, $table) = @_;
+	my ($name, $table, $preparation) = @_;
 
 	as_shop('UPDATE counters SET number = 0');
 	run_application($name, 'before');
@@ -76,6 +76,7 @@ sub move
 		CREATE TEMP TABLE shuffled AS SELECT * FROM $table r ORDER BY md5(r::text);
 		DELETE FROM $table;
 		INSERT INTO $table TABLE shuffled});
+	as_shop($preparation) if $preparation;
 	as_shop(documented("adopt('$table'") =~ s/'UTC'/'$zone'/gr);
 	return run_application($name, 'after');
 }
@@ -115,7 +116,17 @@ sub commands
 
 sub check_ef_core
 {
-	is_deeply(move('ef-core', '"OutboxMessages"'), [ commands(24) ], 'ef-core: the job gets just the commands');
+	# The page's migration starts from a table with a Guid key, in which only the times record the order.
+	my $migration = q{
+		UPDATE "OutboxMessages" SET "OccurredOnUtc" = timestamptz '2020-01-01' + "Id" * interval '1 second';
+		DROP INDEX "IX_OutboxMessages_MessageId";
+		ALTER TABLE "OutboxMessages" DROP "Id", ADD CONSTRAINT "PK_OutboxMessages" PRIMARY KEY ("MessageId");
+		ALTER TABLE "OutboxMessages" RENAME "MessageId" TO "Id";} . documented('ALTER TABLE "OutboxMessages"');
+
+	is_deeply(
+		move('ef-core', '"OutboxMessages"', $migration),
+		[ commands(24) ],
+		'ef-core: the job gets just the commands');
 	check_stream('ef-core', $text_note, both_orders(1 .. 24), 3 => [ 1, 2 ], sale => [1]);
 	is(as_superuser('SELECT event_id FROM outbox.events EXCEPT SELECT "MessageId" FROM "OutboxMessages"'),
 		'', 'ef-core: the events have the ids of their messages');
@@ -124,12 +135,17 @@ sub check_ef_core
 
 sub check_wolverine
 {
+	my $make_due = q{UPDATE wolverine.wolverine_incoming_envelopes SET execution_time = now() - interval '1 day'};
+
 	as_shop(page_text('examples/dotnet/Adoption/wolverine_data.sql'));
+	my $got = move('wolverine', 'wolverine.wolverine_outgoing_envelopes', $make_due);
+
+	# The event that was scheduled before the move is also sent from memory, unless the application stops first.
 	is_deeply(
-		move('wolverine', 'wolverine.wolverine_outgoing_envelopes'),
+		[ grep { $_ ne 'event 4' } @$got ],
 		[ 'event of a sale', commands(36) ],
 		"wolverine: the broker gets just the commands, and the second endpoint's event");
-	check_stream('wolverine', $text_note, both_orders(1 .. 36), 3 => [1], sale => [1]);
+	check_stream('wolverine', $text_note, both_orders(1 .. 36), 3 => [1], 4 => [1], sale => [1]);
 	return;
 }
 
