@@ -3276,28 +3276,49 @@ BEGIN
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.commits_are_stuck() IS
-'whether a commit in this database has waited for a synchronous standby for seconds';
+'whether a commit in this database waits for a synchronous standby, in a statement that began seconds ago';
 CREATE FUNCTION outbox.standby_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    wanted text := current_setting('synchronous_standby_names');
-    connected text;
+    patience CONSTANT interval := '5 s';
+    wanted CONSTANT text := current_setting('synchronous_standby_names');
+    number_and_list CONSTANT text[] := regexp_match(wanted, '^ *(?:any|first)? *([0-9]+) *[(](.*)[)]', 'i');
+    needed CONSTANT numeric := coalesce(number_and_list[1], '1');
+    names text[];
+    is_stuck boolean := false;
+    standbys record;
 BEGIN
     IF wanted = '' THEN
         RETURN;
     END IF;
-    SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) INTO connected
+    IF has_table_privilege('pg_stat_activity', 'SELECT') THEN
+        is_stuck := outbox.commits_are_stuck();
+    END IF;
+    SELECT array_agg(lower(coalesce(replace(m[1], '""', '"'), m[2]))) INTO names
+    FROM regexp_matches(coalesce(number_and_list[2], wanted), '"((?:[^"]|"")*)"|([^[:space:],()"]+)', 'g') m;
+
+    -- A working standby replies to a commit at once. The reply_time is by its own clock, which may be ahead.
+    SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) AS list,
+           count(*) AS connected,
+           count(*) FILTER (
+               WHERE r.reply_time NOT BETWEEN clock_timestamp() - patience AND clock_timestamp() + patience
+                  OR r.replay_lag > patience) AS late
+    INTO standbys
     FROM pg_stat_replication r
-    WHERE r.sync_state IN ('sync', 'quorum') OR r.sync_state IS NULL;
-    IF connected IS NULL AND current_setting('synchronous_commit') NOT IN ('off', 'local')
-        OR outbox.commits_are_stuck()
+    WHERE coalesce(r.sync_state IN ('sync', 'quorum'), names && ARRAY['*', lower(r.application_name)]);
+
+    IF standbys.connected < needed AND current_setting('synchronous_commit') NOT IN ('off', 'local')
+        OR is_stuck AND standbys.connected - standbys.late < needed
     THEN
         RETURN QUERY
             SELECT 'standby_absent',
-                   format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
-                          wanted, coalesce(connected, 'none')),
+                   format('commits wait for a synchronous standby, unless their synchronous_commit is local or off; '
+                          'synchronous_standby_names is %L; connected: %s', wanted, coalesce(standbys.list, 'none')),
                    NULL;
     END IF;
+EXCEPTION WHEN insufficient_privilege THEN
+    -- A provider may hide the statistics from the kit's owner.
+    RETURN;
 END $$;
 COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';
 CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.standby_findings',
@@ -3355,7 +3376,7 @@ CREATE FUNCTION outbox.causes_of(reason text) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     no_commits CONSTANT text[] := '{standby_absent}';
-    no_workers CONSTANT text[] := '{wrong_version, not_armed, invalid_setting, launcher_missing}';
+    no_workers CONSTANT text[] := '{wrong_version, not_armed, invalid_setting}';
     no_relay CONSTANT text[] := '{relay_waits_for_lock, relay_failed, relay_missing, relay_frozen, relays_off}';
     no_stream CONSTANT text[] := '{not_connected, stream_trouble, sidecar_denied, circuit_open}';
     no_publishing CONSTANT text[] := no_workers || no_commits || no_relay || no_stream || '{source_unreachable}';
@@ -3365,7 +3386,7 @@ BEGIN
                         'worker_waits_for_lock', 'relay_frozen')
             THEN no_commits
         WHEN reason IN ('relay_missing', 'relays_missing')
-            THEN no_workers || '{relay_waits_for_lock}'
+            THEN no_workers || '{launcher_missing, relay_waits_for_lock}'
         WHEN reason = 'waits_for_worker'
             THEN '{launcher_missing}'
         WHEN reason = 'events_retried'
@@ -3374,12 +3395,14 @@ BEGIN
             THEN no_publishing || '{events_retried, too_many_waiting}'
         WHEN reason IN ('max_pending_reached', 'too_many_waiting')
             THEN no_publishing || '{aggregates_blocked, paused, events_retried}'
-        WHEN reason IN ('replay_stopped', 'source_unreachable')
+        WHEN reason = 'replay_stopped'
             THEN no_workers
+        WHEN reason = 'source_unreachable'
+            THEN '{wrong_version}'
         WHEN reason = 'retention_held_up'
             THEN no_workers || no_commits || '{archive_failing}'
         WHEN reason = 'subscription_stopped'
-            THEN no_workers || no_commits || '{worker_waits_for_lock}'
+            THEN no_workers || no_commits
         WHEN reason = 'subscription_late'
             THEN no_workers || no_commits || '{subscription_paused, subscription_stopped, consumer_in_use}'
                  || '{subscription_blocked, subscription_failing, subscription_denied}'
@@ -3393,20 +3416,30 @@ BEGIN
     RETURN QUERY
         WITH judged AS (
             SELECT j.*, outbox.causes_of(j.reason) AS causes,
-                   substring(j.detail FROM '^subscription ([^ ]*[^ :])') AS subscription
+                   substring(j.detail FROM '^subscription ([^ ]*[^ :])') AS subscription,
+                   -- The detail of invalid_setting ends with the work that it stops, in these words.
+                   CASE WHEN j.reason = 'retention_held_up' THEN 'removal'
+                        WHEN j.reason = 'replay_stopped' THEN 'replays'
+                        WHEN starts_with(j.reason, 'subscription_') THEN 'subscriptions'
+                        ELSE 'publishing' END AS work
             FROM jsonb_to_recordset(findings) f (reason text, detail text, remedy text),
                  outbox.judge_finding(f.reason, f.detail, f.remedy) j
         )
         SELECT j.verdict, j.reason, j.detail, coalesce(cause.remedy, j.remedy)
         FROM judged j
         LEFT JOIN LATERAL (
-            SELECT format(CASE j.reason
-                              WHEN 'max_pending_reached' THEN 'Raise outbox.max_pending, or resolve %s. %s'
-                              WHEN 'too_many_waiting' THEN 'Raise outbox.max_waiting_aggregates, or resolve %s. %s'
-                              ELSE 'Resolve %s first. %s' END,
-                          c.reason, c.remedy) AS remedy
+            SELECT format(CASE WHEN j.reason = 'max_pending_reached'
+                                   THEN 'Raise outbox.max_pending, or resolve %s. %s'
+                               WHEN j.reason = 'too_many_waiting'
+                                   THEN 'Raise outbox.max_waiting_aggregates, or resolve %s. %s'
+                               -- Their own remedies end a session, which may be one that waits for the standby.
+                               WHEN j.causes = '{standby_absent}'
+                                   THEN 'Resolve %s first, and then ask again. %s'
+                               ELSE 'Resolve %s first. %s If this finding remains: %s' END,
+                          c.reason, c.remedy, j.remedy) AS remedy
             FROM judged c
             WHERE c.reason = ANY (j.causes) AND (c.subscription IS NULL OR c.subscription = j.subscription)
+              AND (c.reason <> 'invalid_setting' OR split_part(c.detail, '; stopped: ', -1) ~ j.work)
             ORDER BY array_position(j.causes, c.reason), c.detail
             LIMIT 1
         ) cause ON true

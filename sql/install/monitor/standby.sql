@@ -21,30 +21,52 @@ BEGIN
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.commits_are_stuck() IS
-'whether a commit in this database has waited for a synchronous standby for seconds';
+'whether a commit in this database waits for a synchronous standby, in a statement that began seconds ago';
 
--- It must read no table, because a commit that waits keeps its locks. The kit's owner may see a null sync_state.
+-- It must read no table, because a commit that waits keeps its locks.
+-- Without pg_read_all_stats, the kit's owner sees only the names of the replicas.
 CREATE FUNCTION outbox.standby_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    wanted text := current_setting('synchronous_standby_names');
-    connected text;
+    patience CONSTANT interval := '5 s';
+    wanted CONSTANT text := current_setting('synchronous_standby_names');
+    number_and_list CONSTANT text[] := regexp_match(wanted, '^ *(?:any|first)? *([0-9]+) *[(](.*)[)]', 'i');
+    needed CONSTANT numeric := coalesce(number_and_list[1], '1');
+    names text[];
+    is_stuck boolean := false;
+    standbys record;
 BEGIN
     IF wanted = '' THEN
         RETURN;
     END IF;
-    SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) INTO connected
+    IF has_table_privilege('pg_stat_activity', 'SELECT') THEN
+        is_stuck := outbox.commits_are_stuck();
+    END IF;
+    SELECT array_agg(lower(coalesce(replace(m[1], '""', '"'), m[2]))) INTO names
+    FROM regexp_matches(coalesce(number_and_list[2], wanted), '"((?:[^"]|"")*)"|([^[:space:],()"]+)', 'g') m;
+
+    -- A working standby replies to a commit at once. The reply_time is by its own clock, which may be ahead.
+    SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) AS list,
+           count(*) AS connected,
+           count(*) FILTER (
+               WHERE r.reply_time NOT BETWEEN clock_timestamp() - patience AND clock_timestamp() + patience
+                  OR r.replay_lag > patience) AS late
+    INTO standbys
     FROM pg_stat_replication r
-    WHERE r.sync_state IN ('sync', 'quorum') OR r.sync_state IS NULL;
-    IF connected IS NULL AND current_setting('synchronous_commit') NOT IN ('off', 'local')
-        OR outbox.commits_are_stuck()
+    WHERE coalesce(r.sync_state IN ('sync', 'quorum'), names && ARRAY['*', lower(r.application_name)]);
+
+    IF standbys.connected < needed AND current_setting('synchronous_commit') NOT IN ('off', 'local')
+        OR is_stuck AND standbys.connected - standbys.late < needed
     THEN
         RETURN QUERY
             SELECT 'standby_absent',
-                   format('commits wait for a synchronous standby; synchronous_standby_names is %L; connected: %s',
-                          wanted, coalesce(connected, 'none')),
+                   format('commits wait for a synchronous standby, unless their synchronous_commit is local or off; '
+                          'synchronous_standby_names is %L; connected: %s', wanted, coalesce(standbys.list, 'none')),
                    NULL;
     END IF;
+EXCEPTION WHEN insufficient_privilege THEN
+    -- A provider may hide the statistics from the kit's owner.
+    RETURN;
 END $$;
 COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';
 CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.standby_findings',

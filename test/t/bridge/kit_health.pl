@@ -9,7 +9,7 @@ use Sys::Hostname;
 use Test::More;
 
 my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats,
+my $node = new_cluster('main', nats => $nats, allows_streaming => 1,
 	initdb => [ '--encoding=UTF8', '--locale=C' ], extra => 'max_prepared_transactions = 2');
 add_source($node);
 $node->safe_psql('shop', 'CREATE ROLE watcher LOGIN');
@@ -77,12 +77,50 @@ owner(q{ROLLBACK PREPARED 'events'});
 like(($node->psql('shop', q{
 	BEGIN; ALTER TABLE outbox.source_gap RENAME TO gone; SELECT * FROM outbox.health(); ROLLBACK}))[1],
 	qr/^critical\|check_failed\|.*source_gap/, 'and so does an error');
+like(($node->psql('shop', q{
+	BEGIN; REVOKE SELECT ON pg_inherits FROM PUBLIC; SELECT * FROM outbox.health(); ROLLBACK}))[1],
+	qr/^critical\|check_failed\|.*pg_inherits/, 'also a privilege that the owner lacks');
+
+sub require_standbys
+{
+	my ($names, $commit) = @_;
+
+	$node->append_conf('postgresql.conf', "synchronous_commit = $commit\nsynchronous_standby_names = '$names'");
+	$node->reload;
+	wait_for_query($node, 'shop', 'SHOW synchronous_standby_names', expected => $names) or die 'not reloaded';
+	return;
+}
+
+sub remedy { return source_sql($node, 'watcher', 'SELECT remedy FROM outbox.health()') }
 
 last_read('-13 s');
-$node->append_conf('postgresql.conf', "synchronous_commit = on\nsynchronous_standby_names = 'east'");
-$node->reload;
-wait_for_query($node, 'shop', 'SHOW synchronous_standby_names', expected => 'east');
+require_standbys('east', 'on');
 like(health(), qr/^critical\|standby_absent\|.*east/, 'an absent standby is named, and not the sidecar');
+like(remedy(), qr/Do not cancel/, 'with a warning');
+require_standbys('north', 'local');
+like(health(), qr/^critical\|standby_absent\|/, 'also if only the sidecar waits for it');
+last_read('-2 min');
+
+# To the owner, who sees only its name, this connection looks like a replica.
+my $replica = $node->background_psql('shop', replication => 'database');
+$replica->query_safe(q{SET application_name = 'West 1'});
+foreach my $names ('west', 'ANY 2 (east, "West 1")')
+{
+	require_standbys($names, 'on');
+	like(health(), qr/^critical\|standby_absent\|/, "that replica does not satisfy $names");
+}
+foreach my $names ('*', 'east,"west 1"', 'FIRST 1 ("West 1", east)')
+{
+	require_standbys($names, 'on');
+	like(health(), qr/^critical\|sidecar_silent\|/, "it may satisfy $names");
+}
+like(remedy(), qr/standby/, 'so the standby is only a possible cause');
+foreach my $view (qw(pg_stat_activity pg_stat_replication))
+{
+	like(($node->psql('shop', "BEGIN; REVOKE SELECT ON $view FROM PUBLIC; SELECT * FROM outbox.health(); ROLLBACK"))[1],
+		qr/^critical\|sidecar_silent\|/, "health() answers without $view");
+}
+$replica->quit;
 
 $node->set_standby_mode;
 $node->restart;

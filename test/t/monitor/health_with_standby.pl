@@ -49,6 +49,8 @@ $standby->stop;
 reason('critical', 'standby_absent', q{'east'; connected: none});
 is(sql(q{SET synchronous_commit = local; SELECT count(*) FROM outbox.health() WHERE reason = 'standby_absent'}),
 	0, 'no alarm where commits do not wait');
+like(sql(q{SELECT detail FROM outbox.health() WHERE reason = 'standby_absent'}),
+	qr/synchronous_commit/, 'the alarm says that not every commit waits');
 my @sessions = (waiting('SyncRep', enqueue(1)), waiting('Lock', enqueue(2) . enqueue(1)));
 reason('warning', 'snapshot_held', 'in progress');
 is(sql(q{SELECT count(*) FROM outbox.health() WHERE detail ~ 'uncommitted events'}),
@@ -62,6 +64,26 @@ is($nats->info('OUTBOX')->{messages}, 0, 'nothing is published meanwhile');
 $standby->start;
 ok($_->finish, 'a commit ends when the standby is back') foreach @sessions;
 healthy('the standby is back');
+
+# --- It stops replaying, just before a long statement commits.
+my $gate = $primary->background_psql($db);
+$gate->query_safe('SELECT pg_advisory_lock(1)');
+my $long = waiting('advisory',
+	'SET synchronous_commit = remote_apply; SELECT pg_sleep(5), pg_advisory_lock(1); CREATE TABLE applied ()');
+my $paused_at = sql('SELECT now()');
+$primary->wait_for_catchup($standby);
+$standby->safe_psql($db, 'SELECT pg_wal_replay_pause()');
+wait_for_query($standby, $db, q{SELECT pg_get_wal_replay_pause_state() = 'paused'}) or die 'not paused';
+$gate->quit;
+wait_for_query($primary, $db, qq{
+	SELECT count(*) > 0 FROM pg_stat_activity a, pg_stat_replication r
+	WHERE a.wait_event = 'SyncRep' AND a.query ~ 'applied' AND r.reply_time > '$paused_at'}) or die 'no commit waits';
+is(sql(qq{
+	SELECT count(*) = 0 OR clock_timestamp() - '$paused_at' > '4 s'
+	FROM outbox.health() WHERE reason = 'standby_absent'}), 't', 'the time before a commit is not counted as its wait');
+reason('critical', 'standby_absent', 'connected: east');
+$standby->safe_psql($db, 'SELECT pg_wal_replay_resume()');
+ok($long->finish, 'the commit ends when the standby replays it');
 
 # --- It is connected, but confirms nothing.
 my $receiver = $standby->safe_psql($db, 'SELECT pid FROM pg_stat_wal_receiver');

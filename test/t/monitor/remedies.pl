@@ -48,6 +48,25 @@ sub cure
 my @general = split(/\n/, sql(q{SELECT DISTINCT remedy FROM outbox.health_reasons WHERE reason <> 'citus_not_atomic'}));
 follow_remedy($_) foreach grep { remedy_statements($_) } @general;
 
+# --- causes and consequences
+sub remedy_beside
+{
+	my ($reason, $cause, $detail) = @_;
+
+	return sql(qq{
+		SELECT remedy FROM outbox.judge_findings(
+			'[{"reason": "$reason", "remedy": "Its own."}, {"reason": "$cause", "detail": "$detail"}]')
+		WHERE reason = '$reason'});
+}
+
+like(remedy_beside($_, 'invalid_setting', 'x; stopped: removal'), qr/^Its own/, "$_ does not follow from retention")
+  foreach qw(subscription_stopped events_retried source_unreachable replay_stopped);
+like(remedy_beside('subscription_stopped', $_, 'x'), qr/^Its own/, "$_ need not stop a subscription")
+  foreach qw(launcher_missing worker_waits_for_lock);
+like(remedy_beside($_, 'invalid_setting', 'x; stopped: removal, publishing, replays, subscriptions'),
+	qr/^Resolve invalid_setting.*Its own/, "$_ keeps its remedy after that of a cause")
+  foreach qw(subscription_stopped events_retried retention_held_up replay_stopped);
+
 # --- events
 sql(q{SELECT outbox.pause('it''s; odd', 'outbox.>')});
 cure('paused');
