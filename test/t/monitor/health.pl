@@ -66,7 +66,8 @@ enqueue(1);
 reason('critical', 'not_connected', 'not connected since \d');
 ok(activity(q{query ~ 'connects to NATS: .'}), 'so does pg_stat_activity');
 reason('warning', 'backlog_late', 'has been waiting since \d');
-like(remedy('backlog_late'), qr/not_connected.*outbox\.nats_url/, 'late events have the remedy of their cause');
+ok(wait_until(60, sub { remedy('backlog_late') =~ /not_connected.*outbox\.nats_url/ }),
+	'late events have the remedy of their cause');
 $node->wait_for_log(qr/WARNING:  outbox events wait for longer/, $log);
 # a scheduled event isn't late
 enqueue(2, not_before => 'infinity');
