@@ -14,8 +14,10 @@ outbox_consumer_watched:
     - info: {usage: "GAUGE", description: "always 1"}
 
 # A standby refuses stream_consumers(), so the condition must come before that call.
+# Keep the time limit well below Prometheus's scrape_timeout, or a slow NATS costs all metrics of the scrape.
 outbox_consumer:
   query: |
+    SET LOCAL statement_timeout = '2s';
     SELECT current_database() AS datname, w.stream, c.durable,
            c.backlog + c.unacknowledged AS waiting_messages, c.ack_floor
     FROM (SELECT stream, array_agg(durable) AS durables FROM public.watched_consumers

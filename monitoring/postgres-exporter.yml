@@ -108,7 +108,7 @@ outbox_subscription_state:
     - datname: {usage: "LABEL", description: "database"}
     - stream: {usage: "LABEL", description: "JetStream stream"}
     - durable: {usage: "LABEL", description: "durable consumer"}
-    - state: {usage: "LABEL", description: "as in outbox.subscriptions WHERE NOT pg_is_in_recovery()"}
+    - state: {usage: "LABEL", description: "as in outbox.subscriptions"}
     - info: {usage: "GAUGE", description: "1, with the state as a label"}
 
 outbox_subscription_lag:

@@ -123,4 +123,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "NATS gives no figures for consumer {{ $labels.durable }} of stream {{ $labels.stream }}"
-          description: "It does not exist, or outbox.stream_consumers() in database {{ $labels.datname }} fails for a watched stream."
+          description: "It does not exist, or outbox.stream_consumers() in database {{ $labels.datname }} fails or is too slow for a watched stream."

@@ -49,11 +49,21 @@ sub samples
 }
 
 my @watched = ('billing watched_info 1', 'gone watched_info 1');
-is_deeply(samples(), [ 'billing ack_floor 0', 'billing waiting_messages 7', @watched ],
+
+# On a busy machine, the query may reach its time limit.
+my $samples;
+wait_until(60, sub { @{ $samples = samples() } > @watched }) or die 'no figures';
+is_deeply($samples, [ 'billing ack_floor 0', 'billing waiting_messages 7', @watched ],
 	'only the named consumers that exist have figures');
+
+$nats->freeze;
+is_deeply(samples(), \@watched, 'if NATS does not answer, none has, and the other metrics stay');
+ok(wait_until(20, sub { samples() && slurp_file("$dir/exporter.log") =~ /outbox_consumer .*statement timeout/ }),
+	'because the query gives up by itself');
 $nats->stop;
 is_deeply(samples(), \@watched, 'without NATS, none has, and the other metrics stay');
 $exporter->kill_kill;
+unlike(slurp_file("$dir/queries.yml"), qr/description: .*\bWHERE\b/, 'no description has a piece of a query');
 
 # Each consumer's waiting messages and ack floor, a sample each minute.
 my %history = (dead => [ '1+1x10', '5x10' ], busy => [ '9x10', '1+1x10' ], idle => [ '0x10', '5x10' ],
