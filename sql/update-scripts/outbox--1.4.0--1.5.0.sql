@@ -2884,7 +2884,9 @@ BEGIN
     END IF;
     FOR changed IN
         SELECT k FROM outbox.bridge_configuration() own, jsonb_object_keys(base || loaded) k
-        WHERE loaded->k IS DISTINCT FROM base->k AND own->k IS NOT DISTINCT FROM base->k
+        WHERE loaded->k IS DISTINCT FROM base->k
+          -- Each sidecar notices a rewind at its own time. All take the saved time, so that the alarm ends on all.
+          AND (own->k IS NOT DISTINCT FROM base->k OR k = 'rewound' AND loaded ? k)
     LOOP
         DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
         DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;
@@ -3010,7 +3012,7 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
-              'then call outbox.forget_bridge_alarm().');
+              'then call outbox.forget_bridge_alarm() on each sidecar that reports this.');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');

@@ -71,7 +71,9 @@ BEGIN
     END IF;
     FOR changed IN
         SELECT k FROM outbox.bridge_configuration() own, jsonb_object_keys(base || loaded) k
-        WHERE loaded->k IS DISTINCT FROM base->k AND own->k IS NOT DISTINCT FROM base->k
+        WHERE loaded->k IS DISTINCT FROM base->k
+          -- Each sidecar notices a rewind at its own time. All take the saved time, so that the alarm ends on all.
+          AND (own->k IS NOT DISTINCT FROM base->k OR k = 'rewound' AND loaded ? k)
     LOOP
         DELETE FROM outbox.routing r WHERE changed = 'route ' || r.aggregate_type;
         DELETE FROM outbox.pauses p WHERE changed = 'pause ' || ARRAY[p.aggregate_type, p.subject]::text;

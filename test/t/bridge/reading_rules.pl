@@ -127,6 +127,41 @@ bridge_to($node, 'successor', $source);
 ok(wait_bridge($node, 'successor', 'rewound_at IS NOT NULL'), 'and an empty sidecar gets it from the source');
 is($node->safe_psql('postgres', 'SELECT outbox.forget_bridge_alarm()'), 't', 'the alarm stays until it is forgotten');
 ok(wait_bridge($node, 'successor', 'rewound_at IS NULL'), 'which ends it on the other sidecar too');
+
+sub change_receipt
+{
+	my ($assignments) = @_;
+
+	return source_sql($source, 'owner', qq{
+		BEGIN;
+		LOCK outbox.source_version;
+		UPDATE outbox.source_receipt SET $assignments, xid = pg_current_xact_id()
+		WHERE id = (SELECT max(id) FROM outbox.source_receipt);
+		COMMIT});
+}
+
+sub await_both
+{
+	my ($query) = @_;
+
+	wait_for_query($node, $_, $query) or die "not true in $_: $query" foreach qw(postgres successor);
+	return;
+}
+
+# Both sidecars notice this rewind, because the source stays behind their receipts for long.
+wait_finished($source) or die 'not finished';
+change_receipt('id = id + 10000');
+put($source, 1, 'ahead');
+arrives('ahead', 'an event with a much later receipt');
+wait_finished($source) or die 'not finished';
+await_both(q{SELECT (progress#>'{receipt, id}')::bigint > 10000 FROM outbox.bridge_source});
+change_receipt('id = id - 5000, at = clock_timestamp(), follows = NULL');
+await_both(q{SELECT configuration ? 'rewound' FROM outbox.bridge_saved});
+await_both('SELECT rewound_at IS NOT NULL FROM outbox.bridge_status');
+$node->safe_psql('postgres', 'SELECT outbox.forget_bridge_alarm()');
+await_both(q{SELECT NOT configuration ? 'rewound' FROM outbox.bridge_saved});
+is($node->safe_psql('successor', 'SELECT rewound_at FROM outbox.bridge_status'), '',
+	'a spare that noticed the rewind itself forgets it too');
 $node->safe_psql('postgres', 'DROP DATABASE successor WITH (FORCE)');
 healthy('after the rewind');
 
