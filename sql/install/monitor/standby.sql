@@ -29,8 +29,8 @@ CREATE FUNCTION outbox.standby_findings(OUT reason text, OUT detail text, OUT re
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     patience CONSTANT interval := '5 s';
-    wanted CONSTANT text := current_setting('synchronous_standby_names');
-    number_and_list CONSTANT text[] := regexp_match(wanted, '^ *(?:any|first)? *([0-9]+) *[(](.*)[)]', 'i');
+    wanted CONSTANT text := replace(current_setting('synchronous_standby_names'), chr(9), ' ');
+    number_and_list CONSTANT text[] := regexp_match(wanted, '^[ a-z]*([0-9]+) *[(](.*)[)]', 'i');
     needed CONSTANT numeric := coalesce(number_and_list[1], '1');
     names text[];
     is_stuck boolean := false;
@@ -42,8 +42,8 @@ BEGIN
     IF has_table_privilege('pg_stat_activity', 'SELECT') THEN
         is_stuck := outbox.commits_are_stuck();
     END IF;
-    SELECT array_agg(lower(coalesce(replace(m[1], '""', '"'), m[2]))) INTO names
-    FROM regexp_matches(coalesce(number_and_list[2], wanted), '"((?:[^"]|"")*)"|([^[:space:],()"]+)', 'g') m;
+    SELECT array_agg(lower(coalesce(replace(m[1], '""', '"'), m[3]))) INTO names
+    FROM regexp_matches(coalesce(number_and_list[2], wanted), '"(([^"]|"")*)"|([^ ,()"]+)', 'g') m;
 
     -- A working standby replies to a commit at once. The reply_time is by its own clock, which may be ahead.
     SELECT string_agg(r.application_name, ', ' ORDER BY r.application_name) AS list,
