@@ -2,6 +2,8 @@
 
 # Uses the models of examples/rails with the query cache on, as in a request or a job. It prints what happens.
 
+TIMEOUT_AFTER_ACCEPT = proc { |*, query| throw :timeout if query[:sql].include?('inbox_accept') }
+
 # @return [String] what a consumer would do after the block
 def outcome
   yield
@@ -31,5 +33,9 @@ ApplicationRecord.cache do
   event_id = SecureRandom.uuid
   puts "SQL error: #{outcome { Inbox.once('billing', event_id) { ignore_sql_error } }}"
   puts "rollback: #{outcome { Inbox.once('billing', event_id) { raise ActiveRecord::Rollback } }}"
+  Thread.new { puts "a killed thread: #{outcome { Inbox.once('billing', event_id) { Thread.exit } }}" }.join
+  ActiveSupport::Notifications.subscribed(TIMEOUT_AFTER_ACCEPT, 'sql.active_record') do
+    outcome { catch(:timeout) { Inbox.once('billing', event_id) { puts 'handled after the timeout' } } }
+  end
   2.times { Inbox.once('billing', event_id) { puts 'handled' } }
 end

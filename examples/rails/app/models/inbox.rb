@@ -11,13 +11,15 @@ module Inbox
   # @param consumer [String]
   # @param event_id [String] the header ce-id
   # @return [void]
-  def self.once(consumer, event_id, &handler)
+  def self.once(consumer, event_id)
     sql = ApplicationRecord.sanitize_sql(['SELECT outbox.inbox_accept(?, ?) AS is_new', consumer, event_id])
     ApplicationRecord.transaction(requires_new: true) do
-      # With select_value, the query cache would call a duplicate new.
-      run_to_end(&handler) if ApplicationRecord.connection.exec_query(sql).first['is_new']
-      # This fails if the block has rescued an SQL error, after which COMMIT would roll back in silence.
-      ApplicationRecord.connection.exec_query('SELECT 1')
+      run_to_end do
+        # With select_value, the query cache would call a duplicate new.
+        yield if ApplicationRecord.connection.exec_query(sql).first['is_new']
+        # This fails if the block has rescued an SQL error, after which COMMIT would roll back in silence.
+        ApplicationRecord.connection.exec_query('SELECT 1')
+      end
     end
   end
 
@@ -34,7 +36,9 @@ module Inbox
   rescue Exception => e # rubocop:disable Lint/RescueException
     raise
   ensure
-    raise RolledBack, 'the handler was left by return, break, throw or a timeout' unless finished || e
+    # Active Record rolls a killed thread back, and an exception would keep that thread alive.
+    killed = Thread.current.status == 'aborting'
+    raise RolledBack, 'the handler was left by return, break, throw or a timeout' unless finished || e || killed
   end
   private_class_method :run_to_end
 end
