@@ -226,6 +226,11 @@ BEGIN
             DETAIL = 'If the original has the same archive, its replays can include the events of this copy.',
             HINT = 'For a test copy, have a superuser empty outbox.archive_directory and outbox.archive_url.';
     END IF;
+    IF EXISTS (SELECT FROM outbox.bridge_source) THEN
+        RAISE NOTICE USING MESSAGE = 'this database will be a sidecar of the same source as its original',
+            DETAIL = 'If the original stops, this copy publishes the source''s events instead.',
+            HINT = 'For a test copy, have a superuser call outbox.unbridge().';
+    END IF;
     RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
         DETAIL = format('It was not armed before, because %s.', reason);
     RETURN true;
@@ -235,7 +240,7 @@ COMMENT ON FUNCTION outbox.arm() IS
 Until then, outbox.claim(), outbox.replay(), outbox.purge() and outbox.flush() fail with SQLSTATE 55000.
 
 New events get positions above all that the original has used. The call is logged, and returns false if the database was already armed. It stops replays that began in the original, and outbox.replay_resume() continues them.
-It gives a notice if an archive is set, because a test copy must not write to the original''s.
+It gives a notice if the database has an archive or a source, because a test copy must not share these with its original.
 It is refused while an enabled subscription of logical replication writes into the log. See docs/backups.md';
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
