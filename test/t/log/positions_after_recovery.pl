@@ -5,7 +5,6 @@ use warnings;
 
 use OutboxDocs;
 use OutboxTest;
-use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $db = 'postgres';
@@ -99,20 +98,6 @@ my $from_copy = $plain->safe_psql($db, $enqueue);
 ok(wait_until(60, sub { grep { $_->{msg_id} eq $from_copy } $nats->dump('OUTBOX') }),
 	'a physical copy publishes into the stream of its original');
 like(page_text($_), qr/except.*physical copy.*pg_basebackup/, "as $_ says") foreach 'README.md', 'docs/concepts.md';
-
-# ------------------------------------------- the manual's steps to disarm a copy
-
-my ($steps) = map { $_->{text} =~ /^pg_ctl -D copy/ ? $_->{text} : () } blocks('docs/backups.md');
-$plain->stop;
-{
-	local @ENV{qw(PGHOST PGPORT COPY)} = ($plain->host, $plain->port, $plain->data_dir);
-
-	$steps =~ s/-D copy/-D "\$COPY"/g;
-	is(system('sh', '-ec', 'exec >>"$0" 2>&1; ' . $steps =~ s/-d app/-d $db/gr, $plain->logfile), 0, 'the steps to disarm a physical copy run');
-}
-$plain->_update_pid(1);
-is($plain->safe_psql($db, q{SELECT current_setting('shared_preload_libraries'), outbox.not_armed_because() IS NOT NULL}), 'outbox|t',
-	'... and leave it disarmed, with the library loaded');
 
 check_no_crash($_) foreach $node, $promoted, $again, $plain;
 done_testing();

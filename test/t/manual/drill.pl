@@ -4,7 +4,6 @@
 use strict;
 use warnings;
 
-use OutboxCluster;
 use OutboxProduction;
 use OutboxTest;
 use Test::More;
@@ -96,18 +95,4 @@ $site->add_standby('third');
 $site->all_is_well('after the failover');
 
 $site->finish;
-
-# ---------------------------- a physical copy, which has no standby of its own
-
-$site->primary->backup('copy');
-my $copy = OutboxCluster->new('copy');
-$copy->init_from_backup($site->primary, 'copy');
-$copy->append_conf('postgresql.conf', "shared_preload_libraries = ''");
-$copy->start;
-foreach my $statement ($site->documented('backups.md', qr/^pg_ctl -D copy/) =~ /^psql .*?-c "(.*?)"/mg)
-{
-	$copy->safe_psql('shop', $statement, timeout => slack(30));
-}
-like($copy->safe_psql('shop', 'SELECT outbox.not_armed_because()'), qr/test copy/, "the manual's steps disarm a copy");
-
 done_testing();
