@@ -24,7 +24,7 @@ report_peers_replicas() {
 	cat <<-TEXT
 		## peers-replicas: other relays, with TLS and three replicas
 
-		$peer_events events of 256 bytes are drained into a cluster, as [production.md](../docs/production.md) prescribes it.
+		$peer_events events of 256 bytes are drained into a cluster with the TLS and the replicas that [production.md](../docs/production.md) prescribes.
 		Its three servers share the CPUs with all else. CPU time is that of the relay and its sessions.
 		The others send an event's id and payload, as outbox-bare does; outbox sends ten headers more.
 

@@ -57,5 +57,5 @@ report_writers() {
 	table_head transaction writers 'no relay, transactions/s' 'with the relay, transactions/s' ratio
 	writers_rows outbox 'an UPDATE, an INSERT and the event'
 	writers_rows event 'only the event'
-	printf '\n%s\n' "Right after a turn with the relay, its backlog was at most $(highest backlog) events."
+	printf '\n%s\n' "The largest backlog right after a turn with the relay was $(highest backlog) events."
 }
