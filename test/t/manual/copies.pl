@@ -24,6 +24,7 @@ my $staging = new_sidecar('staging', nats => $staging_nats, create_extension => 
 my $dump = "$PostgreSQL::Test::Utils::tmp_check/original.dump";
 my ($section) = page_text('docs/backups.md') =~ /^## A staging copy$(.*?)^## /ms;
 my @calls = $section =~ /`(outbox\.(?:unbridge|arm)\(\))`/g;
+my ($forget) = $section =~ /`(outbox\.forget_loss\(.*?\))`/ or die 'the page does not end the alarm';
 
 point_bridge($original, source_conninfo($source));
 write_round($source);
@@ -42,7 +43,7 @@ is($staging->safe_psql($db, 'SELECT outbox.not_armed_because() IS NULL, count(*)
 my $has_loss = q{SELECT count(*) > 0 FROM outbox.health() WHERE reason = 'stream_lost_events'};
 
 ok(wait_for_query($staging, $db, $has_loss), 'the copy takes its empty stream for a lost one');
-$staging->safe_psql($db, $section =~ /`(outbox\.forget_loss\(.*?\))`/ ? "SELECT $1" : die 'no forget_loss()');
+$staging->safe_psql($db, "SELECT $forget FROM (VALUES ('OUTBOX')) v(stream)");
 is($staging->safe_psql($db, $has_loss), 'f', "... until the page's call ends that");
 
 write_round($source);
@@ -53,7 +54,7 @@ $staging->stop;
 # -------------------------------------------------------------- physical copies
 
 my $standby = OutboxCluster->new('standby');
-my ($steps) = grep { /^pg_ctl -D copy/ } map { $_->{text} } blocks('docs/backups.md');
+my ($steps) = grep { /^pg_ctl -D copy/m } map { $_->{text} } blocks('docs/backups.md');
 
 $original->append_conf('postgresql.conf', "synchronous_standby_names = 'standby'");
 $original->backup('base');
@@ -77,7 +78,7 @@ sub disarm_copy_of
 	$commands =~ s/-D copy/-D "\$COPY"/g;
 	$commands =~ s/-d app/-d $db/g;
 	$commands =~ s/-p 5433/-p $port/g;
-	system('sh', '-c', 'exec >>"$0" 2>&1; ' . $commands, $copy->logfile);
+	system('timeout', slack(60), 'sh', '-c', 'exec >>"$0" 2>&1; ' . $commands, $copy->logfile);
 
 	is( $original->safe_psql($db, q{SELECT outbox.not_armed_because(), current_setting('synchronous_standby_names')}),
 		'|standby', "$name: the original stays armed, and keeps its synchronous standby");
