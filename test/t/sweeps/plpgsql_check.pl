@@ -113,7 +113,8 @@ sub check_edition
 	return;
 }
 
-my $node = new_cluster('main', extra => 'outbox.workers = 0');
+# Newer versions of plpgsql_check fail if a session loads them while a PL/pgSQL function runs.
+my $node = new_cluster('main', extra => "outbox.workers = 0\nsession_preload_libraries = 'plpgsql_check'");
 
 add_source($node);
 use_node($node);
