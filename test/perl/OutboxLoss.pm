@@ -111,9 +111,10 @@ sub foreign_messages
 {
 	my ($nats, $count) = @_;
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or croak "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 	my $answer = '';
 
-	print {$socket} "CONNECT {\"verbose\":false}\r\nSUB _A 1\r\n", "PUB outbox.other 1\r\n1\r\n" x ($count - 1), "PUB outbox.other _A 1\r\n1\r\n";
+	print {$socket} "CONNECT {\"verbose\":false}\r\nSUB $inbox 1\r\n", "PUB outbox.other 1\r\n1\r\n" x ($count - 1), "PUB outbox.other $inbox 1\r\n1\r\n";
 	while ($answer !~ /"seq"/)
 	{
 		sysread($socket, $answer, 65536, length($answer)) or croak "no answer: $answer";

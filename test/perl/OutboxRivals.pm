@@ -39,9 +39,10 @@ sub request_outside
 {
 	my ($nats, $stream, $request) = @_;
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or croak "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 
-	print {$socket} qq(CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB _OUTSIDE 1\r\n),
-	  "PUB \$JS.API.CONSUMER.MSG.NEXT.$stream.d _OUTSIDE ", length($request), "\r\n$request\r\n";
+	print {$socket} qq(CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB $inbox 1\r\n),
+	  "PUB \$JS.API.CONSUMER.MSG.NEXT.$stream.d $inbox ", length($request), "\r\n$request\r\n";
 	return $socket;
 }
 

@@ -27,12 +27,13 @@ sub ask
 	my $json = defined $request ? encode_json($request) : '';
 	my $login = encode_json({ verbose => \0, defined $nats->{user} ? (user => $nats->{user}, pass => $nats->{password}) : () });
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port, Timeout => 10) or croak "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 	my $answer = '';
 
-	printf $socket "CONNECT %s\r\nSUB _A 1\r\nPUB \$JS.API.%s _A %d\r\n%s\r\n", $login, $what, length($json), $json;
+	printf $socket "CONNECT %s\r\nSUB $inbox 1\r\nPUB \$JS.API.%s $inbox %d\r\n%s\r\n", $login, $what, length($json), $json;
 	while (IO::Select->new($socket)->can_read(slack(5)) && sysread($socket, $answer, 65536, length($answer)))
 	{
-		return decode_json($1) if $answer =~ /^MSG _A 1 \d+\r\n(.*)\r\n/m;
+		return decode_json($1) if $answer =~ /^MSG $inbox 1 \d+\r\n(.*)\r\n/m;
 	}
 	return { error => { description => 'no answer' } };
 }

@@ -105,9 +105,10 @@ sub publish
 	my @subjects = @_;
 	my $last = pop(@subjects);
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or croak "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 	my $answer = '';
 
-	print {$socket} "CONNECT {\"verbose\":false}\r\nSUB _A 1\r\n", map({ "PUB $_ 1\r\n1\r\n" } @subjects), "PUB $last _A 1\r\n1\r\n";
+	print {$socket} "CONNECT {\"verbose\":false}\r\nSUB $inbox 1\r\n", map({ "PUB $_ 1\r\n1\r\n" } @subjects), "PUB $last $inbox 1\r\n1\r\n";
 	while ($answer !~ /"seq"/)
 	{
 		sysread($socket, $answer, 65536, length($answer)) or croak "no answer: $answer";
@@ -120,15 +121,16 @@ sub publish_messages
 {
 	my @messages = @_;
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or croak "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 
-	print {$socket} "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB _A 1\r\n";
+	print {$socket} "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB $inbox 1\r\n";
 	foreach my $message (@messages)
 	{
 		my ($subject, $lines, $body) = @$message;
 		my $headers = $lines eq '' ? '' : "NATS/1.0\r\n$lines\r\n";
 		my $answer = '';
 
-		printf {$socket} "HPUB %s _A %d %d\r\n%s\r\n", $subject, length($headers), length($headers . $body), $headers . $body;
+		printf {$socket} "HPUB %s $inbox %d %d\r\n%s\r\n", $subject, length($headers), length($headers . $body), $headers . $body;
 		while ($answer !~ /"seq"/)
 		{
 			sysread($socket, $answer, 65536, length($answer)) or croak "no answer: $answer";

@@ -422,14 +422,24 @@ sub start_tool
 	return $handle;
 }
 
+my $inboxes = 0;
+
+# A subject for answers, which no other connection has used. If one connection leaves a subject while the next
+# subscribes to it, the other servers of a cluster can forget both, and no answer comes.
+sub new_inbox
+{
+	return sprintf('_A%d_%d', $$, ++$inboxes);
+}
+
 # A request to JetStream, "STREAM.CREATE.X", in its own JSON: natstool knows nothing of what newer servers can.
 sub api
 {
 	my ($self, $what, $json) = @_;
 	my $socket = IO::Socket::INET->new(PeerAddr => "$self->{host}:$self->{port}", Timeout => 5);
+	my $inbox = new_inbox();
 	my $answer = '';
 
-	printf $socket "CONNECT {\"verbose\":false}\r\nSUB _A 1\r\nPUB \$JS.API.%s _A %d\r\n%s\r\n", $what, length($json), $json;
+	printf $socket "CONNECT {\"verbose\":false}\r\nSUB $inbox 1\r\nPUB \$JS.API.%s $inbox %d\r\n%s\r\n", $what, length($json), $json;
 	sysread($socket, $answer, 65536, length($answer)) while $answer !~ /_response"/;
 	croak "$what: $answer" if $answer =~ /"error"/;
 	return;

@@ -34,13 +34,14 @@ sub take
 {
 	my ($nats, $name, $answer) = @_;
 	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
+	my $inbox = OutboxNats->new_inbox;
 	my $reply;
 
-	print {$socket} qq{CONNECT {"verbose":false}\r\nSUB _A 1\r\nPUB \$JS.API.CONSUMER.MSG.NEXT.S.$name _A 0\r\n\r\n};
+	print {$socket} qq{CONNECT {"verbose":false}\r\nSUB $inbox 1\r\nPUB \$JS.API.CONSUMER.MSG.NEXT.S.$name $inbox 0\r\n\r\n};
 	($reply) = (readline($socket) // die 'no message') =~ /^MSG \S+ 1 (\$JS\S+)/ until $reply;
 	return if !$answer;
-	print {$socket} "PUB $reply _A 4\r\n$answer\r\n";
-	1 until (readline($socket) // die 'no confirmation') =~ /^MSG _A/;
+	print {$socket} "PUB $reply $inbox 4\r\n$answer\r\n";
+	1 until (readline($socket) // die 'no confirmation') =~ /^MSG $inbox/;
 	return;
 }
 
