@@ -56,6 +56,8 @@ $staging->stop;
 my $standby = OutboxCluster->new('standby');
 my ($steps) = grep { /^pg_ctl -D copy/m } map { $_->{text} } blocks('docs/backups.md');
 
+$original->enable_archiving;
+$original->restart;
 $original->append_conf('postgresql.conf', "synchronous_standby_names = 'standby'");
 $original->backup('base');
 $standby->init_from_backup($original, 'base', has_streaming => 1);
@@ -64,10 +66,9 @@ $original->reload;
 $standby->backup('base');
 
 # The steps are pasted on the original's machine. So a failed step stops nothing, and psql's default is the original.
-sub disarm_copy_of
+sub start_copy
 {
-	my ($server, $commands) = @_;
-	my $name = 'copy_of_' . $server->name;
+	my ($name, $server, $commands) = @_;
 	my $copy = OutboxCluster->new($name);
 	my $port = $copy->port;
 
@@ -75,14 +76,23 @@ sub disarm_copy_of
 	$copy->append_conf('postgresql.conf', 'port = ' . $original->port);
 	local @ENV{qw(PGHOST PGPORT COPY)} = ($original->host, $original->port, $copy->data_dir);
 
-	$commands =~ s/-D copy/-D "\$COPY"/g;
+	$commands =~ s/(-D|>>) copy/$1 "\$COPY"/g;
 	$commands =~ s/-d app/-d $db/g;
 	$commands =~ s/-p 5433/-p $port/g;
 	system('timeout', slack(60), 'sh', '-c', 'exec >>"$0" 2>&1; ' . $commands, $copy->logfile);
+	$copy->_update_pid(1);
+	return $copy;
+}
+
+sub disarm_copy_of
+{
+	my ($server, $commands) = @_;
+	my $name = 'copy_of_' . $server->name;
+	my $copy = start_copy($name, $server, $commands);
 
 	is( $original->safe_psql($db, q{SELECT outbox.not_armed_because(), current_setting('synchronous_standby_names')}),
 		'|standby', "$name: the original stays armed, and keeps its synchronous standby");
-	$copy->_update_pid(1);
+	is($copy->safe_psql($db, 'SHOW archive_mode'), 'off', "$name: the copy does not archive its WAL");
 	like(
 		$copy->safe_psql($db, q{SELECT current_setting('shared_preload_libraries'), outbox.not_armed_because()}),
 		qr/^outbox\|.*test copy/,
@@ -93,8 +103,16 @@ sub disarm_copy_of
 	return;
 }
 
-disarm_copy_of($original, $steps =~ s/^pg_ctl .* promote .*\n//mr);
+my $without_promotion = $steps =~ s/^pg_ctl .* promote .*\n//mr;
+
+disarm_copy_of($original, $without_promotion);
 disarm_copy_of($standby, $steps);
+is_deeply([ grep { /history/ } slurp_dir($original->archive_dir) ], [], "the original's archive has no timeline of a copy");
+
+my $recovering = start_copy('recovering', $standby, $without_promotion);
+
+is($recovering->safe_psql($db, 'SHOW shared_preload_libraries'), '', 'a copy that could not be disarmed stays without the library');
+$recovering->stop;
 
 check_no_crash($_) foreach $original, $standby, $staging, $source;
 done_testing();
