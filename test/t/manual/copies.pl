@@ -65,7 +65,7 @@ $standby->start;
 $original->reload;
 $standby->backup('base');
 
-# The steps are pasted on the original's machine. So a failed step stops nothing, and psql's default is the original.
+# The steps are pasted on the original's machine. So only && stops them, and psql's default is the original.
 sub start_copy
 {
 	my ($name, $server, $commands) = @_;
