@@ -70,6 +70,9 @@ sub url { return "nats://127.0.0.1:$_[0]->{port}" }
 # Changes the mode; see above.
 sub mode { return $_[0]->_ask("mode $_[1]") }
 
+# Ends the server's side of each open connection, and leaves the client's side open and mute. New connections work.
+sub silence { return $_[0]->_ask('silence') }
+
 # Where new connections go from now on.
 sub target { return $_[0]->_ask("target $_[1]") }
 
@@ -291,6 +294,14 @@ sub _obey
 	elsif ($command =~ /^target (\d+)$/)
 	{
 		$proxy->{target} = $1;
+	}
+	elsif ($command eq "silence\n")
+	{
+		foreach my $pair (@{ $proxy->{pairs} })
+		{
+			$pair->{lost} = $pair->{server}{ended} = 1;
+			@{$_}{qw(queue bytes)} = ([], 0) foreach $pair->{client}, $pair->{server};
+		}
 	}
 	elsif ($command eq "accepted\n")
 	{
