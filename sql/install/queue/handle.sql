@@ -71,6 +71,7 @@ COMMENT ON FUNCTION outbox.due_reads IS
 
 -- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
+-- A process with several handlers can still lose two messages twice, so the third attempts of those take turns.
 CREATE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -92,6 +93,11 @@ BEGIN
         next_place := least(next_place, due.due_at);
         CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
         EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
+        IF due.attempts = 2 AND due.last_error IN (lapsed, outbox.overdue_error()) THEN
+            CONTINUE WHEN EXISTS (
+                SELECT FROM outbox.queued_message m
+                WHERE m.queue = q.id AND m.due_at > began AND m.leased AND m.attempts = 3 AND m.last_error = lapsed);
+        END IF;
         IF due.leased THEN
             -- A first attempt parks nothing here, because another message of its batch may have ended the process.
             IF due.attempts >= greatest(q.max_attempts, 2) THEN

@@ -114,6 +114,22 @@ my ($late) = parked() =~ /^(\w)/;
 give_back("$late/1", 2, q{'too slow'});
 is(parked(), "$late:1:2:too slow", 'a handler that comes too late still leaves its error');
 
+# A process has ended twice with both messages, and only one of them may be the cause.
+new_queue('max_attempts => 3');
+put(qw(a/1 b/1));
+foreach my $attempt (1, 2)
+{
+	wait_until(30, sub { receive(); sql("SELECT min(attempts) = $attempt FROM outbox.queued_message") eq 't' });
+	sql('UPDATE outbox.queued_message SET due_at = clock_timestamp()');
+}
+my $third = '';
+wait_until(30, sub { ($third = receive()) ne '' });
+like($third, qr{^[ab]/1#3$}, 'one of two messages that were lost twice gets its third attempt');
+ok(never_within(0.3, sub { receive() ne '' }), 'the other waits for its end');
+give_back($third =~ s/#3//r, 3, 'NULL');
+comes($third =~ tr/ab/ba/r, 'and then gets its own');
+is(receive(), '', 'for which the first one waits, although it was given back untried');
+
 # Another handler polls between the rollback of a slow one and its give_back().
 new_queue();
 put('a/1');
