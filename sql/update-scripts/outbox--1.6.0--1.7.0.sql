@@ -1960,8 +1960,9 @@ BEGIN
         IF EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = ANY (own)) THEN
             RAISE NOTICE 'the NATS consumer keeps its position'
                 USING DETAIL = 'A new subscription of this name does not get the earlier messages.',
-                HINT = 'Subscribe again to go on from there. A later outbox.rewind_subscription() brings the earlier '
-                       'messages too, but repeats all effects.';
+                HINT = 'Subscribe again to go on from there. That can repeat recent effects, because the inbox forgets '
+                       'them. A later outbox.rewind_subscription() brings the earlier messages too, but repeats all '
+                       'effects.';
         END IF;
         PERFORM outbox.discard_messages(own, NULL, true);
         DELETE FROM outbox.parked_message p USING outbox.subscription s
@@ -1973,8 +1974,8 @@ BEGIN
             SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND NOT p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
-            HINT = format('Retry them with SELECT outbox.retry_parked(%L, %L); '
-                          'To give them up instead, pass forget => true.', stream, durable);
+            HINT = format('Retry them with SELECT outbox.retry_parked(%1$L, %2$L); '
+                          'To give them up instead, run SELECT outbox.discard_parked(%1$L, %2$L);', stream, durable);
     ELSIF EXISTS (SELECT FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
                   JOIN outbox.subscription o ON outbox.inbox_of(o) = outbox.inbox_of(s) AND o.id <> ALL (own)
                   WHERE s.id = ANY (own)) THEN
@@ -1983,7 +1984,8 @@ BEGIN
             HINT = 'Repair the handler, or pass forget => true to remove them.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
-            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction.';
+            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction. '
+                         'That also empties the inbox, so a later subscription can repeat effects.';
     END IF;
     -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
     WITH kept AS (
@@ -2200,7 +2202,8 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('consumer "%s" is already subscribed to "%s" in another way', durable, obstacle),
             DETAIL = 'A subscription cannot change between one stream and partitions.',
             HINT = format('Once the route has changed and the subscription has caught up, call '
-                          'outbox.unsubscribe(%L, %L), and subscribe again without from_now.', obstacle, durable);
+                          'outbox.unsubscribe(%L, %L), and subscribe again without from_now. In the same transaction, '
+                          'restore any options that you have set with alter_subscription().', obstacle, durable);
     END IF;
     -- A partition that the route has lost may still hold messages, so it stays.
     RETURN ARRAY(SELECT DISTINCT unnest(wanted || members) ORDER BY 1);
@@ -2212,9 +2215,11 @@ BEGIN
     RETURN QUERY
         SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
                CASE WHEN g.partitioned AND min(s) <> g.name AND g.durable NOT IN (SELECT q.name FROM outbox.queue q)
-                    THEN 'Repeat the call that created the subscription.'
+                    THEN 'Wait until the subscription has caught up, then repeat the call that created it, with any '
+                         'options that you have changed since.'
                     ELSE 'Wait until the subscription has caught up, then unsubscribe and subscribe again '
-                         'without from_now.' END
+                         'without from_now. In the same transaction, restore any options that you have set with '
+                         'alter_subscription().' END
         FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t
               WHERE t.handler IS NOT NULL OR t.durable IN (SELECT q.name FROM outbox.queue q)) g,
              unnest(outbox.routed_streams(g.name)) s

@@ -78,7 +78,7 @@ sub _warns_of_rewind
 	my ($old, $new) = @_;
 
 	$_->{text} =~ s/To handle them again, subscribe and call outbox\.rewind_subscription\(\)\.$/<hint>/ foreach @$old;
-	$_->{text} =~ s/Subscribe again to go on from there\. A later .* repeats all effects\.$/<hint>/ foreach @$new;
+	$_->{text} =~ s/Subscribe again to go on from there\. That can repeat .* repeats all effects\.$/<hint>/ foreach @$new;
 	return;
 }
 
@@ -87,7 +87,16 @@ sub _retries_first
 	my ($old, $new) = @_;
 
 	$_->{text} =~ s/Pass forget => true to remove them, or retry them with (.*;)$/<hint> $1/ foreach @$old;
-	$_->{text} =~ s/Retry them with (.*;) To give them up instead, pass forget => true\.$/<hint> $1/ foreach @$new;
+	$_->{text} =~ s/Retry them with (.*?(\(.*?\));) To give them up .* outbox\.discard_parked\2;$/<hint> $1/
+	  foreach @$new;
+	return;
+}
+
+sub _warns_of_forgetting
+{
+	my (undef, $new) = @_;
+
+	$_->{text} =~ s/forget => true in one transaction\.\K That also empties the inbox, .* effects\.$// foreach @$new;
 	return;
 }
 
@@ -136,6 +145,7 @@ our @LIST = (
 	{ changelog => $HARMLESS, part => 'queues', topic => qr/^answers$/, apply => \&_warns_of_rewind },
 	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^forgetting$/, apply => \&_warns_of_rewind },
 	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^answers$/, apply => \&_retries_first },
+	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^answers$/, apply => \&_warns_of_forgetting },
 	{ changelog => $NAMED, part => 'subscriptions', topic => qr/^health$/, apply => \&_names_event_of_subscription });
 
 # --------------------------------------------------------------- the changelog

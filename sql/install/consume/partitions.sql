@@ -31,7 +31,8 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('consumer "%s" is already subscribed to "%s" in another way', durable, obstacle),
             DETAIL = 'A subscription cannot change between one stream and partitions.',
             HINT = format('Once the route has changed and the subscription has caught up, call '
-                          'outbox.unsubscribe(%L, %L), and subscribe again without from_now.', obstacle, durable);
+                          'outbox.unsubscribe(%L, %L), and subscribe again without from_now. In the same transaction, '
+                          'restore any options that you have set with alter_subscription().', obstacle, durable);
     END IF;
     -- A partition that the route has lost may still hold messages, so it stays.
     RETURN ARRAY(SELECT DISTINCT unnest(wanted || members) ORDER BY 1);
@@ -124,9 +125,11 @@ BEGIN
     RETURN QUERY
         SELECT 'subscription_stopped', format('subscription %s/%s does not read %s, where its route leads now', g.name, g.durable, string_agg(s, ', ' ORDER BY s)),
                CASE WHEN g.partitioned AND min(s) <> g.name AND g.durable NOT IN (SELECT q.name FROM outbox.queue q)
-                    THEN 'Repeat the call that created the subscription.'
+                    THEN 'Wait until the subscription has caught up, then repeat the call that created it, with any '
+                         'options that you have changed since.'
                     ELSE 'Wait until the subscription has caught up, then unsubscribe and subscribe again '
-                         'without from_now.' END
+                         'without from_now. In the same transaction, restore any options that you have set with '
+                         'alter_subscription().' END
         FROM (SELECT DISTINCT coalesce(t.route, t.stream) AS name, t.durable, t.route IS NOT NULL AS partitioned FROM outbox.subscription t
               WHERE t.handler IS NOT NULL OR t.durable IN (SELECT q.name FROM outbox.queue q)) g,
              unnest(outbox.routed_streams(g.name)) s

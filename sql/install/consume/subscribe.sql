@@ -201,8 +201,9 @@ BEGIN
         IF EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = ANY (own)) THEN
             RAISE NOTICE 'the NATS consumer keeps its position'
                 USING DETAIL = 'A new subscription of this name does not get the earlier messages.',
-                HINT = 'Subscribe again to go on from there. A later outbox.rewind_subscription() brings the earlier '
-                       'messages too, but repeats all effects.';
+                HINT = 'Subscribe again to go on from there. That can repeat recent effects, because the inbox forgets '
+                       'them. A later outbox.rewind_subscription() brings the earlier messages too, but repeats all '
+                       'effects.';
         END IF;
         PERFORM outbox.discard_messages(own, NULL, true);
         DELETE FROM outbox.parked_message p USING outbox.subscription s
@@ -214,8 +215,8 @@ BEGIN
             SELECT FROM outbox.subscription o WHERE outbox.inbox_of(o) = name AND o.id <> ALL (own));
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own) AND NOT p.waits) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the subscription has parked messages',
-            HINT = format('Retry them with SELECT outbox.retry_parked(%L, %L); '
-                          'To give them up instead, pass forget => true.', stream, durable);
+            HINT = format('Retry them with SELECT outbox.retry_parked(%1$L, %2$L); '
+                          'To give them up instead, run SELECT outbox.discard_parked(%1$L, %2$L);', stream, durable);
     ELSIF EXISTS (SELECT FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
                   JOIN outbox.subscription o ON outbox.inbox_of(o) = outbox.inbox_of(s) AND o.id <> ALL (own)
                   WHERE s.id = ANY (own)) THEN
@@ -224,7 +225,8 @@ BEGIN
             HINT = 'Repair the handler, or pass forget => true to remove them.';
     ELSIF EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = ANY (own)) THEN
         RAISE NOTICE 'messages that wait for a retry are kept until you subscribe again'
-            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction.';
+            USING HINT = 'To remove them, subscribe and unsubscribe with forget => true in one transaction. '
+                         'That also empties the inbox, so a later subscription can repeat effects.';
     END IF;
     -- NATS would not deliver the waiting messages again, so they stay for consumer_review(), as if they were new.
     WITH kept AS (

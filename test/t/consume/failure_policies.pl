@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxHealth qw(remedy_statements);
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -118,7 +119,8 @@ like( error_of(q{
 		BEGIN;
 		SELECT outbox.subscribe('NEW', 'd', 'public.handle'), outbox.alter_subscription('NEW', 'd', inbox => 'OUTBOX/d');
 		SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/shares its inbox/, 'a shared inbox relies on waiting messages');
-like(error_of(q{SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/NOTICE.*kept/, 'unsubscribe() keeps waiting messages');
+like(error_of(q{SELECT outbox.unsubscribe('OUTBOX', 'd')}), qr/NOTICE.*kept.*\nHINT: .*can repeat effects/,
+	'unsubscribe() keeps waiting messages, and names the price of removing them');
 is(sql('SELECT DISTINCT h.state FROM outbox.parked_message, outbox.handled_by((message).event_id) h'),
 	'waiting', '... which handled_by() shows');
 is(sql(q{SELECT outbox.inbox_accept('OUTBOX/d', (message).event_id) FROM outbox.parked_message
@@ -144,6 +146,20 @@ shows('a1', 'a2 a3 a4', '... which does not pass a bare event that fails');
 refuse();
 retry();
 shows('a1 a2 a3 a4', '', '... and all are retried in order');
+
+begin_case(q{poison_policy => 'skip'}, 'x1');
+enqueue(qw(x1 y1));
+shows('y1', 'x1', 'a parked message is in the way of unsubscribe()');
+my $unsubscribe = q{SELECT outbox.unsubscribe('OUTBOX', 'd', forget => %s);};
+my ($to_give_up) = error_of(sprintf($unsubscribe, 'false')) =~ /HINT: .*instead(.*)/;
+sql($_) foreach remedy_statements($to_give_up);
+sql(sprintf($unsubscribe, $to_give_up =~ /forget/ ? 'true' : 'false'));
+sql(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle');
+	SELECT outbox.replay(event_type => 'y1', target_stream => 'OUTBOX')});
+wait_for_query($node, $db, q{SELECT state = 'done' FROM outbox.replays});
+enqueue('y2');
+shows('y1 y2', '', 'whoever gives it up as the hint says still has the inbox, so a replay repeats nothing');
+like(error_of(sprintf($unsubscribe, 'true')), qr/HINT: .*can repeat recent effects/, 'forgetting names its price');
 
 # A sequential scan that the planner can't avoid costs so much then that JIT would compile the query at each call.
 is($node->safe_psql('postgres', q{SELECT proname FROM pg_proc WHERE 'enable_seqscan=off' = ANY (proconfig) AND 'jit=off' <> ALL (proconfig)}),

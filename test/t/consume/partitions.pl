@@ -80,7 +80,9 @@ foreach my $call (q{pause_subscription('ORDERS', 'd')}, q{unsubscribe('ORDERS', 
 
 is(health(), '', 'health() misses no partition');
 sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 3)});
-like(health(), qr/^subscription ORDERS\/d does not read ORDERS_2,.*\|Repeat the call/, 'until the route gets another one');
+like(health(), qr/^subscription ORDERS\/d does not read ORDERS_2,/, 'until the route gets another one');
+like(health(), qr/\|Wait until .* caught up.*repeat the call.*options that you have changed/,
+	'the remedy neither overtakes older events nor brings back an earlier filter');
 place_orders(20, 'shipped');
 my $batch = sql(q{SELECT batch_id FROM outbox.replay(event_type => 'placed', dry_run => false)});
 ok(wait_for_query($node, $db, "SELECT state FROM outbox.replays WHERE batch_id = '$batch'", expected => 'done'), 'old events are sent again, many to other partitions');
@@ -96,6 +98,11 @@ refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 0)}, '22
 refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 5)}, '53400', 'Raise max_worker_processes to at least 11');
 refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 30)}, '54000', 'the limit is 32');
 refused(q{SELECT outbox.subscribe_partitions('ORDERS', 'd', 'public.handle', 1)}, '55000', 'in another way');
+my $keeps_options = qr/without from_now\. In the same transaction, restore .*alter_subscription/;
+like(error_of(q{SELECT outbox.subscribe_partitions('ORDERS', 'd', 'public.handle', 1)}), $keeps_options,
+	'the hint for a change to one stream keeps the poison policy and the inbox');
+like(sql(q{BEGIN; SELECT outbox.route('order', 'ORDERS'); SELECT remedy FROM outbox.health(); ROLLBACK}),
+	$keeps_options, 'and so does the remedy');
 
 as_service(q{SELECT outbox.unsubscribe('ORDERS_2', 'd', forget => true)});
 is(subscribed(), 'ORDERS_0/ORDERS ORDERS_1/ORDERS', 'a single partition can be unsubscribed');

@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs qw(page_text);
 use OutboxSql;
 use OutboxSubscribe;
 use OutboxTest;
@@ -188,6 +189,16 @@ $nats->api('STREAM.CREATE.S', '{"name": "S", "subjects": ["s.>"], "max_msgs": 20
 publish(('s.a') x 400);
 overtake_rebuild(200);
 shows('missed = 200 - 64', 'or if it was replaced');
+end_case();
+
+# A worker that runs between the two calls passes the messages of the new subjects.
+begin_case('"retention": "limits"', 's.a');
+publish(qw(s.b s.a) x 5);
+handled(5) or die 'the messages are not handled';
+like(page_text('docs/reference/subscriptions.md'), qr/change the filter too, .* in the same transaction/,
+	'a new filter belongs into the transaction of the rewind');
+rebuild("$rewind; SELECT outbox.alter_subscription('S', 'd', subject => 's.>')");
+ok(handled(10), 'and then applies to the whole stream');
 end_case();
 
 # The rewind comes before the subscription has seen the new stream, which is empty, longer, or begins later.

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxArchive;
+use OutboxDocs qw(page_text);
 use OutboxLoss;
 use OutboxRunbook;
 use OutboxStreams;
@@ -100,11 +101,23 @@ is(contents('OUTBOX'), '26 26', 'archived: the recipe sends them');
 
 # ------------------------------------------------------------- a mirror is promoted
 
+sub move_subscription
+{
+	my ($steps) = page_text('docs/recovery.md') =~ /^When events move to another stream:\n\n(.*?)\n\n/ms;
+	my ($share) = $steps =~ /`(outbox\.alter_subscription\(.*?\))`/;
+
+	sql("SELECT outbox.subscribe('ORDERS', 'billing', 'public.handle'), $share" =~ s/ORDERS/OUTBOX_MIRROR/gr);
+	sql(q{SELECT outbox.unsubscribe('OUTBOX', 'billing')}) if $steps =~ /Unsubscribe from the old stream/;
+	return;
+}
+
 SKIP:
 {
 	skip('this nats-server cannot promote a mirror', 1) if $nats->minor_version < 12;
 	my ($name_it, $go_on) = steps('A mirror is promoted');
 
+	sql(q{SELECT outbox.subscribe('OUTBOX', 'billing', 'public.handle')});
+	wait_for_query($node, 'shop', 'SELECT count(*) = 26 FROM handled');
 	make_stream($nats, 'OUTBOX_MIRROR', mirror => { name => 'OUTBOX' });
 	ok(wait_until(30, sub { stored($nats, 'OUTBOX_MIRROR') == 26 }), 'a mirror');
 	events(2);
@@ -117,13 +130,17 @@ SKIP:
 	$nats->tool('delete', 'OUTBOX');
 	make_stream($nats, 'OUTBOX_MIRROR', verb => 'UPDATE', subjects => ['outbox.>']);
 	sql($name_it);
-	reports('paused stream_lost_events', 'promoted: health() reports the old stream');
+	reports('paused stream_lost_events', 'promoted: health() reports the old stream', $of_streams);
+	move_subscription();
 	# This closes the range, so the next event is in another one.
 	operate(q{SELECT outbox.purge(older_than => '0')});
 	operate($go_on);
 	events(1);
 	is(contents('OUTBOX_MIRROR'), '32 32', 'promoted: the mirror has each event once');
 	reports('ok', 'promoted: all is well again');
+	wait_until(30, sub { sql('SELECT count(DISTINCT event_id) FROM handled') == 32 });
+	is(sql('SELECT count(*) FROM handled'), 32, 'promoted: the moved subscription has handled each event once');
+	sql(q{SELECT outbox.unsubscribe('OUTBOX_MIRROR', 'billing')});
 
 	# Of the 9 events in the log, the promoted stream has acknowledged only the last.
 	marked($nats, 'OUTBOX_MIRROR');
