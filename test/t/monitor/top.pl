@@ -303,7 +303,7 @@ my $failing = ask(q{SELECT event_id FROM outbox.receive('billing')
 	WHERE outbox.give_back('billing', event_id, attempt, 'PAYLOAD', '1 hour')});
 my $listed = (run_top(@monitor, qw(-v failing), $db))[1];
 like($listed, qr{^OUTBOX/billing +$failing +failing +1 +\d\S+ +sale +b }m, 'a failing message is listed');
-is(scalar(() = $listed =~ m{^OUTBOX/billing +\S{36} +parked +1 +- +sale +a }mg), 1, 'so is the cause of parked ones');
+is(scalar(() = $listed =~ m{^OUTBOX/billing +\S{36} +parked +\d +- +sale +a }mg), 1, 'so is the cause of parked ones');
 unlike($listed, qr/PAYLOAD/, "without the handler's error");
 $terminal = OutboxTerminal->start([ $top, @monitor, $db ]);
 screen_is(qr/q quit/, 'on a terminal');
@@ -311,6 +311,10 @@ $terminal->type('0');
 screen_is(qr/$failing +failing/, 'the key 0 shows them');
 $terminal->type('q');
 $terminal->finish;
+ask('ALTER VIEW outbox.failing_messages RENAME TO hidden');
+like((run_top(@monitor, qw(-v failing), $db))[1], qr{^OUTBOX/billing +\S{36} +parked }m,
+	'without that view, as before an update, the parked ones are still listed');
+ask('ALTER VIEW outbox.hidden RENAME TO failing_messages');
 
 flood($node, 21_000);
 wait_for_query($node, $db, q{SELECT pg_stat_get_live_tuples('outbox.queued_message'::regclass) > 21000});

@@ -204,8 +204,8 @@ $_->query_safe('ROLLBACK') foreach $first, $second;
 is(sql('SET ROLE ops;' . park_message('a/1') . park_message('a/1')), "t\nf", 'an operator parks a message, once');
 is(app(park_message('b/1')), 't', 'a repeated attempt is parked until it is taken');
 like(error_of(take('b/1')), qr/cannot be taken/, 'its handler then gets no further');
-is(app("BEGIN; SELECT outbox.give_back('billing', id_of('c/1'), 1, 'malformed');" . park_message('c/1') . 'COMMIT'),
-	"t\nt", 'a handler parks its own message');
+my $due_at_once = q{SELECT outbox.give_back('billing', id_of('c/1'), 1, 'malformed', '0');};
+is(app("BEGIN; $due_at_once" . park_message('c/1') . 'COMMIT'), "t\nt", 'a handler parks its own message');
 is(parked() . app('SELECT id FROM outbox.own_failing_messages') . drain(), 'a/1 a/2 b/1 c/1',
 	'they are parked with their aggregates, and no longer failing');
 is(app(q{SELECT last_error FROM outbox.own_parked_messages WHERE aggregate_id = 'c'}), 'malformed', 'the error stays');
