@@ -2727,6 +2727,20 @@ BEGIN
                    'one name. Another inbox alone does not know the queue''s events.';
     END IF;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.check_queue_is_empty(queue integer) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF EXISTS (SELECT FROM outbox.queued_message m WHERE m.queue = queue) THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('queue "%s" has stored messages',
+                                   (SELECT q.name FROM outbox.queue q WHERE q.id = queue)),
+            DETAIL = 'NATS would not deliver them again.',
+            HINT = 'Let its handlers finish, and retry or discard what is parked. '
+                   'To give the messages up, call outbox.unsubscribe() with forget => true. '
+                   'That also empties the inbox, so a later queue of this name can repeat effects.';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{queue_of, check_queue_options, check_queue_name, create_queue, change_queue_subject, change_queue,

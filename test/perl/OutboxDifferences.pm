@@ -96,7 +96,8 @@ sub _warns_of_forgetting
 {
 	my (undef, $new) = @_;
 
-	$_->{text} =~ s/forget => true in one transaction\.\K That also empties the inbox, .* effects\.$// foreach @$new;
+	$_->{text} =~ s/forget => true(?: in one transaction)?\.\K That also empties the inbox, .* effects\.$//
+	  foreach @$new;
 	return;
 }
 
@@ -143,6 +144,7 @@ our @LIST = (
 	{ changelog => $NAMED, part => 'queues', topic => qr/^health$/, apply => \&_names_late_event },
 	{ changelog => $HARMLESS, part => 'queues', topic => qr/^answers$/, apply => \&_advises_replay },
 	{ changelog => $HARMLESS, part => 'queues', topic => qr/^answers$/, apply => \&_warns_of_rewind },
+	{ changelog => $HARMLESS, part => 'queues', topic => qr/^answers$/, apply => \&_warns_of_forgetting },
 	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^forgetting$/, apply => \&_warns_of_rewind },
 	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^answers$/, apply => \&_retries_first },
 	{ changelog => $HARMLESS, part => 'subscriptions', topic => qr/^answers$/, apply => \&_warns_of_forgetting },

@@ -188,7 +188,8 @@ BEGIN
                                    (SELECT q.name FROM outbox.queue q WHERE q.id = queue)),
             DETAIL = 'NATS would not deliver them again.',
             HINT = 'Let its handlers finish, and retry or discard what is parked. '
-                   'To give the messages up, call outbox.unsubscribe() with forget => true.';
+                   'To give the messages up, call outbox.unsubscribe() with forget => true. '
+                   'That also empties the inbox, so a later queue of this name can repeat effects.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_queue_is_empty IS 'refuses to lose the messages of a queue';

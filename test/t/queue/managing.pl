@@ -240,8 +240,9 @@ sql(q{SELECT outbox.subscribe_queue('OUTBOX', 'mail', 'app'), outbox.put_message
 put(qw(a/1 b/1 c/1));
 receive();
 $first->query_safe('BEGIN;' . take('b/1'));
-like(error_of("SET lock_timeout = '10s'; SELECT outbox.unsubscribe($queue)"), qr/has stored messages/,
-	'unsubscribe() refuses without stopping the handlers');
+like(error_of("SET lock_timeout = '10s'; SELECT outbox.unsubscribe($queue)"),
+	qr/has stored messages.*HINT: .*can repeat effects/s,
+	'unsubscribe() refuses without stopping the handlers, and names the price of forgetting');
 $second->query_until(qr/sent/, "\\echo sent\nBEGIN; SELECT outbox.rewind_subscription($queue);\n");
 is_waiting('rewind_subscription');
 app(q{CALL drain('mail')});
