@@ -78,7 +78,8 @@ sub _warns_of_rewind
 	my ($old, $new) = @_;
 
 	$_->{text} =~ s/To handle them again, subscribe and call outbox\.rewind_subscription\(\)\.$/<hint>/ foreach @$old;
-	$_->{text} =~ s/Subscribe again to go on from there\. That can repeat .* repeats all effects\.$/<hint>/ foreach @$new;
+	$_->{text} =~ s/Subscribe again to go on from there\. That can repeat .* repeats all effects\.$/<hint>/
+	  foreach @$new;
 	return;
 }
 
