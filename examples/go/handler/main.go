@@ -1,15 +1,36 @@
 // Command handler makes an invoice for each placed order, with database/sql.
+//
+// It keeps the first three rules of docs/libraries.md, with these exceptions:
+//   - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
+//     wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends
+//     it, and so does a panic in another goroutine. Let a supervisor restart it.
+//   - It cannot seal a second connection. It notices the SQL text COMMIT or ROLLBACK only in sealedTx's own methods.
+//
+// SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 package main
 
 import (
+	"context"
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
+	"strings"
 	"time"
 
 	_ "github.com/lib/pq"
 )
+
+// The deadline and the two timeouts must be above the time of your slowest message.
+const deadline = 30 * time.Second
+
+// The timeouts end the transaction on the server, even if this process cannot.
+// A COMMIT has to run the cursor's query, which fails. So only the loop can commit, after its CLOSE.
+const seal = `
+	SET LOCAL statement_timeout = '25s';
+	SET LOCAL idle_in_transaction_session_timeout = '25s';
+	DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handler of outbox must not commit')`
 
 type message struct {
 	eventID            string
@@ -18,7 +39,7 @@ type message struct {
 	payload            []byte
 }
 
-func handle(tx *sql.Tx, m message) error {
+func handle(tx sealedTx, m message) error {
 	var order struct{ Total json.Number }
 	if err := json.Unmarshal(m.payload, &order); err != nil {
 		return err
@@ -32,7 +53,28 @@ func handle(tx *sql.Tx, m message) error {
 	return err
 }
 
-func attempt(db *sql.DB, m message) error {
+// sealedTx refuses all statements after the SQL text COMMIT or ROLLBACK. A plain sql.Tx would commit each of them.
+type sealedTx struct{ *sql.Tx }
+
+func (tx sealedTx) Exec(query string, args ...any) (sql.Result, error) {
+	return tx.ExecContext(context.Background(), query, args...)
+}
+
+func (tx sealedTx) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	result, err := tx.Tx.ExecContext(ctx, query, args...)
+	// A statement with arguments cannot end the transaction, so it needs no check.
+	if len(args) == 0 && tx.QueryRow(`SELECT FROM pg_cursors WHERE name = 'outbox_seal'`).Scan() == sql.ErrNoRows {
+		_ = tx.Rollback()
+	}
+	return result, err
+}
+
+func attempt(db *sql.DB, m message) (err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			err = fmt.Errorf("panic: %v", value)
+		}
+	}()
 	tx, err := db.Begin()
 	if err != nil {
 		return err
@@ -40,39 +82,51 @@ func attempt(db *sql.DB, m message) error {
 	// After the commit, the rollback does nothing.
 	defer func() { _ = tx.Rollback() }()
 
-	if _, err = tx.Exec(`SELECT outbox.take('invoicing', $1)`, m.eventID); err != nil {
+	if _, err = tx.Exec(seal); err != nil {
 		return err
 	}
-	if _, err = tx.Exec(`SELECT set_config('outbox.traceparent', $1, true)`, m.trace); err != nil {
+	_, err = tx.Exec(`SELECT outbox.take('invoicing', $1), set_config('outbox.traceparent', $2, true)`,
+		m.eventID, m.trace)
+	if err != nil {
 		return err
 	}
-	if err = handle(tx, m); err != nil {
+	if err = handle(sealedTx{tx}, m); err != nil {
 		return err
 	}
-	// This fails if handle has ignored an SQL error.
-	if _, err = tx.Exec(`SELECT 1`); err != nil {
+	// This fails if handle has ignored an SQL error, or has ended the transaction.
+	if _, err = tx.Exec(`CLOSE outbox_seal`); err != nil {
 		return err
 	}
 	return tx.Commit()
 }
 
-func handleNext(db *sql.DB) error {
-	var m message
-	// Outside of a transaction, receive() commits alone.
-	err := db.QueryRow(`SELECT event_id, attempt, aggregate_id, payload, headers ->> 'traceparent'
+func exitAtDeadline(what string) *time.Timer {
+	return time.AfterFunc(deadline, func() { log.Fatalf("%s has exceeded the deadline", what) })
+}
+
+// Outside of a transaction, receive() commits alone. The payload stays unparsed, so that a bad one fails its attempt.
+func receive(db *sql.DB) (m message, err error) {
+	defer exitAtDeadline("receive()").Stop()
+	err = db.QueryRow(`SELECT event_id, attempt, aggregate_id, payload, headers ->> 'traceparent'
 		FROM outbox.receive('invoicing')`).Scan(&m.eventID, &m.attempt, &m.aggregateID, &m.payload, &m.trace)
+	return m, err
+}
+
+func handleNext(db *sql.DB) error {
+	m, err := receive(db)
 	if err != nil {
 		return err
 	}
+	defer exitAtDeadline("event " + m.eventID).Stop()
 	if failure := attempt(db, m); failure != nil {
-		log.Printf("event %s has failed: %v", m.eventID, failure)
-		_, err = db.Exec(`SELECT outbox.give_back('invoicing', $1, $2, $3)`, m.eventID, m.attempt, failure.Error())
+		// PostgreSQL refuses a text with a NUL or with half a character.
+		text := strings.ToValidUTF8(strings.ReplaceAll(fmt.Sprint(failure), "\x00", " "), "?")
+		log.Printf("event %s has failed: %s", m.eventID, text)
+		_, err = db.Exec(`SELECT outbox.give_back('invoicing', $1, $2, $3)`, m.eventID, m.attempt, text)
 	}
 	return err
 }
 
-// SIGTERM ends the process at once. So does an error of receive() or give_back(), such as a lost connection, so let
-// a supervisor restart it. Unfinished work is rolled back, and its message returns.
 func main() {
 	// Without this option, lib/pq sends a statement and its values apart, and PgBouncer can give them to two sessions.
 	// PGHOST, PGDATABASE and so on give the rest.

@@ -1,13 +1,16 @@
-# The example handlers take each event from enqueue() through NATS to one effect, in the order of its aggregate, on
-# three replicas, in both editions. They connect through PgBouncer in transaction mode, as the role of queue.sql.
-# An event's total is its number. A trigger on the invoices makes the events of the table "faults" fail or wait.
+# The example handlers take each event from enqueue() through NATS to one effect, in the order of its aggregate: on
+# three replicas with the extension, and on one with the kit. They connect through PgBouncer in transaction mode, as the
+# role of queue.sql. An event's total is its number. A trigger on the invoices makes the events of the table "faults"
+# fail or wait. An aggregate id that is no number names a mistake of the work, whose invoices are those of order 0.
 
 use strict;
 use warnings;
 
 use JSON::PP;
+use OutboxDocs;
 use OutboxExamples;
 use OutboxNode;
+use OutboxProxy;
 use OutboxSql;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -27,51 +30,92 @@ my $examples = checkout() . '/examples';
 my $dir = PostgreSQL::Test::Utils::tempdir('handlers');
 my @go = ('env', 'GO111MODULE=off', "GOPATH=$gopath", "GOCACHE=$dir/cache", '/usr/bin/go');
 my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
-my $in_python = "try:\n                %s\n            except Exception:\n                pass";
 
-# Each example has its file, its call of the work, and a replacement for that call which swallows an SQL error.
+# Returns the change of a Python example with which its work can swallow an SQL error.
+sub swallowing
+{
+	my ($work, $order, $statement) = @_;
+	my @lines = ("if $order != 'swallows':", "    $work", 'else:', '    try:', "        $statement",
+		'    except Exception:', '        pass');
+
+	return { $work => join("\n" . ' ' x 12, @lines) };
+}
+
+# Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of test/drivers,
+# and let the environment give the deadline and the timeouts.
 my %source = (
-	python => [ 'handler.py', 'handle(db, message)', sprintf($in_python, 'db.execute("SELECT 1 / 0")') ],
-	django => [ 'handler.py', 'handle(order_id, json.loads(payload))', sprintf($in_python, 'sql("SELECT 1 / 0")') ],
-	sqlalchemy =>
-	  [ 'handler.py', 'handle(session, message)', sprintf($in_python, 'session.execute(text("SELECT 1 / 0"))') ],
-	rails => [ 'app/handlers/invoice_handler.rb', q{handle(message['aggregate_id'], JSON.parse(message['payload']))},
-		q{sql('SELECT 1 / 0') rescue nil} ],
-	jdbc => [ 'Handler.java', 'handle(db, message);', 'try { execute(db, "SELECT 1 / 0"); } catch (Exception e) {}' ],
-	go => [ 'handler/main.go', 'err = handle(tx, m)', '_, _ = tx.Exec(`SELECT 1 / 0`)' ],
+	python =>
+	  [ 'handler.py', swallowing('handle(db, message)', 'message.aggregate_id', 'db.execute("SELECT 1 / 0")') ],
+	django => [ 'handler.py', swallowing('handle(order_id, json.loads(payload))', 'order_id', 'sql("SELECT 1 / 0")') ],
+	sqlalchemy => [ 'handler.py',
+		swallowing('handle(session, message)', 'message.aggregate_id', 'session.execute(text("SELECT 1 / 0"))') ],
+	rails => [ 'app/handlers/invoice_handler.rb', {
+		q{handle(message['aggregate_id'], JSON.parse(message['payload']))} =>
+		  q{Careless.run(message) { |id| handle(id, JSON.parse(message['payload'])) }},
+		'30.seconds' => 'Integer(ENV["DEADLINE"])',
+		'execute(SEAL)' => 'execute(SEAL.gsub("25", ENV["TIMEOUT"]))' } ],
+	jdbc => [ 'Handler.java', {
+		'handle(guarded, message);' => 'Careless.run(guarded, message.orderId(), message.attempt(), '
+		  . 'id -> handle(guarded, new Message(null, 0, id, message.total(), null)));',
+		'SECONDS = 30' => 'SECONDS = Integer.parseInt(System.getenv("DEADLINE"))',
+		'execute(db, SEAL)' => 'execute(db, SEAL.replace("25", System.getenv("TIMEOUT")))' } ],
+	go => [ 'handler/main.go', {
+		'handle(sealedTx{tx}, m)' =>
+		  'careless(sealedTx{tx}, m, func(m message) error { return handle(sealedTx{tx}, m) })',
+		'const deadline = 30 * time.Second' => 'var deadline = deadlineOfTest()',
+		'Exec(seal)' => 'Exec(withTimeoutOfTest(seal))' } ],
 );
 
-# Copies and compiles an example as "plain" or "swallowing", and returns its command line.
+# Copies, changes and compiles an example, and returns its command line.
 sub build
 {
-	my ($name, $variant) = @_;
-	my ($file, $work, $swallowing) = @{ $source{$name} };
-	my $copy = "$dir/${name}_$variant";
+	my ($name) = @_;
+	my ($file, $changes) = @{ $source{$name} };
+	my ($copy, $drivers) = ("$dir/$name", checkout() . '/test/drivers');
+	my $text = slurp_file("$examples/$name/$file");
 
+	$text =~ s/\Q$_\E/$changes->{$_}/ or die "$name/$file lacks $_" foreach keys %$changes;
 	system_or_bail('cp', '-R', "$examples/$name", $copy);
-	if ($variant eq 'swallowing')
-	{
-		my $text = slurp_file("$copy/$file");
-
-		$text =~ s/\Q$work\E/$swallowing/ or die "$name/$file lacks $work";
-		unlink("$copy/$file") or die "unlink: $!";
-		append_to_file("$copy/$file", $text);
-	}
+	unlink("$copy/$file") or die "unlink: $!";
+	append_to_file("$copy/$file", $text);
 	if ($name eq 'go')
 	{
-		system_or_bail(@go, 'build', '-o', "$copy/program", "$copy/$file");
+		system_or_bail('cp', "$drivers/careless.go", "$copy/handler");
+		system_or_bail(@go, 'build', '-o', "$copy/program", glob("$copy/handler/*.go"));
 		return ["$copy/program"];
 	}
 	if ($name eq 'jdbc')
 	{
-		system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d), $copy, "$copy/$file");
+		system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d),
+			$copy, "$copy/$file", "$drivers/Careless.java");
 		return [ @java, '-cp', "$jdbc:$copy", 'Handler' ];
 	}
-	return [ 'env', '-C', $copy, qw(bin/rails runner InvoiceHandler.new.run) ] if $name eq 'rails';
+	if ($name eq 'rails')
+	{
+		system_or_bail('cp', "$drivers/careless.rb", "$copy/app/handlers");
+		return [ 'env', '-C', $copy, qw(bin/rails runner InvoiceHandler.new.run) ];
+	}
 	return [ $python, "$copy/$file" ];
 }
 
-my %command = map { $_ => { plain => build($_, 'plain'), swallowing => build($_, 'swallowing') } } keys %source;
+my %command = map { $_ => build($_) } keys %source;
+
+# The mistakes that each example survives, with the error that it records. The Python examples have no seal.
+my $has_ended = qr/must not commit|outbox_seal|rolled back|has ended/;
+my %of_any = (swallows => qr/transaction is aborted/);
+my %of_sealed = (
+	%of_any,
+	(map { $_ => $has_ended } qw(commits_by_sql repeats_commit rolls_back rolls_back_by_sql)),
+	(map { $_ => qr/before.+after/ } qw(fails_with_nul fails_with_half_a_character)),
+	commits => qr/must not commit|a planned failure/,
+	leaves_thread => qr/a planned failure/,
+	panics => qr/a planned panic/);
+my %mistakes = (
+	(map { $_ => \%of_any } qw(python django sqlalchemy)),
+	rails => { %of_sealed, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
+	jdbc => { %of_sealed, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) },
+	go => \%of_sealed);
+my %is_sealed = map { $_ => 1 } qw(rails jdbc go);
 
 # -------------------------------------------------------------------- helpers
 
@@ -105,13 +149,21 @@ SQL
 
 sub start_handler
 {
-	my ($command) = @_;
+	my ($name, @environment) = @_;
+	my @command = (qw(setpriv --pdeathsig KILL env DEADLINE=3600 TIMEOUT=3600), @environment, @{ $command{$name} });
 	my $output = '';
 	local $ENV{DATABASE_URL} = "postgresql:///$edition->{db}";
 	delete local @ENV{qw(RAILS_ENV RACK_ENV)};
 
-	return { output => \$output,
-		process => start_example('invoicing', \$output, \$output, qw(setpriv --pdeathsig KILL), @$command) };
+	return { output => \$output, process => start_example('invoicing', \$output, \$output, @command) };
+}
+
+sub output_of
+{
+	my ($handler) = @_;
+
+	$handler->{process}->pump_nb if $handler->{process}->pumpable;
+	return ${ $handler->{output} };
 }
 
 # Sends the signal, if any, and returns the handler's wait status when it has ended.
@@ -155,6 +207,15 @@ sub place_with_fault
 	return;
 }
 
+# Enqueues an event whose work makes this mistake.
+sub place_mistake
+{
+	my ($mistake, $total) = @_;
+
+	sql(qq{SET ROLE shop; SELECT outbox.enqueue('order', '$mistake', 'placed', '{"total": @{[ $total // 0 ]}}')});
+	return;
+}
+
 sub await
 {
 	my ($query, $expected, $name) = @_;
@@ -168,35 +229,84 @@ sub await_invoices_except
 {
 	my ($order, $name) = @_;
 
-	return await("SELECT count(*) FROM invoices WHERE order_id <> $order",
+	return await("SELECT count(*) FROM invoices WHERE order_id NOT IN (0, $order)",
 		scalar(grep { $_ != $order } values %order_of), $name);
 }
 
 sub as_handler { my ($query) = @_; return sql("SET ROLE invoicing; $query") }
 sub retry_parked { return as_handler(q{SELECT outbox.retry_parked('OUTBOX', 'invoicing')}) }
 
+sub discard_parked
+{
+	return as_handler('SELECT outbox.discard_parked(stream, durable, id) FROM outbox.own_parked_messages');
+}
+
+my $of_mistakes = 'FROM invoices WHERE order_id = 0';
 my $failed = 'FROM outbox.parked_messages WHERE attempts = 3';
 my $slow = q{FROM pg_stat_activity WHERE usename = 'invoicing' AND wait_event = 'PgSleep'};
 
 # --------------------------------------------------------------------- checks
 
-# PostgreSQL answers the COMMIT of a failed transaction with ROLLBACK, and not with an error.
-sub test_swallowed_error
+# One replica runs, so it has to outlast all mistakes.
+sub test_mistakes
 {
-	my ($command) = @_;
-	my $handler = start_handler($command);
+	my ($errors) = @_;
 
-	place(1);
-	await("SELECT count(*) $failed", 1, 'an event whose work swallows an SQL error is kept');
-	like(sql("SELECT last_error $failed"), qr/transaction is aborted/, '... and the handler has noticed the error');
-	end_handler($handler, 'KILL');
-	retry_parked();
+	place_mistake($_) foreach sort keys %$errors;
+	await("SELECT count(*) $failed", scalar(keys %$errors), 'no mistake of the work loses its event, or ends the loop');
+	like(sql("SELECT last_error $failed AND aggregate_id = '$_'"), $errors->{$_}, "$_: the failure is recorded")
+	  foreach sort keys %$errors;
+	is(sql("SELECT count(*) $of_mistakes"), 0, 'none of these attempts leaves a row');
+	discard_parked();
 	return;
+}
+
+# The threads that the mistakes have left behind write during a later message, which commits.
+sub test_late_writes
+{
+	place_mistake('wakes_threads', -1);
+	await("SELECT count(*) $of_mistakes AND total = -1", 1, 'a later event is handled');
+	is(sql("SELECT count(*) $of_mistakes"), 1, 'a thread that has outlived its attempt writes nothing');
+	sql("DELETE $of_mistakes");
+	return;
+}
+
+sub test_odd_payloads
+{
+	place_mistake('works', $_) foreach '1e5000', '[' x 1000 . ']' x 1000;
+	await("SELECT count(*) $failed", 1, 'a payload of 1,000 levels fails only its own event');
+	is(sql("SELECT total = 1e5000 $of_mistakes"), 't', 'a number that no float holds is handled');
+	discard_parked();
+	sql("DELETE $of_mistakes");
+	return;
+}
+
+# Two replicas have a short deadline. In the end their network stands still, so the server does not see them exit.
+sub test_deadline
+{
+	my ($name) = @_;
+	my $proxy = OutboxProxy->start(target => $edition->{environment}{PGPORT});
+	my @environment = ('PGPORT=' . $proxy->port, 'TIMEOUT=' . slack(1), 'DEADLINE=' . slack(3));
+	my @replicas = map { start_handler($name, @environment) } 1 .. 2;
+
+	place_mistake('hangs_in_sql', 1);
+	await("SELECT count(*) $of_mistakes", 1, 'a statement that hangs is ended, and its event is retried');
+	place_mistake('hangs', 2);
+	wait_until(60, sub { grep { output_of($_) =~ /^hanging/m } @replicas });
+	$proxy->mode('stall');
+
+	my $new = start_handler($name);
+	await("SELECT array_agg(total::integer ORDER BY id) $of_mistakes", '{1,2}',
+		'the server ends a transaction that hangs, and its event is retried');
+	is(scalar(grep { $_ >> 8 } map { end_handler($_) } @replicas), 2, 'a hang and a silent connection end the process');
+	like(join('', map { output_of($_) } @replicas), qr/event [\w-]{36} has exceeded/, 'the log names the event');
+	$proxy->mode('cut');
+	sql("DELETE $of_mistakes");
+	return $new;
 }
 
 sub test_failing_event
 {
-	await_invoices_except(0, 'a sound handler handles that event');
 	place_with_fault(2, 'fail');
 	place((1 .. 9) x 3);
 	await("SELECT count(*) $failed", 1, 'an event that always fails is parked');
@@ -223,7 +333,7 @@ sub test_slow_event
 # One replica is still slow. Returns a new replica, and the one that may have connected again by itself.
 sub test_interruptions
 {
-	my ($command, $killed, $stopped, $cut_off) = @_;
+	my ($name, $killed, $stopped, $cut_off) = @_;
 
 	place_with_fault($_, 'wait') foreach 4, 5;
 	place((1 .. 9) x 5);
@@ -233,7 +343,7 @@ sub test_interruptions
 	sql(q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'invoicing'});
 	sql('DELETE FROM faults');
 
-	my $new = start_handler($command);
+	my $new = start_handler($name);
 	await_invoices_except(0, 'the events return after kill -9, SIGTERM and a lost connection');
 	return ($cut_off, $new);
 }
@@ -266,16 +376,60 @@ sub check_effects
 
 sub check_example
 {
-	my ($plain, $swallowing) = @{ $_[0] }{qw(plain swallowing)};
+	my ($name) = @_;
+	my $in_full = $edition->{name} eq 'extension';
+	my $first = $in_full && $is_sealed{$name} ? test_deadline($name) : start_handler($name);
 
 	%order_of = ();
-	test_swallowed_error($swallowing);
-	my @replicas = map { start_handler($plain) } 1 .. 3;
+	test_mistakes($mistakes{$name});
+	if ($is_sealed{$name})
+	{
+		test_late_writes();
+		test_odd_payloads();
+	}
+	my @others = $in_full ? map { start_handler($name) } 1 .. 2 : ();
 	test_failing_event();
-	test_slow_event();
-	test_failing_receive(test_interruptions($plain, @replicas));
+	if ($in_full)
+	{
+		test_slow_event();
+		test_failing_receive(test_interruptions($name, $first, @others));
+	}
+	else { end_handler($first, 'KILL') }
 	check_effects();
 	sql('TRUNCATE invoices');
+	return;
+}
+
+# Runs the loop of consuming.md with other work, like a program that ignores errors. Returns those errors.
+sub run_manual_loop
+{
+	my ($work) = @_;
+	my ($loop) = grep { /outbox\.take\(/ } map { $_->{text} =~ s/shipping/invoicing/gr } blocks('docs/consuming.md');
+
+	$loop =~ s/^INSERT INTO shipments.*/$work/m or die 'the loop lacks its work';
+	$loop =~ s/'1min'/'@{[ slack(1) ]}s'/g if $work =~ /pg_sleep/;
+	wait_for_query(@$edition{qw(node db)}, 'SELECT count(*) = 1 FROM outbox.queued_message WHERE due_at <= now()');
+	return ($edition->{node}->psql($edition->{db}, "SET ROLE invoicing;\n$loop", on_error_stop => 0))[2];
+}
+
+sub test_manual_loop
+{
+	my $write = 'INSERT INTO invoices (order_id, total) VALUES (0, 0);';
+
+	foreach my $case (
+		[ 'commits halfway', "$write COMMIT;", qr/must not commit/ ],
+		[ 'rolls back', "$write ROLLBACK; BEGIN; $write", qr/"outbox_seal" does not exist/ ],
+		[ 'swallows an SQL error', "$write SELECT 1 / 0;", qr/transaction is aborted/ ],
+		[ 'hangs in a statement', "$write SELECT pg_sleep(@{[ slack(10) ]});", qr/statement timeout/ ])
+	{
+		my ($mistake, $work, $error) = @$case;
+
+		place_mistake('works', '[' x 1000 . '1e5000' . ']' x 1000);
+		like(run_manual_loop($work), $error, "the manual's loop fails if the work $mistake");
+		is(sql("SELECT count(*) $of_mistakes"), 0, '... and leaves no row');
+		is(run_manual_loop($write), '', '... and its next attempt succeeds');
+		is(sql("DELETE $of_mistakes RETURNING total"), 0, '... with one row');
+	}
 	return;
 }
 
@@ -294,7 +448,8 @@ sub test_django_tests
 sub check_edition
 {
 	prepare(@_);
-	subtest($_, \&check_example, $command{$_}) foreach sort keys %command;
+	subtest($_, \&check_example, $_) foreach sort keys %command;
+	subtest('consuming.md', \&test_manual_loop);
 	test_django_tests();
 	return;
 }
