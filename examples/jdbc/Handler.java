@@ -3,8 +3,8 @@
 // It keeps the first three rules of docs/libraries.md, with these exceptions:
 // - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 //   wait for a lock or for a silent connection, exceeds the deadline. A lost connection also ends it, and so does an
-//   error of receive() or give_back(). Let a supervisor restart it.
-// - It cannot seal a second connection, the result of unwrap(), or the SQL text COMMIT after a rollback.
+//   error of receive() or give_back(), or an exception whose text cannot be read. Let a supervisor restart it.
+// - It cannot seal a second connection, the result of unwrap(), or the SQL text COMMIT once the transaction has ended.
 //
 // SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 import java.lang.reflect.InvocationTargetException;

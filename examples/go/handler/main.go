@@ -4,7 +4,8 @@
 //   - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 //     wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends
 //     it, and so does a panic in another goroutine. Let a supervisor restart it.
-//   - It cannot seal a second connection. It notices the SQL text COMMIT or ROLLBACK only in sealedTx's own methods.
+//   - It cannot seal a second connection. Nor can it seal a write after the SQL text COMMIT or ROLLBACK, unless
+//     sealedTx's Exec or ExecContext has sent that text.
 //
 // SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 package main

@@ -4,8 +4,8 @@
 #
 # It keeps the first three rules of docs/libraries.md, with these exceptions:
 # - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
-#   wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends it.
-#   Let a supervisor restart it.
+#   wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends it,
+#   and so does an exception whose text cannot be read. Let a supervisor restart it.
 # - It cannot seal the connection of another database, or raw_connection. Other threads cannot use Active Record.
 #
 # SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
