@@ -1,6 +1,6 @@
 // java -cp postgresql.jar Handler.java: makes an invoice for each placed order.
 //
-// It keeps the first three rules of docs/libraries.md, with these exceptions:
+// It keeps the first three promises of docs/libraries.md, with these exceptions:
 // - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 //   wait for a lock or for a silent connection, exceeds the deadline. A lost connection also ends it, and so does an
 //   error of receive() or give_back(), or an exception whose text cannot be read. Let a supervisor restart it.

@@ -1,6 +1,6 @@
 // Command handler makes an invoice for each placed order, with database/sql.
 //
-// It keeps the first three rules of docs/libraries.md, with these exceptions:
+// It keeps the first three promises of docs/libraries.md, with these exceptions:
 //   - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 //     wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends
 //     it, and so does a panic in another goroutine. Let a supervisor restart it.

@@ -2,7 +2,7 @@
 
 # Makes an invoice for each placed order. Start it with: bin/rails runner InvoiceHandler.new.run
 #
-# It keeps the first three rules of docs/libraries.md, with these exceptions:
+# It keeps the first three promises of docs/libraries.md, with these exceptions:
 # - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 #   wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends it,
 #   and so does an exception whose text cannot be read. Let a supervisor restart it.
