@@ -93,7 +93,8 @@ sub build
 	if ($name eq 'rails')
 	{
 		system_or_bail('cp', "$drivers/careless.rb", "$copy/app/handlers");
-		return [ 'env', '-C', $copy, qw(bin/rails runner InvoiceHandler.new.run) ];
+		# On a busy machine, the loading of the models could exceed a short deadline.
+		return [ 'env', '-C', $copy, qw(bin/rails runner), 'Invoice; InvoiceHandler.new.run' ];
 	}
 	return [ $python, "$copy/$file" ];
 }
