@@ -290,14 +290,14 @@ sub test_deadline
 	my @environment = ('PGPORT=' . $proxy->port, 'TIMEOUT=' . slack(1), 'DEADLINE=' . slack(3));
 	my @replicas = map { start_handler($name, @environment) } 1 .. 2;
 
-	place_mistake('hangs_in_sql', 1);
+	place_mistake('hangs_in_sql', -1);
 	await("SELECT count(*) $of_mistakes", 1, 'a statement that hangs is ended, and its event is retried');
-	place_mistake('hangs', 2);
+	place_mistake('hangs', -2);
 	wait_until(60, sub { grep { output_of($_) =~ /^hanging/m } @replicas });
 	$proxy->mode('stall');
 
 	my $new = start_handler($name);
-	await("SELECT array_agg(total::integer ORDER BY id) $of_mistakes", '{1,2}',
+	await("SELECT array_agg(total::integer ORDER BY id) $of_mistakes", '{-1,-2}',
 		'the server ends a transaction that hangs, and its event is retried');
 	is(scalar(grep { $_ >> 8 } map { end_handler($_) } @replicas), 2, 'a hang and a silent connection end the process');
 	like(join('', map { output_of($_) } @replicas), qr/event [\w-]{36} has exceeded/, 'the log names the event');
