@@ -25,3 +25,13 @@ use_compiler_cache() {
 	install -d -o "$SERVER_USER" "$CCACHE_DIR-$SERVER_USER"
 	AS_POSTGRES+=("CCACHE_DIR=$CCACHE_DIR-$SERVER_USER")
 }
+
+# Lets the analyzers and perlcritic skip what has passed, see test/lint/verdicts.sh. CCACHE_DISABLE=1 turns it off too.
+use_verdict_cache() {
+	local folder
+	folder=$(cache_folder)/verdicts
+	unset OUTBOX_VERDICTS
+	[ -z "${CCACHE_DISABLE:-}" ] && mkdir -p "$folder" 2>/dev/null || return 0
+	find "$folder" -type f -mtime +30 -delete 2>/dev/null || true
+	export OUTBOX_VERDICTS=$folder
+}
