@@ -34,6 +34,12 @@ tap_runs_of() {
 	done | sort -u
 }
 
+# Copies its input, which has a file on each line. A file that release.list has as FILE:full becomes that run.
+in_full() {
+	awk 'NR == FNR { is_listed[$0]; next } { print(($0 ":full") in is_listed ? $0 ":full" : $0) }' \
+		<(listed_tap_files release) -
+}
+
 all_tap_runs() {
 	local files
 	mapfile -t files < <(all_tap_files)
@@ -99,7 +105,7 @@ started_releases() {
 	{
 		head -n 1 "$ROOT/sql/update/RELEASED" | cut -d ' ' -f 1
 		[ -z "${TWIN_RELEASE:-}" ] || say "$TWIN_RELEASE"
-		printf '%s\n' "$@" | sed -n 's/.*://p'
+		printf '%s\n' "$@" | sed -n 's/.*:\([0-9]\)/\1/p'
 		sed -n "s/^[^#]*release_install('\([0-9.]*\)').*/\1/p" "${sources[@]}"
 	} | sort -u
 }

@@ -37,6 +37,9 @@ use constant WRITERS => 6;
 # No run makes more events than about this, so that comparing them doesn't take longer than making them.
 use constant EVENTS => 27_000;
 
+# Huge pages would count as memory that a relay uses.
+delete $ENV{GLIBC_TUNABLES};
+
 # Faults may fail, and an interruption in the middle of one looks like that: so it is remembered.
 my $interrupted;
 $SIG{$_} = sub { $interrupted = 1; die "interrupted\n" } foreach qw(INT TERM);

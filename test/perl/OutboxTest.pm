@@ -562,7 +562,7 @@ use Test::More;
 use Time::HiRes qw(sleep time);
 
 our @EXPORT = qw(new_cluster wait_published wait_for_query psql_if_up check_no_crash crash_lines check_order
-  own_status wait_state wait_until ran_out never_within within slack sqlstates attribute);
+  own_status wait_state wait_until ran_out never_within within slack sqlstates attribute usual_or_full);
 
 # PostgreSQL::Test::Cluster needs pg_regress, which "make prove_installcheck"
 # of PGXS names in the environment and a bare "prove" does not.
@@ -712,6 +712,15 @@ sub slack
 	my ($seconds) = @_;
 
 	return $seconds * ($ENV{OUTBOX_TEST_SLACK} // 1);
+}
+
+# How much a file repeats: the first value in a usual run, and the second in its run FILE.pl:full.
+# test/t/release.list must name that run.
+sub usual_or_full
+{
+	my ($usual, $full) = @_;
+
+	return $ENV{OUTBOX_TEST_FULL} ? $full : $usual;
 }
 
 # Polls a condition in Perl; returns whether it came true in time, see slack() and ran_out().

@@ -13,6 +13,10 @@ use Test::More;
 my $node = new_cluster('main', create_extension => 0, extra => "outbox.workers = 0\njit = off\nlog_statement = none");
 my $dump = PostgreSQL::Test::Utils::tempdir('dumps') . '/dump';
 
+# The options of pg_restore, joined by "+". The four of a usual run combine each two options in all four ways.
+my @RESTORES = glob(usual_or_full('+ --no-owner+--no-acl --schema-only+--no-acl --schema-only+--no-owner',
+	'{,--schema-only}+{,--no-owner}+{,--no-acl}'));
+
 sub sql { return $node->safe_psql($_[0], "SET client_min_messages = error; $_[1]") }
 
 # Lists what the current role can do. It reads each relation, and names the secrets that it finds there.
@@ -84,7 +88,7 @@ sub sweep
 
 	ok($before{$_}, "$product->{db}: $_") foreach @{ $product->{expected} };
 	run_program('pg_dump', '-Fc', '-f', $dump, $product->{db});
-	foreach my $options (glob('{,--schema-only}+{,--no-owner}+{,--no-acl}'))
+	foreach my $options (@RESTORES)
 	{
 		my @options = grep { $_ ne '' } split(/\+/, $options);
 		my $name = "$product->{db}, restored " . (join(' ', @options) || 'whole');

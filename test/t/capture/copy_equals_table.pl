@@ -16,7 +16,7 @@ use Test::More;
 use Time::HiRes qw(sleep);
 
 my $FIRST = $ENV{CAPTURE_SEED} // 1;
-my $CASES = $ENV{CAPTURE_CASES} // 50;
+my $CASES = $ENV{CAPTURE_CASES} // usual_or_full(20, 50);
 my $INSERT = "INSERT INTO t ($OutboxApplication::COLUMNS) VALUES ";
 my $ROLES = <<'SQL';
 CREATE ROLE owner IN ROLE pg_read_server_files; CREATE ROLE writer IN ROLE pg_read_server_files;

@@ -19,7 +19,7 @@ use Test::More;
 use Time::HiRes qw(sleep);
 
 my $FIRST = $ENV{CAPTURE_SEED} // 1;
-my $CASES = $ENV{CAPTURE_CASES} // 16;
+my $CASES = $ENV{CAPTURE_CASES} // usual_or_full(4, 16);
 my $SIDECARS = $ENV{CAPTURE_SIDECARS} // 1;
 my $ROLES = <<'SQL';
 CREATE ROLE admin; CREATE ROLE writer; GRANT pg_read_server_files TO owner, writer;

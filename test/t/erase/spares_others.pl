@@ -129,7 +129,7 @@ sub try_case
 srand($seed);
 my @cases = map {
 	+{ n => $_, map { $_ => $CHOICES{$_}[ rand(@{ $CHOICES{$_} }) ] } sort keys %CHOICES }
-} 1 .. $ENV{ERASE_CASES} // 18;
+} 1 .. $ENV{ERASE_CASES} // usual_or_full(7, 18);
 try_case($_) foreach @cases;
 
 # A real sidecar has one database, and gets its source from the server's settings.

@@ -5,6 +5,7 @@ use warnings;
 
 use OutboxConsumers;
 use OutboxNode;
+use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
@@ -62,7 +63,7 @@ my @variants = qw(swallowing replying);
 system_or_bail(@go, 'build', '-o', "$dir/$_", "$dir/$_.go") foreach @variants;
 
 check_consumers(
-	nats_servers(),
+	usual_or_full({ system => undef }, nats_servers()),
 	node => { plain => [ 'node', "$node/consumer.js" ], map { $_ => [ 'node', "$node/$_.js" ] } @variants },
 	go => { plain => ["$dir/consumer"], map { $_ => ["$dir/$_"] } @variants });
 done_testing();

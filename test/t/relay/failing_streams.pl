@@ -12,6 +12,9 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
+# Huge pages would count as memory that a process uses.
+delete $ENV{GLIBC_TUNABLES};
+
 sub users
 {
 	my ($permissions) = @_;

@@ -15,6 +15,9 @@ use constant MEMORY_MB => 8;
 # Beyond the budget: the process itself, its caches, the client library, one event in each of several hands.
 use constant BASE_MB => 32;
 
+# Huge pages would count as memory that a process uses.
+delete $ENV{GLIBC_TUNABLES};
+
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats,
 	extra => "jit = off\noutbox.relay_memory = '" . MEMORY_MB . "MB'\noutbox.retry_max_delay = '300ms'\nmax_wal_size = '4GB'\nlog_min_messages = debug1");

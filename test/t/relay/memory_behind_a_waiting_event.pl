@@ -8,6 +8,9 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
+# Huge pages would count as memory that a process uses.
+delete $ENV{GLIBC_TUNABLES};
+
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "jit = off\noutbox.relay_memory = '1MB'");
 

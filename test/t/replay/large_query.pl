@@ -9,6 +9,9 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
+# Huge pages would count as memory that a process uses.
+delete $ENV{GLIBC_TUNABLES};
+
 my $db = 'postgres';
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'outbox.retention = -1');

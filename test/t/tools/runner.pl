@@ -120,6 +120,11 @@ append_to_file("$dir/t/each.pl", $HEAD . 'diag("notice: from $ENV{OUTBOX_TEST_UP
 is_deeply({ $out =~ /^(\S+) +notice: from (.*)/mg }, { 'each-1.0.0' => '1.0.0', 'each-1.1.0' => '1.1.0' },
 	'a file runs once for each release that it is given, under a name of its own');
 
+append_to_file("$dir/t/sized.pl", $HEAD . 'diag("notice: " . usual_or_full qw(few all)); pass(); done_testing();');
+($out) = run_command([ "$FindBin::Bin/../run", "$dir/out", "$dir/t/sized.pl", "$dir/t/sized.pl:full" ]);
+is_deeply({ $out =~ /^(\S+) +notice: (.*)/mg }, { sized => 'few', 'sized-full' => 'all' },
+	'only the full run of a file has all its cases');
+
 my ($long, $next_long) = slurp_file("$FindBin::Bin/../long.list") =~ m{^(\w+/\w+)\.pl$}mg;
 ($code, $out, $events) = run_files(1, 'a/short' => 'pass();', $long => 'pass();');
 like($events, qr/\Astart $long\n/, 'long files start first');

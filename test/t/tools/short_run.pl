@@ -13,6 +13,8 @@ use Test::More;
 
 my $root = checkout();
 
+delete $ENV{OUTBOX_TEST_WITHOUT};
+
 sub tests_of
 {
 	my ($out, $error) = run_command([ "$root/scripts/test", '--list', @_ ]);
@@ -37,8 +39,14 @@ my @usual = (@short, tests_of('--rest'));
 my @before_release = tests_of('--release');
 my @all = sort { $a cmp $b } tests_of('--all');
 my %is_usual = map { ($_ => 1, s/:.*//r => 1) } @usual;
+my @in_full = map { /^(.*):full$/ } @before_release;
+my %has_full_run = map { $_ => 1 } @in_full;
 
-is_deeply([ sort @usual, @before_release ], \@all, 'the three parts have each test once');
+is_deeply([ sort grep { !$has_full_run{$_} } @usual, @before_release ], \@all,
+	'the three parts have each test once, and --all takes the full run of a file');
+is_deeply([ grep { !$is_usual{$_} } @in_full ], [], 'a file with a full run also has a usual one');
+is_deeply([ sort grep { slurp_file("$root/test/t/$_") =~ /\busual_or_full\(/ } uniq map { /^(.*\.pl)/ } @all ],
+	[ sort @in_full ], 'each file that leaves cases to its full run has one');
 is_deeply([ uniq map { /^(.*\.pl)/ } @all ], [ sort map { m{/t/(\w+/\w+\.pl)$} } glob("$root/test/t/*/*.pl") ],
 	'--all has every TAP file');
 
@@ -57,7 +65,8 @@ foreach my $name (sort keys %releases_of)
 
 {
 	delete local $ENV{TWIN_RELEASE};
-	is_deeply([ ask_script(qw(started_releases update/from_release.pl:1.4.0 update/skipped_by_release.pl)) ],
+	is_deeply([ ask_script(qw(started_releases update/from_release.pl:1.4.0 update/skipped_by_release.pl
+			twin/captures.pl:full)) ],
 		[ sort '1.0.0', '1.4.0', $releases[0] ], 'a run compiles the newest release, and those that its files start');
 }
 
@@ -66,22 +75,26 @@ my @described;
 
 foreach my $row ($table =~ /^\| `.*/mg)
 {
-	my ($moved, $holders) = map { [/`([\w\/.]+)`/g] } (split(/\|/, $row))[ 1, -1 ];
+	my ($moved, $holders) = map { [/`([\w\/.:]+)`/g] } (split(/\|/, $row))[ 1, -1 ];
 
 	push @described, @$moved;
 	ok(@$holders && !grep({ !$is_usual{$_} } @$holders), "a usual run has what holds @$moved");
 }
-is_deeply([ sort @described ], [ sort grep { !/:/ } @before_release ], 'test/README.md lists what waits for a release');
+is_deeply([ sort @described ], [ sort grep { !/:\d/ } @before_release ],
+	'test/README.md lists what waits for a release');
 
 foreach my $subsystem (map { basename($_) } grep { -d } glob("$root/sql/install/*"))
 {
 	ok(scalar(grep { m{^$subsystem/} } @short), "the short run tests $subsystem");
 }
 is_deeply([ slurp_file("$root/.ci/run") =~ m{^[^#\n]*scripts/test *(.*)$}mg ],
-	[ '--packages --rest', '', '--rest', '--release', 'assert' ], 'CI has each part, and the tests with assertions');
+	[ '--packages --rest', '--packages assert', '', '--rest', '--release', 'assert' ],
+	'CI has each part, and the tests with assertions');
 like((run_command([ "$root/scripts/test", '--list', '--all', 'relay' ]))[1], qr/take no suite/,
 	'--all with a subsystem is refused');
 like((run_command([ "$root/scripts/test", '--list', 'update/kit_and_sidecar.pl:1.1.0' ]))[1], qr/no such release/,
 	'so is a release that a file does not run for');
+like((run_command([ "$root/scripts/test", '--list', 'relay/wire.pl:full' ]))[1], qr/has no run/,
+	'and a full run of a file that has none');
 
 done_testing();

@@ -354,10 +354,10 @@ sub compare_history
 	return;
 }
 
-compare_history('any', $_) foreach seeds(40);
+compare_history('any', $_) foreach seeds(usual_or_full(12, 40));
 compare_history('filtered', $_) foreach seeds(3);
 compare_history('renumbered', $_) foreach seeds(3);
-compare_history('orders', $_) foreach seeds(4);
+compare_history('orders', $_) foreach seeds(usual_or_full(2, 4));
 note(join(', ', map { "$_: $count{$_}" } sort keys %count));
 cmp_ok($count{taken}, '>', $count{refused} // 0, 'most steps succeed');
 cmp_ok($count{messages}, '>', 0, 'messages were compared');

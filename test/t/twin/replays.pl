@@ -119,7 +119,7 @@ sub play
 foreach my $side (@sides)
 {
 	begin_replays(%$side{qw(node nats command)}, clickhouse => OutboxClickhouse->start, steady => 1);
-	$side->{records} = [ map { play($side, $_) } seeds(3) ];
+	$side->{records} = [ map { play($side, $_) } seeds(usual_or_full(1, 3)) ];
 }
 foreach my $record (@{ $checkout->{records} })
 {
