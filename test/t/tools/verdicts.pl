@@ -1,4 +1,5 @@
-# The analyzers and perlcritic skip only what has passed with the same input. Mocks stand for them, and note their calls.
+# The analyzers and perlcritic skip only what has passed with the same input.
+# Mocks stand for them, and note their calls.
 
 use strict;
 use warnings;
