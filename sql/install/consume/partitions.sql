@@ -127,6 +127,9 @@ BEGIN
                CASE WHEN g.partitioned AND min(s) <> g.name AND g.durable NOT IN (SELECT q.name FROM outbox.queue q)
                     THEN 'Wait until the subscription has caught up, then repeat the call that created it, with any '
                          'options that you have changed since.'
+                    WHEN g.durable IN (SELECT q.name FROM outbox.queue q)
+                    THEN 'Wait until the subscription has caught up, then unsubscribe and subscribe again '
+                         'without from_now.'
                     ELSE 'Wait until the subscription has caught up, then unsubscribe and subscribe again '
                          'without from_now. In the same transaction, restore any options that you have set with '
                          'alter_subscription().' END

@@ -88,15 +88,18 @@ DECLARE
     given outbox.message;
     given_rows tid[];
     given_bytes integer := 0;
+    turn_is_taken boolean;
 BEGIN
     FOR due IN due_messages(place) LOOP
         next_place := least(next_place, due.due_at);
         CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
         EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
         IF due.attempts = 2 AND due.last_error IN (lapsed, outbox.overdue_error()) THEN
-            CONTINUE WHEN EXISTS (
+            turn_is_taken := coalesce(turn_is_taken, EXISTS (
                 SELECT FROM outbox.queued_message m
-                WHERE m.queue = q.id AND m.due_at > began AND m.leased AND m.attempts = 3 AND m.last_error = lapsed);
+                WHERE m.queue = q.id AND m.due_at > began AND m.leased AND m.attempts = 3 AND m.last_error = lapsed
+                  AND m.failed_at > began - interval '1 min'));
+            CONTINUE WHEN turn_is_taken;
         END IF;
         IF due.leased THEN
             -- A first attempt parks nothing here, because another message of its batch may have ended the process.

@@ -129,6 +129,8 @@ ok(never_within(0.3, sub { receive() ne '' }), 'the other waits for its end');
 give_back($third =~ s/#3//r, 3, 'NULL');
 comes($third =~ tr/ab/ba/r, 'and then gets its own');
 is(receive(), '', 'for which the first one waits, although it was given back untried');
+sql(q{UPDATE outbox.queued_message SET failed_at = failed_at - interval '1 min' WHERE leased});
+comes($third, 'but only for a minute of a long lease');
 
 # Another handler polls between the rollback of a slow one and its give_back().
 new_queue();
