@@ -1,4 +1,8 @@
-"""Makes an invoice for each placed order, with Django 3.2 or newer."""
+"""Makes an invoice for each placed order, with Django 3.2 or newer.
+
+It does not keep promises 1 to 3 of docs/libraries.md. A commit or rollback in
+handle() can lose or repeat the work, and nothing has a deadline.
+"""
 import json
 import logging
 import os

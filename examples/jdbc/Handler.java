@@ -6,6 +6,11 @@
 //   error of receive() or give_back(), or an exception whose text cannot be read. Let a supervisor restart it.
 // - It cannot seal a second connection, the result of unwrap(), or the SQL text COMMIT once the transaction has ended.
 //
+// A statement may take 25 seconds, and so may a pause between two statements, such as a call to another service. A
+// longer pause ends the connection. The deadline of a whole message is 30 seconds.
+//
+// The connection of handle() and its statements work only during that attempt. Don't cache a PreparedStatement.
+//
 // SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
@@ -18,7 +23,6 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.sql.Wrapper;
-import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
@@ -31,7 +35,7 @@ public final class Handler {
     private static final int DEADLINE_SECONDS = 30;
 
     // The timeouts end the transaction on the server, even if this process cannot.
-    // A COMMIT has to run the cursor's query, which fails. So only the loop can commit, after its CLOSE.
+    // Until the CLOSE, a COMMIT of this transaction has to run the cursor's query, which fails.
     private static final String SEAL = """
         SET LOCAL statement_timeout = '25s';
         SET LOCAL idle_in_transaction_session_timeout = '25s';
@@ -93,16 +97,27 @@ public final class Handler {
 
     // Makes a connection and its statements refuse all calls after the attempt, or after a call such as commit().
     private static final class Guard implements AutoCloseable {
-        private static final Set<String> FORBIDDEN = Set.of("commit", "setAutoCommit", "close");
         private boolean closed;
 
         Object wrap(Class<?> type, Object target) {
             return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type},
-                (proxy, method, arguments) -> call(target, method, arguments));
+                (proxy, method, arguments) -> switch (method.getName()) {
+                    case "equals" -> proxy == arguments[0];
+                    case "hashCode", "toString" -> method.invoke(target);
+                    default -> call(target, method, arguments);
+                });
+        }
+
+        private static boolean endsTransaction(Method method, Object[] arguments) {
+            return switch (method.getName()) {
+                case "commit", "close" -> true;
+                case "setAutoCommit" -> (Boolean) arguments[0];
+                default -> false;
+            };
         }
 
         private synchronized Object call(Object target, Method method, Object[] arguments) throws Throwable {
-            if (closed || target instanceof Connection && FORBIDDEN.contains(method.getName())) {
+            if (closed || target instanceof Connection && endsTransaction(method, arguments)) {
                 closed = true;
                 throw new SQLException("a handler must not commit, or use its connection after its attempt");
             }

@@ -1,4 +1,9 @@
-"""Makes an invoice for each placed order, with psycopg 3."""
+"""Makes an invoice for each placed order, with psycopg 3.
+
+It does not keep promises 1 to 3 of docs/libraries.md. A commit or rollback in
+handle() can lose or repeat the work, and nothing has a deadline.
+A payload that Python cannot parse (1,000 levels) ends the process.
+"""
 import logging
 import time
 from typing import Any

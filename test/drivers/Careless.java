@@ -35,6 +35,12 @@ final class Careless {
             case "commits" -> commit.run("0");
             case "commits_by_sql" -> statement.execute("COMMIT");
             case "turns_on_auto_commit" -> db.setAutoCommit(true);
+            case "turns_off_auto_commit" -> db.setAutoCommit(false);
+            case "compares_connections" -> {
+                if (!db.equals(db) || db.equals(statement)) {
+                    throw new SQLException("equals() is wrong");
+                }
+            }
             case "closes" -> db.close();
             case "rolls_back" -> db.rollback();
             case "rolls_back_by_sql" -> statement.execute("ROLLBACK");

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -66,8 +67,24 @@ func careless(tx transaction, m message, handle func(message) error) error {
 		for _, write := range lateWrites {
 			write()
 		}
+	case "waits_for_goroutines":
+		execInGoroutines(tx)
 	}
 	return handle(m)
+}
+
+func execInGoroutines(tx transaction) {
+	var group sync.WaitGroup
+	for i := 0; i < 8; i++ {
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			for j := 0; j < 5; j++ {
+				_, _ = tx.Exec(`SELECT 1`)
+			}
+		}()
+	}
+	group.Wait()
 }
 
 func deadlineOfTest() time.Duration {

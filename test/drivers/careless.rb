@@ -32,6 +32,12 @@ class Careless
   def fails_with_nul = raise("before\0after")
   def fails_with_half_a_character = raise("before\xC3after".b)
   def hangs_in_sql = work_after { db.execute('SELECT pg_sleep(3600)') if @attempt == 1 }
+  def pauses = work_after { sleep Integer(ENV.fetch('DEADLINE')) + 1 }
+
+  def reads_in_thread
+    Thread.new { ApplicationRecord.connection_pool.with_connection { |other| other.execute('SELECT 1') } }.join
+    works
+  end
 
   def hangs
     return works if @attempt > 1
@@ -52,7 +58,11 @@ class Careless
 
   def leaves_thread
     gate = Queue.new
-    LATE_WRITES << [gate, Thread.new { ignore_error { work_after { gate.pop } } }]
+    thread = Thread.new(db) do |connection|
+      gate.pop
+      ignore_error { connection.execute('INSERT INTO invoices (order_id, total) VALUES (0, 0)') }
+    end
+    LATE_WRITES << [gate, thread]
     raise 'a planned failure'
   end
 

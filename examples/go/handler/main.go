@@ -5,7 +5,10 @@
 //     wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends
 //     it, and so does a panic in another goroutine. Let a supervisor restart it.
 //   - It cannot seal a second connection. Nor can it seal a write after the SQL text COMMIT or ROLLBACK, unless
-//     sealedTx's Exec or ExecContext has sent that text.
+//     sealedTx's Exec or ExecContext has sent that text and has returned.
+//
+// A statement may take 25 seconds, and so may a pause between two statements, such as a call to another service. A
+// longer pause fails the attempt with "driver: bad connection". The deadline of a whole message is 30 seconds.
 //
 // SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 package main
@@ -17,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -27,7 +31,7 @@ import (
 const deadline = 30 * time.Second
 
 // The timeouts end the transaction on the server, even if this process cannot.
-// A COMMIT has to run the cursor's query, which fails. So only the loop can commit, after its CLOSE.
+// Until the CLOSE, a COMMIT of this transaction has to run the cursor's query, which fails.
 const seal = `
 	SET LOCAL statement_timeout = '25s';
 	SET LOCAL idle_in_transaction_session_timeout = '25s';
@@ -64,15 +68,26 @@ func (tx sealedTx) Exec(query string, args ...any) (sql.Result, error) {
 func (tx sealedTx) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
 	result, err := tx.Tx.ExecContext(ctx, query, args...)
 	// A statement with arguments cannot end the transaction, so it needs no check.
-	if len(args) == 0 && tx.QueryRow(`SELECT FROM pg_cursors WHERE name = 'outbox_seal'`).Scan() == sql.ErrNoRows {
+	if len(args) == 0 && tx.hasEnded() {
 		_ = tx.Rollback()
 	}
 	return result, err
 }
 
+// hasEnded uses Exec, because another goroutine's statement could come between a query and the reading of its rows.
+func (tx sealedTx) hasEnded() bool {
+	result, err := tx.Tx.Exec(`SELECT FROM pg_cursors WHERE name = 'outbox_seal'`)
+	if err != nil {
+		return false // After an SQL error, the handler may still roll back to a savepoint.
+	}
+	cursors, _ := result.RowsAffected()
+	return cursors == 0
+}
+
 func attempt(db *sql.DB, m message) (err error) {
 	defer func() {
 		if value := recover(); value != nil {
+			log.Printf("event %s has panicked:\n%s", m.eventID, debug.Stack())
 			err = fmt.Errorf("panic: %v", value)
 		}
 	}()

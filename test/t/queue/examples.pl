@@ -53,7 +53,7 @@ my %source = (
 		q{handle(message['aggregate_id'], JSON.parse(message['payload']))} =>
 		  q{Careless.run(message) { |id| handle(id, JSON.parse(message['payload'])) }},
 		'30.seconds' => 'Integer(ENV["DEADLINE"])',
-		'execute(SEAL)' => 'execute(SEAL.gsub("25", ENV["TIMEOUT"]))' } ],
+		'TIMEOUTS + SEAL' => 'TIMEOUTS.gsub("25", ENV["TIMEOUT"]) + SEAL' } ],
 	jdbc => [ 'Handler.java', {
 		'handle(guarded, message);' => 'Careless.run(guarded, message.orderId(), message.attempt(), '
 		  . 'id -> handle(guarded, new Message(null, 0, id, message.total(), null)));',
@@ -94,7 +94,8 @@ sub build
 	{
 		system_or_bail('cp', "$drivers/careless.rb", "$copy/app/handlers");
 		# On a busy machine, the loading of the models could exceed a short deadline.
-		return [ 'env', '-C', $copy, qw(bin/rails runner), 'Invoice; InvoiceHandler.new.run' ];
+		return [ 'env', '-C', $copy, qw(bin/rails runner),
+			'Invoice; handler = InvoiceHandler.new; ENV["IN_THREAD"] ? Thread.new { handler.run }.join : handler.run' ];
 	}
 	return [ $python, "$copy/$file" ];
 }
@@ -116,6 +117,12 @@ my %mistakes = (
 	rails => { %of_sealed, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
 	jdbc => { %of_sealed, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) },
 	go => \%of_sealed);
+
+# The harmless habits of the work, which no seal may refuse.
+my %habits = (
+	rails => ['reads_in_thread'],
+	jdbc => [qw(turns_off_auto_commit compares_connections)],
+	go => ['waits_for_goroutines']);
 my %is_sealed = map { $_ => 1 } qw(rails jdbc go);
 
 # -------------------------------------------------------------------- helpers
@@ -262,7 +269,27 @@ sub test_mistakes
 	return;
 }
 
-# The threads that the mistakes have left behind write during a later message, which commits.
+sub test_stack_of_panic
+{
+	my ($handler) = @_;
+
+	like(output_of($handler), qr/careless\.go:\d+/, 'the log shows where the work has panicked');
+	return;
+}
+
+sub test_habits
+{
+	my ($habits) = @_;
+
+	place_mistake($_) foreach @$habits;
+	await("SELECT count(*) + (SELECT count(*) $failed) $of_mistakes", scalar(@$habits), "the work ends: @$habits");
+	is(sql("SELECT aggregate_id, last_error $failed"), '', '... and none of these habits fails it');
+	discard_parked();
+	sql("DELETE $of_mistakes");
+	return;
+}
+
+# The threads that the mistakes have left behind write on the same connection during a later message, which commits.
 sub test_late_writes
 {
 	place_mistake('wakes_threads', -1);
@@ -379,12 +406,14 @@ sub check_example
 {
 	my ($name) = @_;
 	my $in_full = $edition->{name} eq 'extension';
-	my $first = $in_full && $is_sealed{$name} ? test_deadline($name) : start_handler($name);
+	my $first = $in_full && $is_sealed{$name} ? test_deadline($name) : start_handler($name, 'IN_THREAD=1');
 
 	%order_of = ();
 	test_mistakes($mistakes{$name});
+	test_stack_of_panic($first) if $name eq 'go';
 	if ($is_sealed{$name})
 	{
+		test_habits($habits{$name});
 		test_late_writes();
 		test_odd_payloads();
 	}
@@ -434,6 +463,18 @@ sub test_manual_loop
 	return;
 }
 
+# The work pauses for longer than the deadline and the timeouts.
+sub test_breakpoint_in_rails_test
+{
+	local $ENV{DATABASE_URL} = "postgresql:///$edition->{db}?prepared_statements=false";
+
+	place_mistake('pauses', -1);
+	run_example('invoicing', 'env', '-C', "$dir/rails", qw(RAILS_ENV=test DEADLINE=1 TIMEOUT=1 bin/rails runner),
+		'handler = InvoiceHandler.new; sleep 0.1 until handler.handle_next');
+	is(sql("DELETE $of_mistakes AND total = -1 RETURNING total::integer"), -1, 'a Rails test has no time limit');
+	return;
+}
+
 # The tests of the Rails example need its migrations, so t/manual/rails.pl runs them.
 sub test_django_tests
 {
@@ -451,6 +492,7 @@ sub check_edition
 	prepare(@_);
 	subtest($_, \&check_example, $_) foreach sort keys %command;
 	subtest('consuming.md', \&test_manual_loop);
+	test_breakpoint_in_rails_test() if $edition->{name} eq 'extension';
 	test_django_tests();
 	return;
 }

@@ -6,7 +6,14 @@
 # - It handles one message at a time, and has no way to cancel a handler. The process ends instead if a message, or a
 #   wait for a lock or for a silent connection, exceeds the deadline. An error of receive() or give_back() also ends it,
 #   and so does an exception whose text cannot be read. Let a supervisor restart it.
-# - It cannot seal the connection of another database, or raw_connection. Other threads cannot use Active Record.
+# - It cannot seal raw_connection, or a second connection. Another database has one, and so has each other thread: what
+#   a thread or an :async job writes commits by itself, even if the attempt fails.
+# - If a before_commit callback rescues an SQL error, the attempt rolls back in silence. The event is retried, but the
+#   after_commit callbacks have run.
+#
+# A statement may take 25 seconds, and so may a pause between two statements, such as a call to another service. A
+# longer pause fails the attempt with "PQsocket() can't get socket descriptor". The deadline of a whole message is 30
+# seconds. These limits don't apply in tests, where you may stop at a breakpoint.
 #
 # SIGTERM ends the process at once. Unfinished work is rolled back, and its message returns.
 class InvoiceHandler
@@ -14,17 +21,22 @@ class InvoiceHandler
   DEADLINE = 30.seconds
 
   # The timeouts end the transaction on the server, even if this process cannot.
-  # A COMMIT has to run the cursor's query, which fails. So only the loop can commit, after its CLOSE.
-  SEAL = <<~SQL
+  TIMEOUTS = <<~SQL
     SET LOCAL statement_timeout = '25s';
     SET LOCAL idle_in_transaction_session_timeout = '25s';
+  SQL
+
+  # Until the CLOSE, a COMMIT of this transaction has to run the cursor's query, which fails.
+  SEAL = <<~SQL
     DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handler of outbox must not commit')
   SQL
 
-  # Refuses a statement that would commit apart from take(). Active Record calls start before each statement.
+  # Refuses a statement on the handler's connection that would commit apart from take().
+  # Active Record calls start before each statement of any thread.
   class Guard
     # @return [void]
     def watch
+      @thread = Thread.current
       @connection = ApplicationRecord.connection.raw_connection
       yield
     ensure
@@ -34,14 +46,22 @@ class InvoiceHandler
     # @return [void]
     def start(_name, _id, payload)
       return if payload[:name] == 'SCHEMA' # These statements set up a connection.
-      raise 'a handler must not use the database in another thread' unless Thread.current == Thread.main
-      return if @connection.nil? || [PG::PQTRANS_INTRANS, PG::PQTRANS_INERROR].include?(@connection.transaction_status)
 
-      raise 'the transaction of the handler has ended'
+      if Thread.current == @thread
+        raise 'the transaction of the handler has ended' if @connection && !in_transaction?
+      elsif @thread && payload[:connection].owner == @thread
+        raise 'another thread must not use the connection of the handler'
+      end
     end
 
     # @return [void]
     def finish(*); end
+
+    private
+
+    def in_transaction?
+      [PG::PQTRANS_INTRANS, PG::PQTRANS_INERROR].include?(@connection.transaction_status)
+    end
   end
 
   # Neither schema.rb nor structure.sql keeps a queue, so each start creates it. A repeated call changes nothing.
@@ -92,7 +112,7 @@ class InvoiceHandler
   end
 
   def take_and_handle(message)
-    ApplicationRecord.connection.execute(SEAL)
+    ApplicationRecord.connection.execute(Rails.env.test? ? SEAL : TIMEOUTS + SEAL)
     sql("SELECT set_config('outbox.traceparent', ?, true) FROM outbox.take('invoicing', ?)",
         message['trace'], message['event_id'])
     @guard.watch { handle(message['aggregate_id'], JSON.parse(message['payload'])) }
@@ -101,6 +121,8 @@ class InvoiceHandler
   end
 
   def with_deadline(what)
+    return yield if Rails.env.test?
+
     watchdog = Thread.new do
       sleep DEADLINE
       warn "#{what} has exceeded the deadline"
@@ -108,7 +130,7 @@ class InvoiceHandler
     end
     yield
   ensure
-    watchdog.kill
+    watchdog&.kill
   end
 
   def sql(*query)
