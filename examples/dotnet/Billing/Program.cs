@@ -8,7 +8,13 @@ builder.Logging.AddFilter("Microsoft.EntityFrameworkCore", LogLevel.Warning);
 builder.Services.AddDbContext<BillingContext>(options => options
     .UseNpgsql(builder.Configuration.GetConnectionString("Billing"))
     .UseSnakeCaseNamingConvention());
-builder.Services.AddOutboxQueue<BillingContext, InvoiceHandler>("billing", concurrency: 8);
+builder.Services.AddOutboxQueue<BillingContext>("billing", queue =>
+{
+    queue.Timeout = TimeSpan.FromMinutes(1);
+    queue.IgnoreUnknownTypes = true;
+    queue.On<Payment, InvoiceHandler>("paid");
+    queue.On<Payment, InvoiceHandler>("refunded");
+});
 
 var host = builder.Build();
 if (args is ["migrate"])

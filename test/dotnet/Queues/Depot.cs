@@ -3,8 +3,13 @@ using MediatR;
 
 namespace Recipes.Queues;
 
+public interface IDepot
+{
+    DbSet<Parcel> Parcels { get; }
+}
+
 // The application of the tests of queues. test/t/dotnet/queues.pl creates its tables.
-public class Depot(DbContextOptions<Depot> options) : DbContext(options)
+public class Depot(DbContextOptions<Depot> options) : DbContext(options), IDepot
 {
     public DbSet<Parcel> Parcels => Set<Parcel>();
 }

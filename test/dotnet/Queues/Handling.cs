@@ -1,8 +1,8 @@
 using System.Diagnostics;
+using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Microsoft.Extensions.DependencyInjection;
-using Npgsql;
 using PgOutbox;
 
 namespace Recipes.Queues;
@@ -59,6 +59,8 @@ public abstract class Handling(string database) : QueueTest(database)
         services.AddOutboxQueue<Depot, Handler>("other");
         Assert.Throws<InvalidOperationException>(() => services.AddOutboxQueue<Depot, Handler>(Name));
         Assert.Throws<ArgumentOutOfRangeException>(() => services.AddOutboxQueue<Depot, Handler>("third", 0));
+        Assert.Throws<InvalidOperationException>(() => services.AddOutboxQueue<Depot>(
+            "typed", queue => queue.On<object, Handler>("paid").On<object, Handler>("paid")));
     }
 
     [Fact]
@@ -83,32 +85,6 @@ public abstract class Handling(string database) : QueueTest(database)
     }
 
     [Fact]
-    public async Task ASwallowedSqlErrorIsAFailure()
-    {
-        await Put("a/1");
-
-        var error = await Assert.ThrowsAsync<PostgresException>(() => HandleDue((db, _, token) =>
-            Assert.ThrowsAsync<PostgresException>(() => db.Database.ExecuteSqlRawAsync("SELECT 1 / 0", token))));
-
-        Assert.Equal(PostgresErrorCodes.InFailedSqlTransaction, error.SqlState);
-        Assert.Equal(["1"], await Stored("attempts"));
-    }
-
-    [Fact]
-    public async Task NothingIsSavedAfterTheHandlersOwnRollback()
-    {
-        await Put("a/1");
-
-        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue((db, _, token) =>
-        {
-            Add(db, "unsaved");
-            return db.Database.RollbackTransactionAsync(token);
-        }));
-
-        Assert.Empty(await Effects());
-    }
-
-    [Fact]
     public async Task AMessageHasItsFieldsAndReadsItsPayload()
     {
         var id = Guid.NewGuid();
@@ -127,6 +103,29 @@ public abstract class Handling(string database) : QueueTest(database)
         Assert.Equal(new Card("x"), seen.Read<Method>());
         Assert.Throws<JsonException>(() => seen.Read<Billing.Payment>());
         Assert.Equal(0, seen.Read<Billing.Payment>(JsonSerializerOptions.Web).Amount);
+    }
+
+    [Theory]
+    [InlineData("\"data\": [1]", "[1]")]
+    [InlineData("\"datacontenttype\": \"text/plain\", \"data\": \"é\"", "é")]
+    [InlineData("\"data_base64\": \"eHl6\"", "xyz")]
+    public async Task AStructuredEventKeepsItsEnvelopeUnlessAnOptionUnwrapsIt(string data, string expected)
+    {
+        var put = $$"""
+            SELECT outbox.put_message('{{Name}}', 'order', 'a', '1',
+                '{"specversion": "1.0", "type": "1", "tenant": "A & Ö", {{data}}}')
+            """;
+        QueueMessage seen = new();
+        await Sql(put);
+        await HandleDue((_, message, _) => Task.FromResult(seen = message));
+        Assert.Equal("1.0", seen.Read<JsonElement>().GetProperty("specversion").GetString());
+
+        await Sql(put);
+        Options = queue => queue.UnwrapCloudEvents = true;
+        await HandleDue((_, message, _) => Task.FromResult(seen = message));
+
+        Assert.Equal(expected, Encoding.UTF8.GetString(seen.Payload.Span));
+        Assert.Equal("A%20&%20%C3%96", seen.Headers["ce-tenant"]);
     }
 
     [Theory]

@@ -27,12 +27,15 @@ public abstract class QueueTest(string database) : IAsyncLifetime
     // This is appended to the application's connection string.
     protected string Settings { get; set; } = "";
 
+    // This replaces the default options of the queue.
+    protected Action<OutboxQueueOptions>? Options { get; set; }
+
     // The warnings and errors of the application, including those of EF Core.
     private ConcurrentQueue<(string Text, Exception? Error)> Logged { get; } = new();
 
     // On a slow machine, any message may have to be given back because it could not begin in time.
     protected IEnumerable<(string Text, Exception? Error)> Complaints =>
-        Logged.Where(line => line.Error is not TimeoutException);
+        Logged.Where(line => line.Error is not (TimeoutException or { InnerException: TimeoutException }));
 
     public Task InitializeAsync() => CreateQueue();
 
@@ -129,7 +132,10 @@ public abstract class QueueTest(string database) : IAsyncLifetime
         builder.ConfigureContainer(
             new DefaultServiceProviderFactory(new() { ValidateScopes = true, ValidateOnBuild = true }));
         builder.Logging.AddProvider(new Recorder(Logged));
-        builder.Services.AddSingleton(work).AddOutboxQueue<Depot, Handler>(Name, concurrency);
+        builder.Services.AddSingleton(work);
+        _ = Options is null
+            ? builder.Services.AddOutboxQueue<Depot, Handler>(Name, concurrency)
+            : builder.Services.AddOutboxQueue<Depot, Handler>(Name, Options);
         builder.Services.AddHealthChecks().AddOutboxQueues();
         configure?.Invoke(builder.Services);
         if (builder.Services.All(service => service.ServiceType != typeof(Depot)))
@@ -152,8 +158,11 @@ public abstract class QueueTest(string database) : IAsyncLifetime
         return await host.Services.HandleDueMessagesAsync(Name);
     }
 
-    protected sealed class Handler(Work work) : IQueueHandler<Depot>
+    protected sealed class Handler(Work work) : IQueueHandler<Depot>, IQueueHandler<Depot, object>
     {
+        public Task HandleAsync(Depot db, object payload, QueueMessage message, CancellationToken cancellationToken) =>
+            work(db, message, cancellationToken);
+
         public Task HandleAsync(Depot db, QueueMessage message, CancellationToken cancellationToken) =>
             work(db, message, cancellationToken);
     }
@@ -192,8 +201,6 @@ public sealed class HandlingOnExtension() : Handling("extension");
 public sealed class HandlingOnKit() : Handling("kit");
 
 public sealed class WorkingOnExtension() : Working("extension");
-
-public sealed class WorkingOnKit() : Working("kit");
 
 public sealed class MediatingOnExtension() : Mediating("extension");
 

@@ -34,6 +34,6 @@ public sealed class Testing
             .UseContentRoot(AppContext.BaseDirectory)
             .ConfigureServices(services => services
                 .AddDbContext<BillingContext>(options => Configure(options))
-                .AddOutboxQueue<BillingContext, InvoiceHandler>("billing"));
+                .AddOutboxQueue<BillingContext>("billing", queue => queue.On<Payment, InvoiceHandler>("paid")));
     }
 }

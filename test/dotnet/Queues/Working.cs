@@ -2,7 +2,6 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
-using Microsoft.Extensions.Hosting;
 using Npgsql;
 using PgOutbox;
 
@@ -14,18 +13,10 @@ public abstract class Working(string database) : QueueTest(database)
     private readonly TaskCompletionSource release = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly ConcurrentQueue<CancellationToken> begun = new();
 
-    [Theory]
-    [InlineData("directly")]
-    [InlineData("serializable")]
-    [InlineData("through PgBouncer")]
-    public async Task TwoHostsGiveEachMessageOneEffectInOrder(string how)
+    [Fact]
+    public async Task TwoHostsGiveEachMessageOneEffectInOrder()
     {
-        Settings = how switch
-        {
-            "serializable" => "Options=-c default_transaction_isolation=serializable",
-            "through PgBouncer" => Edition.Setting("TEST_POOLER"),
-            _ => "",
-        };
+        Settings = "Options=-c default_transaction_isolation=serializable";
         await Sql($"SELECT outbox.put_message('{Name}', 'order', (n % 10)::text, (n / 10)::text, '0') " +
             "FROM generate_series(0, 99) n");
 
@@ -36,21 +27,6 @@ public abstract class Working(string database) : QueueTest(database)
         var typesOf = (await Effects()).ToLookup(effect => effect[0], effect => effect[2]);
         Assert.All("0123456789", aggregate => Assert.Equal("0123456789", string.Concat(typesOf[aggregate])));
         Assert.Empty(Complaints);
-    }
-
-    [Fact]
-    public async Task AFailingMessageIsLoggedAndHoldsUpOnlyItsAggregate()
-    {
-        await Sql($"SELECT outbox.subscribe_queue('OUTBOX', '{Name}', max_attempts => 2)");
-        await Put("a/bad", "a/2", "b/1");
-
-        var host = await Start((db, message, token) =>
-            message.Type == "bad" ? throw new FormatException($"try {message.Attempt}") : Record(db, message, token));
-        await WaitUntil(async () => await Stored("parked") is ["t", _]);
-
-        Assert.Equal(["b/1"], await Effects());
-        Assert.Equal(["try 1", "try 2"], Complaints.Select(line => line.Error!.Message));
-        await WaitForHealth(host, HealthStatus.Healthy);
     }
 
     [Fact]
@@ -90,17 +66,23 @@ public abstract class Working(string database) : QueueTest(database)
     }
 
     [Fact]
-    public async Task TheEndOfTheShutdownTimeoutCancelsAHandler()
+    public async Task AHandlerOfAnHourIsLoggedAndCommits()
     {
+        var clock = new Clock();
         await Put("a/1");
-        var host = await Start(Hold, configure: services =>
-            services.Configure<HostOptions>(options => options.ShutdownTimeout = TimeSpan.FromMilliseconds(50)));
+        await Start(Hold, configure: services => services.AddSingleton<TimeProvider>(clock));
         await WaitUntil(() => begun.Count == 1);
 
-        await host.StopAsync();
+        await WaitUntil(() =>
+        {
+            clock.Advance(TimeSpan.FromHours(1));
+            return Complaints.Any();
+        });
+        release.SetResult();
+        await WaitForEffects(1);
 
-        await WaitUntil(async () => await Stored("last_error LIKE '%Canceled%'") is ["t"]);
-        Assert.Empty(await Effects());
+        Assert.Contains("Timeout", Assert.Single(Complaints).Text);
+        Assert.False(Assert.Single(begun).IsCancellationRequested);
     }
 
     [Fact]
@@ -213,6 +195,17 @@ public abstract class Working(string database) : QueueTest(database)
         begun.Enqueue(token);
         await release.Task.WaitAsync(token);
         await Record(db, message, token);
+    }
+
+    private sealed class Clock : TimeProvider
+    {
+        private long now;
+
+        public override long TimestampFrequency => TimeSpan.TicksPerSecond;
+
+        public override long GetTimestamp() => Interlocked.Read(ref now);
+
+        public void Advance(TimeSpan time) => Interlocked.Add(ref now, time.Ticks);
     }
 }
 

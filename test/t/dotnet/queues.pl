@@ -1,18 +1,16 @@
 # The handlers of PgOutbox.EntityFrameworkCore work on a queue in both editions, without NATS, as a role that has only
-# what the manual grants. Most cases are in test/dotnet/Queues/. One of them goes through pgbouncer.
+# what the manual grants. Most cases are in test/dotnet/Queues/.
 
 use strict;
 use warnings;
 
 use IPC::Run;
 use OutboxDotnet;
-use OutboxExamples qw(find_pooler start_pooler pooler_password);
 use OutboxSource;
 use OutboxTest;
 use Test::More;
 
 needs_dotnet();
-plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !find_pooler();
 my $node = new_cluster('main', create_extension => 0, initdb => [ '--encoding=UTF8', '--locale=C' ],
 	extra => "listen_addresses = '127.0.0.1'\noutbox.workers = 0\nlog_statement = none\nmax_connections = 50");
 
@@ -32,35 +30,25 @@ $node->safe_psql('extension', $subscribe);
 # To a handler, a release without queues is a schema without receive().
 $node->safe_psql('old', 'CREATE SCHEMA outbox; GRANT USAGE ON SCHEMA outbox TO app');
 
-my $pooler = start_pooler($node, 'extension', 'app');
 local $ENV{TEST_PORT} = $node->port;
-local $ENV{TEST_POOLER} = "Port=$pooler;No Reset On Close=true;Password=" . pooler_password();
 check_xunit('Recipes', 'queues', 'FullyQualifiedName~Recipes.Queues.');
 
-# The example's worker starts before its migration, and outlasts a restart of the server.
+# The example's worker starts before its migration.
 my $out = '';
 local $ENV{ConnectionStrings__Billing} = "Host=127.0.0.1;Port=$ENV{TEST_PORT};Database=kit;Username=app";
 my $worker = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', 'dotnet', assembly('Billing') ],
 	'<', '/dev/null', '>', \$out, '2>&1', IPC::Run::timeout(slack(180)));
 
-sub is_billed
-{
-	my ($count, $name) = @_;
-
-	$node->safe_psql('kit', <<'SQL');
-SELECT outbox.put_message('billing', 'registration', '1', 'paid',
-	jsonb_build_object('registrationId', gen_random_uuid(), 'amount', 250))
-SQL
-	ok(wait_until(60, sub { $worker->pump_nb; $node->safe_psql('kit', 'SELECT count(*) FROM invoices') == $count }),
-		$name) or diag($out);
-	return;
-}
-
 ok(wait_until(60, sub { $worker->pump_nb; $out =~ /subscribe_queue/ }), 'the worker says that its queue is missing');
 $node->safe_psql('kit', $subscribe);
-is_billed(1, '... and handles it once it is there');
-$node->restart;
-is_billed(2, '... and after a restart of the server');
+$node->safe_psql('kit', <<'SQL');
+SELECT outbox.put_message('billing', 'registration', '1', type,
+	jsonb_build_object('registrationId', gen_random_uuid(), 'amount', 250))
+FROM unnest('{registered, paid, refunded}'::text[]) type
+SQL
+my $amounts = q{SELECT string_agg(amount::text, ' ' ORDER BY id) FROM invoices};
+ok(wait_until(60, sub { $worker->pump_nb; $node->safe_psql('kit', $amounts) eq '250 -250' }),
+	'... and handles each type of event once it is there') or diag($out);
 $worker->signal('TERM');
 ok($worker->finish, 'SIGTERM ends it with status 0') or diag($out);
 

@@ -1,61 +1,166 @@
+using System.Data;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Storage;
 using Microsoft.Extensions.DependencyInjection;
-using Npgsql;
 
 namespace PgOutbox;
 
 // One attempt at a received message: take(), the handler and its save, in one transaction of a new context.
-internal sealed class QueueAttempt(QueueDefinition queue, IServiceScopeFactory scopes, QueueMessage message)
+// The attempt ends with its transaction, whether or not the handler's code stops.
+internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, QueueLog log, QueueMessage message)
 {
-    private const string NotThereToTake = "OBQ01";
+    private static readonly TimeSpan WatchInterval = TimeSpan.FromSeconds(2);
+    private static readonly TimeSpan Grace = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan Slow = TimeSpan.FromMinutes(1);
+
+    // What uses the connection: first take(), and then the handler and the commit.
+    private Task work = Task.CompletedTask;
+    private Seal? seal;
 
     // Whether take() has succeeded. An earlier failure is not the message's.
-    public bool HasBegun { get; private set; }
+    public bool HasBegun => seal is not null;
 
-    // Returns false if the message was no longer there. When it throws, its transaction has ended.
-    // The first token cancels the steps up to take(), and the second the handler and its save.
-    public async Task<bool> RunAsync(CancellationToken beginning, CancellationToken handling)
-    {
-        await using var session = await QueueSession.OpenAsync(queue, scopes, beginning);
-        return await new SingleAttempt(session.Db).ExecuteAsync(async () =>
-        {
-            await using var transaction = await session.Db.Database.BeginTransactionAsync(beginning);
-            HasBegun = await TakeAsync(session, beginning);
-            if (HasBegun)
-            {
-                await HandleAsync(session, transaction, handling);
-            }
-            return HasBegun;
-        });
-    }
+    // Whether a stop has given up on the handler. That is not the message's failure either.
+    public bool IsStopped { get; private set; }
 
-    private async Task<bool> TakeAsync(QueueSession session, CancellationToken token)
+    // Returns false if the message was no longer there. When it throws, its transaction has ended, if the server
+    // can be reached. The first token cancels the wait for a connection, and the second gives up on the handler.
+    public async Task<bool> RunAsync(
+        IServiceScopeFactory scopes, CancellationToken beginning, CancellationToken aborting)
     {
+        var session = await QueueSession.OpenAsync(queue, scopes, message, beginning);
+        var transaction = new MessageTransaction(queue, session, loop);
+        // This is never disposed, because a handler may keep its token. It has no timer.
+        var handling = new CancellationTokenSource();
         try
         {
-            await session.ExecuteAsync("SELECT outbox.take($1, $2)", [queue.Name, message.Id], token);
-            return true;
+            await new SingleAttempt(session.Db).ExecuteAsync(
+                () => TakeAndHandleAsync(session, transaction, handling.Token, aborting));
         }
-        catch (PostgresException error) when (error.SqlState == NotThereToTake)
+        catch
         {
-            return false;
+            await AbortAsync(session, transaction, handling);
+            throw;
+        }
+        await ReleaseAsync(session, transaction);
+        return HasBegun;
+    }
+
+    private static async Task Quietly(Task task) => await task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+
+    private async Task TakeAndHandleAsync(
+        QueueSession session, MessageTransaction transaction, CancellationToken handling, CancellationToken aborting)
+    {
+        var take = transaction.TakeAsync(message);
+        work = take;
+        if (!await take.WaitAsync(QueueSession.Deadline, aborting))
+        {
+            await transaction.TryRollBackAsync();
+            return;
+        }
+        seal = new Seal(queue, session, transaction, log.EventOutside);
+        // A handler may block its thread before its first await.
+        work = Task.Run(HandleAsync, CancellationToken.None);
+        await WatchAsync(transaction, session.Services.GetService<TimeProvider>() ?? TimeProvider.System, aborting);
+        await work;
+
+        async Task HandleAsync()
+        {
+            await seal.RunAsync(() => queue.Handle(session, message, handling), handling);
+            await transaction.CommitAsync(handling);
         }
     }
 
-    private async Task HandleAsync(QueueSession session, IDbContextTransaction transaction, CancellationToken token)
+    // Returns when the work has ended, and throws if it must be given up.
+    private async Task WatchAsync(MessageTransaction transaction, TimeProvider clock, CancellationToken aborting)
     {
-        await queue.Handle(session, message, token);
-        if (session.Db.Database.CurrentTransaction != transaction)
+        var began = clock.GetTimestamp();
+        var timeout = queue.Options.Timeout ?? TimeSpan.MaxValue;
+        var isLogged = false;
+        var isLost = Task.FromResult(false);
+        while (!await EndsWithinAsync(timeout - clock.GetElapsedTime(began), aborting))
         {
-            // The save would commit by itself, perhaps with the message still in the queue.
-            throw new InvalidOperationException(
-                "The handler has ended the message's transaction. Return to commit, and throw to roll back.");
+            var age = clock.GetElapsedTime(began);
+            if (age >= timeout)
+            {
+                throw new TimeoutException($"The handler has not ended within its timeout of {timeout}.");
+            }
+            if (age >= Slow && queue.Options.Timeout is null && !isLogged)
+            {
+                isLogged = true;
+                log.Slow(message);
+            }
+            // The answer is read an interval later. So a handler that is about to throw keeps its own error.
+            if (isLost.IsCompleted)
+            {
+                isLost = await isLost
+                    ? throw new InvalidOperationException("The handler still runs, but its transaction has ended.")
+                    : transaction.IsLostAsync();
+            }
         }
-        await session.Db.SaveChangesAsync(token);
-        // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
-        await session.ExecuteAsync("SELECT 1", [], token);
-        await transaction.CommitAsync(CancellationToken.None);
+    }
+
+    private async Task<bool> EndsWithinAsync(TimeSpan left, CancellationToken aborting)
+    {
+        await Quietly(work.WaitAsync(TimeSpan.FromTicks(Math.Clamp(left.Ticks, 0, WatchInterval.Ticks)), aborting));
+        if (work.IsCompleted)
+        {
+            return true;
+        }
+        IsStopped = aborting.IsCancellationRequested;
+        return IsStopped ? throw new OperationCanceledException(aborting) : false;
+    }
+
+    private async Task AbortAsync(
+        QueueSession session, MessageTransaction transaction, CancellationTokenSource handling)
+    {
+        seal?.Close();
+        // No other user of the pool may get a session on which a handler's code could still be working.
+        if (!work.IsCompleted || !await transaction.TryRollBackAsync())
+        {
+            await Quietly(transaction.TerminateAsync());
+        }
+        _ = Quietly(handling.CancelAsync());
+        var isIdle = work.IsCompleted && !transaction.IsBusy;
+        var release = Quietly(Task.Run(async () =>
+        {
+            if (!isIdle)
+            {
+                await CloseUnderWorkAsync(session, transaction);
+            }
+            await ReleaseAsync(session, transaction);
+        }));
+        if (isIdle)
+        {
+            await Quietly(release.WaitAsync(QueueSession.Deadline));
+        }
+    }
+
+    // Frees the pool's connection at once, and returns when the work has ended, which may be never.
+    private async Task CloseUnderWorkAsync(QueueSession session, MessageTransaction transaction)
+    {
+        // A connection is not thread-safe. Whoever reads from it learns of the session's end, and closes it.
+        if (transaction.IsBusy)
+        {
+            await Task.Delay(Grace);
+            seal?.CancelStatement();
+        }
+        while (transaction.State.HasFlag(ConnectionState.Executing))
+        {
+            await Task.Delay(Grace);
+        }
+        await transaction.TryRollBackAsync();
+        await Quietly(session.Connection.CloseAsync());
+        await Quietly(work);
+    }
+
+    private async Task ReleaseAsync(QueueSession session, MessageTransaction transaction)
+    {
+        await using (session)
+        {
+            seal?.Release();
+            await transaction.ForgetAsync();
+        }
     }
 
     // Suspends EnableRetryOnFailure(), which would refuse our transaction or repeat it with the old context.

@@ -1,6 +1,7 @@
 using Microsoft.EntityFrameworkCore;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.DependencyInjection.Extensions;
+using Microsoft.Extensions.Logging;
 
 namespace PgOutbox;
 
@@ -24,21 +25,44 @@ public static class QueueExtensions
         where TContext : DbContext
         where THandler : class, IQueueHandler<TContext>
     {
-        ArgumentException.ThrowIfNullOrEmpty(queue);
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(concurrency);
-        if (services.Any(service => service.ImplementationInstance is QueueDefinition other && other.Name == queue))
-        {
-            throw new InvalidOperationException(
-                $"The queue \"{queue}\" has a handler already, and each message goes to only one. " +
-                "Give each handler its own queue.");
-        }
+        return services.AddOutboxQueue<TContext, THandler>(queue, options => options.Concurrency = concurrency);
+    }
+
+    /// <summary>Handles all messages of a queue with one handler, for as long as the host runs.</summary>
+    /// <typeparam name="TContext">The context whose database has the queue.</typeparam>
+    /// <typeparam name="THandler">The handler. It is added as a scoped service, unless it is one already.</typeparam>
+    /// <param name="services">The application's services.</param>
+    /// <param name="queue">The name that outbox.subscribe_queue() was given.</param>
+    /// <param name="configure">Sets the options.</param>
+    /// <exception cref="InvalidOperationException">The queue has a handler already.</exception>
+    public static IServiceCollection AddOutboxQueue<TContext, THandler>(
+        this IServiceCollection services, string queue, Action<OutboxQueueOptions> configure)
+        where TContext : DbContext
+        where THandler : class, IQueueHandler<TContext>
+    {
+        var options = new OutboxQueueOptions();
+        configure(options);
         services.TryAddScoped<THandler>();
-        services.AddSingleton(new QueueDefinition(queue, concurrency, typeof(TContext), Handle));
-        services.AddOptions().AddLogging().TryAddSingleton<QueueService>();
-        return services.AddHostedService(provider => provider.GetRequiredService<QueueService>());
+        return Add(services, queue, options, typeof(TContext), Handle);
 
         static Task Handle(QueueSession session, QueueMessage message, CancellationToken token) =>
             session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, message, token);
+    }
+
+    /// <summary>Handles a queue with a handler for each event type, for as long as the host runs.</summary>
+    /// <typeparam name="TContext">The context whose database has the queue.</typeparam>
+    /// <param name="services">The application's services.</param>
+    /// <param name="queue">The name that outbox.subscribe_queue() was given.</param>
+    /// <param name="configure">Names the handlers with On(), and sets the options.</param>
+    /// <exception cref="InvalidOperationException">The queue has handlers already.</exception>
+    public static IServiceCollection AddOutboxQueue<TContext>(
+        this IServiceCollection services, string queue, Action<OutboxQueueBuilder<TContext>> configure)
+        where TContext : DbContext
+    {
+        var builder = new OutboxQueueBuilder<TContext>(services);
+        configure(builder);
+        return Add(services, queue, builder, typeof(TContext), builder.DispatchAsync);
     }
 
     /// <summary>
@@ -68,7 +92,7 @@ public static class QueueExtensions
     /// </summary>
     /// <param name="services">The services of a host with <see cref="DisableOutboxQueueWorkers"/>.</param>
     /// <param name="queue">The name that AddOutboxQueue() was given.</param>
-    /// <param name="cancellationToken">Is passed to the handlers.</param>
+    /// <param name="cancellationToken">Cancels the running handler, and ends the call.</param>
     /// <exception cref="InvalidOperationException">
     /// The queue is not registered, a worker handles it in the background, or the database is not prepared.
     /// </exception>
@@ -85,22 +109,48 @@ public static class QueueExtensions
         }
 
         var scopes = services.GetRequiredService<IServiceScopeFactory>();
-        await using var receiver = new QueueReceiver(definition, scopes, isTest: true);
+        var log = new QueueLog(queue, services.GetRequiredService<ILoggerFactory>());
+        await using var loop = new LoopConnection(definition, scopes);
+        var receiver = new QueueReceiver(definition, loop, log, isTest: true);
         var handled = 0;
         while (await receiver.ReceiveAsync(1, cancellationToken) is [var message])
         {
-            using var activity = QueueTraces.Continue(queue, message);
-            var attempt = new QueueAttempt(definition, scopes, message);
+            using var telemetry = new QueueTelemetry(queue, message);
+            var attempt = new QueueAttempt(definition, loop, log, message);
             try
             {
-                handled += await attempt.RunAsync(cancellationToken, cancellationToken) ? 1 : 0;
+                handled += await attempt.RunAsync(scopes, cancellationToken, cancellationToken) ? 1 : 0;
             }
             catch (Exception error)
             {
-                await receiver.GiveBackAsync(message, attempt.HasBegun ? error : null);
+                await (attempt.HasBegun && !attempt.IsStopped
+                    ? receiver.GiveBackAsync(message, new Failure(error))
+                    : receiver.GiveBackUntriedAsync(message));
                 throw;
             }
         }
         return handled;
+    }
+
+    private static IServiceCollection Add(
+        IServiceCollection services, string queue, OutboxQueueOptions options, Type contextType, MessageHandler handle)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(queue);
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(options.Concurrency);
+        if (options.Timeout is { } timeout)
+        {
+            ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        }
+        if (services.Any(service => service.ImplementationInstance is QueueDefinition other && other.Name == queue))
+        {
+            throw new InvalidOperationException(
+                $"The queue \"{queue}\" has a handler already, and each message goes to only one. " +
+                "Give each handler its own queue.");
+        }
+        services.AddSingleton(new QueueDefinition(queue, options, contextType, services, handle));
+        services.TryAddScoped<ScopedMessage>();
+        services.TryAddScoped(provider => provider.GetRequiredService<ScopedMessage>().Message);
+        services.AddOptions().AddLogging().TryAddSingleton<QueueService>();
+        return services.AddHostedService(provider => provider.GetRequiredService<QueueService>());
     }
 }

@@ -3,7 +3,9 @@ using System.Text.Json;
 
 namespace PgOutbox;
 
-/// <summary>An event that a queue has stored.</summary>
+/// <summary>
+/// An event that a queue has stored. It is also a scoped service, which is an empty message outside a handler's scope.
+/// </summary>
 public sealed record QueueMessage
 {
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web)

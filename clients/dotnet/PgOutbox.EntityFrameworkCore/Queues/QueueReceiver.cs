@@ -1,17 +1,11 @@
-using System.Data;
-using System.Data.Common;
-using System.Diagnostics;
 using System.Text;
 using System.Text.Json;
-using Microsoft.Extensions.DependencyInjection;
 using Npgsql;
 
 namespace PgOutbox;
 
-// Calls receive() and give_back() on a connection that it keeps. So it can give a message back while the pool is empty,
-// and the session keeps its plans and its bookmark in the queue, which Npgsql's pool would discard.
-internal sealed class QueueReceiver(QueueDefinition queue, IServiceScopeFactory scopes, bool isTest = false)
-    : IAsyncDisposable
+// Receives the messages of a queue, and gives them back.
+internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connection, QueueLog log, bool isTest = false)
 {
     // A received message must be taken within this time. After a crash, it waits as long.
     public static readonly TimeSpan Lease = TimeSpan.FromSeconds(10);
@@ -21,90 +15,65 @@ internal sealed class QueueReceiver(QueueDefinition queue, IServiceScopeFactory 
     private const string ReceiveSql = """
         SELECT event_id, coalesce(event_type, ''), coalesce(aggregate_type, ''), coalesce(aggregate_id, ''),
                aggregate_version, coalesce(subject, ''), coalesce(headers::text, '{}'), coalesce(data, ''), attempt
-        FROM outbox.receive($1, $2, $3)
+        FROM outbox.receive(@p1, @p2, @p3)
         """;
 
-    private readonly SemaphoreSlim turn = new(1);
-    private QueueSession? kept;
+    // Without this, a copy of a template database gives out no messages until it is armed.
+    private const string TestingSql = "SET LOCAL outbox.queue_testing = on";
+
+    private const string GiveBackSql = "SELECT outbox.give_back(@p1, @p2, @p3, @p4, @p5)";
+    private const string ParkSql = "SELECT outbox.park_message(@p1, @p2)";
+    private const string CanParkSql = "SELECT to_regprocedure('outbox.park_message(text, uuid)') IS NOT NULL";
+
+    private static readonly JsonDocumentOptions AnyDepth = new() { MaxDepth = int.MaxValue };
 
     public async Task<List<QueueMessage>> ReceiveAsync(int wanted, CancellationToken token)
     {
-        // This parent is not sampled, so OpenTelemetry records no span of Npgsql for each poll.
-        using var untraced = new Activity("receive").SetParentId(
-            ActivityTraceId.CreateRandom(), ActivitySpanId.CreateRandom(), ActivityTraceFlags.None).Start();
-        List<QueueMessage> messages = [];
         try
         {
-            await InTransactionAsync(ReadAsync, token);
+            var sql = isTest ? $"{TestingSql}; {ReceiveSql}" : ReceiveSql;
+            var rows = await connection.QueryAsync(sql, [queue.Name, Math.Min(wanted, LargestBatch), Lease], token);
+            return rows.ConvertAll(ToMessage);
         }
         catch (PostgresException error) when (Remedy(error) is { } remedy)
         {
             throw new InvalidOperationException(remedy, error);
         }
-        return messages;
-
-        async Task ReadAsync(QueueSession session)
-        {
-            if (isTest)
-            {
-                // Without this, a copy of a template database gives out no messages until it is armed.
-                await session.ExecuteAsync("SET LOCAL outbox.queue_testing = on", [], token);
-            }
-            await using var command = session.Command(ReceiveSql, queue.Name, Math.Min(wanted, LargestBatch), Lease);
-            await using var row = await command.ExecuteReaderAsync(token);
-            while (await row.ReadAsync(token))
-            {
-                messages.Add(ToMessage(row));
-            }
-        }
     }
 
-    // Without an error, the message was not tried, and the attempt does not count.
-    public Task GiveBackAsync(QueueMessage message, Exception? error, TimeSpan? retryAfter = null) =>
-        InTransactionAsync(
-            session => session.ExecuteAsync(
-                "SELECT outbox.give_back($1, $2, $3, $4, $5)",
-                [queue.Name, message.Id, message.Attempt, error is null ? null : ToText(error), retryAfter],
-                CancellationToken.None),
-            CancellationToken.None);
+    // The attempt does not count.
+    public Task GiveBackUntriedAsync(QueueMessage message, TimeSpan? retryAfter = null) =>
+        connection.QueryAsync(GiveBackSql, [queue.Name, message.Id, message.Attempt, null, retryAfter]);
 
-    public async ValueTask DisposeAsync()
+    // Records the failure, and does what it asks for.
+    public async Task GiveBackAsync(QueueMessage message, Failure failure)
     {
-        await CloseAsync();
-        turn.Dispose();
-    }
-
-    private async Task InTransactionAsync(Func<QueueSession, Task> work, CancellationToken token)
-    {
-        await turn.WaitAsync(token);
+        var parks = failure.Parks && await connection.QueryAsync(CanParkSql, []) is [[true]];
         try
         {
-            kept ??= await QueueSession.OpenAsync(queue, scopes, token);
-            // At a higher level, which may be the database's default, concurrent calls would fail each other.
-            await using var transaction =
-                await kept.Connection.BeginTransactionAsync(IsolationLevel.ReadCommitted, token);
-            await work(kept);
-            // A cancelled commit could lease messages that nobody gives back.
-            await transaction.CommitAsync(CancellationToken.None);
+            await RecordAsync(failure.Text);
         }
-        catch
+        catch (PostgresException error) when (error.SqlState == PostgresErrorCodes.UntranslatableCharacter)
         {
-            await CloseAsync();
-            throw;
+            await RecordAsync(Encoding.ASCII.GetString(Encoding.ASCII.GetBytes(failure.Text)));
         }
-        finally
+        if (failure.Parks && !parks)
         {
-            turn.Release();
+            log.CannotPark(message);
         }
+
+        Task RecordAsync(string text) => connection.QueryAsync(
+            parks ? $"{GiveBackSql}; {ParkSql}" : GiveBackSql,
+            [queue.Name, message.Id, message.Attempt, text, failure.RetryAfter]);
     }
 
-    private async Task CloseAsync()
+    // A value that is no string keeps its JSON, so that no header can stop the queue.
+    private static Dictionary<string, string> ToHeaders(string json)
     {
-        if (kept is { } session)
-        {
-            kept = null;
-            await session.DisposeAsync();
-        }
+        using var document = JsonDocument.Parse(json, AnyDepth);
+        return document.RootElement.ValueKind == JsonValueKind.Object
+            ? document.RootElement.EnumerateObject().ToDictionary(header => header.Name, header => $"{header.Value}")
+            : [];
     }
 
     private string? Remedy(PostgresException error) => error.SqlState switch
@@ -120,20 +89,20 @@ internal sealed class QueueReceiver(QueueDefinition queue, IServiceScopeFactory 
         _ => null,
     };
 
-    private static QueueMessage ToMessage(DbDataReader row) => new()
+    private QueueMessage ToMessage(object[] row)
     {
-        Id = row.GetGuid(0),
-        Type = row.GetString(1),
-        AggregateType = row.GetString(2),
-        AggregateId = row.GetString(3),
-        AggregateVersion = row.IsDBNull(4) ? null : row.GetInt64(4),
-        Subject = row.GetString(5),
-        Headers = JsonSerializer.Deserialize<Dictionary<string, string>>(row.GetString(6))!,
-        Payload = row.GetFieldValue<byte[]>(7),
-        Attempt = row.GetInt32(8),
-    };
-
-    // PostgreSQL refuses NUL. Npgsql refuses a lone surrogate, which the way through UTF-8 replaces.
-    private static string ToText(Exception error) =>
-        Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(error.ToString())).Replace('\0', '\uFFFD');
+        var message = new QueueMessage
+        {
+            Id = (Guid)row[0],
+            Type = (string)row[1],
+            AggregateType = (string)row[2],
+            AggregateId = (string)row[3],
+            AggregateVersion = row[4] as long?,
+            Subject = (string)row[5],
+            Headers = ToHeaders((string)row[6]),
+            Payload = (byte[])row[7],
+            Attempt = (int)row[8],
+        };
+        return queue.Options.UnwrapCloudEvents ? CloudEvents.Unwrap(message) : message;
+    }
 }

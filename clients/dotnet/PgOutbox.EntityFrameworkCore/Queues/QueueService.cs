@@ -15,7 +15,7 @@ internal sealed class QueueService(
     IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs,
     IOptions<QueueServiceOptions> options, IHostApplicationLifetime? host = null) : IHostedService, IDisposable
 {
-    private static readonly TimeSpan TimeToRollBack = TimeSpan.FromSeconds(2);
+    private static readonly TimeSpan TimeToRollBack = TimeSpan.FromSeconds(5);
 
     private readonly CancellationTokenSource stopping = new();
     private readonly CancellationTokenSource aborting = new();
@@ -23,7 +23,7 @@ internal sealed class QueueService(
 
     public IReadOnlyList<QueueWorker> Workers { get; } = options.Value.IsDisabled
         ? []
-        : [.. queues.Select(queue => new QueueWorker(queue, scopes, logs.CreateLogger($"PgOutbox.{queue.Name}")))];
+        : [.. queues.Select(queue => new QueueWorker(queue, scopes, new QueueLog(queue.Name, logs)))];
 
     public bool IsWorking => !work.IsCompleted;
 

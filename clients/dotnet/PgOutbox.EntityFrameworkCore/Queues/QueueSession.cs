@@ -7,21 +7,36 @@ using Npgsql;
 
 namespace PgOutbox;
 
+// The message that a scope resolves. It is empty outside a handler's scope.
+internal sealed class ScopedMessage
+{
+    public QueueMessage Message { get; set; } = new();
+}
+
 // A scope of the application's services, and its context with an open connection.
 internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsyncDisposable
 {
+    // Npgsql cancels a statement of ours after CommandSeconds, and then breaks a silent connection and clears its pool.
+    // The cancellation needs a new connection, which can hang too. So nobody waits beyond the Deadline.
+    public static readonly TimeSpan Deadline = TimeSpan.FromSeconds(12);
+    private const int CommandSeconds = 8;
+
     public IServiceProvider Services => scope.ServiceProvider;
 
     public DbContext Db => db;
 
-    public DbConnection Connection => db.Database.GetDbConnection();
+    public DbConnection Connection { get; } = db.Database.GetDbConnection();
 
     public static async Task<QueueSession> OpenAsync(
-        QueueDefinition queue, IServiceScopeFactory scopes, CancellationToken token)
+        QueueDefinition queue, IServiceScopeFactory scopes, QueueMessage? message, CancellationToken token)
     {
         var scope = scopes.CreateAsyncScope();
         try
         {
+            if (message is not null)
+            {
+                scope.ServiceProvider.GetRequiredService<ScopedMessage>().Message = message;
+            }
             var db = (DbContext)scope.ServiceProvider.GetRequiredService(queue.ContextType);
             // OpenConnectionAsync() would retry by itself, and log each failure of an outage as an error.
             await db.GetService<IRelationalConnection>().OpenAsync(token, errorsExpected: true);
@@ -34,22 +49,29 @@ internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsy
         }
     }
 
-    // The command bypasses EF Core, which would log each poll. Its parameters are $1, $2 and so on.
-    public DbCommand Command(string sql, params object?[] values)
+    // Sends all statements in one round trip, and returns the rows of all. The parameters are @p1, @p2 and so on.
+    // It bypasses EF Core, which would log each poll.
+    public async Task<List<object[]>> QueryAsync(string sql, params object?[] values)
     {
-        var command = Connection.CreateCommand();
+        await using var command = Connection.CreateCommand();
         command.CommandText = sql;
-        foreach (var value in values)
+        command.CommandTimeout = CommandSeconds;
+        foreach (var (index, value) in values.Index())
         {
-            command.Parameters.Add(new NpgsqlParameter { Value = value ?? DBNull.Value });
+            command.Parameters.Add(new NpgsqlParameter($"p{index + 1}", value ?? DBNull.Value));
         }
-        return command;
-    }
-
-    public async Task ExecuteAsync(string sql, object?[] values, CancellationToken token)
-    {
-        await using var command = Command(sql, values);
-        await command.ExecuteNonQueryAsync(token);
+        List<object[]> rows = [];
+        await using var reader = await command.ExecuteReaderAsync();
+        do
+        {
+            while (await reader.ReadAsync())
+            {
+                rows.Add(new object[reader.FieldCount]);
+                reader.GetValues(rows[^1]);
+            }
+        }
+        while (await reader.NextResultAsync());
+        return rows;
     }
 
     public async ValueTask DisposeAsync()

@@ -1,12 +1,11 @@
 using System.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
-using Microsoft.Extensions.Logging;
 
 namespace PgOutbox;
 
 // The loop of one queue. It receives only as many messages as it can begin at once, so none waits for a slow handler.
-internal sealed partial class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, ILogger log)
+internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, QueueLog log)
 {
     private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(50);
     private static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
@@ -23,24 +22,25 @@ internal sealed partial class QueueWorker(QueueDefinition queue, IServiceScopeFa
         : beginError.Recent is { } error ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
         : HealthCheckResult.Healthy();
 
-    // Returns after "stopping", when the running handlers have ended. They get the token "aborting".
+    // Returns after "stopping", when the running handlers have ended. "aborting" gives up on them.
     public async Task RunAsync(CancellationToken stopping, CancellationToken aborting)
     {
-        await using var receiver = new QueueReceiver(queue, scopes);
+        await using var loop = new LoopConnection(queue, scopes);
+        var receiver = new QueueReceiver(queue, loop, log);
         List<Task> running = [];
         while (!stopping.IsCancellationRequested)
         {
             running.RemoveAll(handler => handler.IsCompleted);
-            if (running.Count == queue.Concurrency)
+            if (running.Count == queue.Options.Concurrency)
             {
                 await Task.WhenAny(running);
                 continue;
             }
-            var messages = await ReceiveAsync(receiver, queue.Concurrency - running.Count, stopping);
+            var messages = await ReceiveAsync(receiver, queue.Options.Concurrency - running.Count, stopping);
             foreach (var message in messages)
             {
-                // A handler may block its thread before its first await.
-                running.Add(Task.Run(() => HandleAsync(receiver, message, stopping, aborting), CancellationToken.None));
+                running.Add(Task.Run(
+                    () => HandleAsync(loop, receiver, message, stopping, aborting), CancellationToken.None));
             }
             if (messages.Count == 0)
             {
@@ -60,7 +60,7 @@ internal sealed partial class QueueWorker(QueueDefinition queue, IServiceScopeFa
             var messages = await receiver.ReceiveAsync(wanted, stopping);
             if (!isReceiving)
             {
-                LogReceiving(queue.Name, queue.Concurrency);
+                log.Receiving(queue.Options.Concurrency);
                 receiveError.Forget();
                 isReceiving = true;
             }
@@ -74,7 +74,7 @@ internal sealed partial class QueueWorker(QueueDefinition queue, IServiceScopeFa
         {
             if (receiveError.IsWorthLogging(error))
             {
-                LogCannotReceive(error, queue.Name, error.Message);
+                log.CannotReceive(error);
             }
             isReceiving = false;
             await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
@@ -83,72 +83,84 @@ internal sealed partial class QueueWorker(QueueDefinition queue, IServiceScopeFa
     }
 
     private async Task HandleAsync(
-        QueueReceiver receiver, QueueMessage message, CancellationToken stopping, CancellationToken aborting)
+        LoopConnection loop, QueueReceiver receiver, QueueMessage message,
+        CancellationToken stopping, CancellationToken aborting)
     {
-        using var activity = QueueTraces.Continue(queue.Name, message);
+        using var telemetry = new QueueTelemetry(queue.Name, message);
         // A message that waits for a connection must be given back before its lease ends, or it loses an attempt.
         using var beginning = CancellationTokenSource.CreateLinkedTokenSource(stopping);
         beginning.CancelAfter(QueueReceiver.Lease / 2);
-        var attempt = new QueueAttempt(queue, scopes, message);
+        var attempt = new QueueAttempt(queue, loop, log, message);
         try
         {
-            var wasThere = await attempt.RunAsync(beginning.Token, aborting);
-            LogEnded(queue.Name, message.Id, wasThere ? "is handled" : "was no longer there");
+            var wasThere = await attempt.RunAsync(scopes, beginning.Token, aborting);
+            if (wasThere)
+            {
+                telemetry.Record(failure: null);
+            }
+            log.Ended(message, wasThere);
         }
-        catch (Exception error) when (attempt.HasBegun)
+        catch (Exception error) when (attempt.HasBegun && !attempt.IsStopped)
         {
-            activity?.SetStatus(ActivityStatusCode.Error, error.Message);
-            LogFailed(error, queue.Name, message.Attempt, message.Id, message.Type);
-            await GiveBackAsync(receiver, message, error);
+            var failure = new Failure(error);
+            telemetry.Record(failure);
+            log.Failed(message, failure);
+            await GiveBackAsync(message, () => receiver.GiveBackAsync(message, failure), stopping);
         }
-        catch (Exception) when (stopping.IsCancellationRequested)
+        catch (Exception) when (attempt.IsStopped || stopping.IsCancellationRequested)
         {
-            await GiveBackAsync(receiver, message, error: null);
+            await GiveBackAsync(message, () => receiver.GiveBackUntriedAsync(message), stopping);
         }
         catch (Exception error)
         {
-            var cause = beginning.IsCancellationRequested
+            var cause = error is OperationCanceledException
                 ? new TimeoutException("The wait ran out. The pool may be too small, or handlers block threads.", error)
-                : error;
+                : new Failure(error).Error;
             if (beginError.IsWorthLogging(cause))
             {
-                LogCannotBegin(cause, queue.Name, cause.Message);
+                log.CannotBegin(cause);
             }
-            await GiveBackAsync(receiver, message, error: null, PauseAfterTrouble);
+            await GiveBackAsync(message, () => receiver.GiveBackUntriedAsync(message, PauseAfterTrouble), stopping);
         }
     }
 
-    private async Task GiveBackAsync(
-        QueueReceiver receiver, QueueMessage message, Exception? error, TimeSpan? retryAfter = null)
+    // Returns after two tries, because the first may only find that the kept connection is dead. Further tries hold no
+    // place. They end with the length of a lease, by when the message has returned by itself.
+    private async Task GiveBackAsync(QueueMessage message, Func<Task> giveBack, CancellationToken stopping)
+    {
+        if (await TryAsync(giveBack) is null || await TryAsync(giveBack) is not { } error)
+        {
+            return;
+        }
+        _ = KeepTryingAsync();
+        if (giveBackError.IsWorthLogging(error))
+        {
+            log.CannotGiveBack(message, error);
+        }
+
+        async Task KeepTryingAsync()
+        {
+            var clock = Stopwatch.StartNew();
+            do
+            {
+                await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            }
+            while (await TryAsync(giveBack) is not null
+                && clock.Elapsed < QueueReceiver.Lease
+                && !stopping.IsCancellationRequested);
+        }
+    }
+
+    private static async Task<Exception?> TryAsync(Func<Task> action)
     {
         try
         {
-            await receiver.GiveBackAsync(message, error, retryAfter);
+            await action();
+            return null;
         }
-        catch (Exception cause)
+        catch (Exception error)
         {
-            if (giveBackError.IsWorthLogging(cause))
-            {
-                LogCannotGiveBack(cause, queue.Name, message.Id);
-            }
+            return error;
         }
     }
-
-    [LoggerMessage(1, LogLevel.Information, "Queue {Queue} is receiving, for up to {Concurrency} handlers at once.")]
-    private partial void LogReceiving(string queue, int concurrency);
-
-    [LoggerMessage(2, LogLevel.Error, "Queue {Queue} cannot receive, and keeps trying. {Reason}")]
-    private partial void LogCannotReceive(Exception error, string queue, string reason);
-
-    [LoggerMessage(3, LogLevel.Debug, "Queue {Queue}: event {EventId} {Outcome}.")]
-    private partial void LogEnded(string queue, Guid eventId, string outcome);
-
-    [LoggerMessage(4, LogLevel.Error, "Queue {Queue}: attempt {Attempt} at event {EventId} ({EventType}) has failed.")]
-    private partial void LogFailed(Exception error, string queue, int attempt, Guid eventId, string eventType);
-
-    [LoggerMessage(5, LogLevel.Warning, "Queue {Queue} could not begin a message, and gives it back untried. {Reason}")]
-    private partial void LogCannotBegin(Exception error, string queue, string reason);
-
-    [LoggerMessage(6, LogLevel.Warning, "Queue {Queue} could not give back event {EventId}. It returns by itself.")]
-    private partial void LogCannotGiveBack(Exception error, string queue, Guid eventId);
 }

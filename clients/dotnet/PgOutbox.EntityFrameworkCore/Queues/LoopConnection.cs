@@ -1,0 +1,76 @@
+using System.Data;
+using Microsoft.Extensions.DependencyInjection;
+
+namespace PgOutbox;
+
+// The connection that a queue keeps for its own statements. So it can give a message back while the pool is empty, and
+// the session keeps its plans and its bookmark in the queue, which Npgsql's pool would discard.
+internal sealed class LoopConnection(QueueDefinition queue, IServiceScopeFactory scopes) : IAsyncDisposable
+{
+    // The role's own limits may be missing, or too short for these statements.
+    private const string LimitsSql = "SET LOCAL statement_timeout = '8s'; SET LOCAL lock_timeout = '1s'";
+
+    private readonly SemaphoreSlim turn = new(1);
+    private QueueSession? kept;
+    private bool isDisposed;
+
+    // Runs the statements in a transaction of their own, in one round trip, and returns their rows after the commit.
+    // The token cancels only the waits before that, because a cancelled commit could lease messages for nobody.
+    public async Task<List<object[]>> QueryAsync(string sql, object?[] values, CancellationToken token = default)
+    {
+        using var untraced = QueueTelemetry.Untraced();
+        await turn.WaitAsync(token);
+        try
+        {
+            ObjectDisposedException.ThrowIf(isDisposed, this);
+            var session = kept ?? await QueueSession.OpenAsync(queue, scopes, message: null, token);
+            kept = null;
+            var rows = await CommitOrCloseAsync(session, sql, values);
+            kept = session;
+            return rows;
+        }
+        finally
+        {
+            turn.Release();
+        }
+    }
+
+    public async ValueTask DisposeAsync()
+    {
+        await turn.WaitAsync();
+        var session = kept;
+        (kept, isDisposed) = (null, true);
+        turn.Release();
+        if (session is not null)
+        {
+            await session.DisposeAsync();
+        }
+    }
+
+    private static async Task<List<object[]>> CommitOrCloseAsync(QueueSession session, string sql, object?[] values)
+    {
+        var commit = CommitAsync(session, sql, values);
+        try
+        {
+            return await commit.WaitAsync(QueueSession.Deadline);
+        }
+        catch
+        {
+            _ = CloseAfterAsync(session, commit);
+            throw;
+        }
+    }
+
+    private static async Task<List<object[]>> CommitAsync(QueueSession session, string sql, object?[] values)
+    {
+        // At a higher level, which may be the database's default, concurrent calls would fail each other.
+        await using var transaction = await session.Connection.BeginTransactionAsync(IsolationLevel.ReadCommitted);
+        return await session.QueryAsync($"{LimitsSql}; {sql}; COMMIT", values);
+    }
+
+    private static async Task CloseAfterAsync(QueueSession session, Task statement)
+    {
+        await statement.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        await session.DisposeAsync().AsTask().ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+    }
+}

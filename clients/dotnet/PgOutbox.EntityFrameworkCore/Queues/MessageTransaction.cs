@@ -1,0 +1,122 @@
+using System.Data;
+using Microsoft.EntityFrameworkCore.Storage;
+using Npgsql;
+
+namespace PgOutbox;
+
+// The transaction that takes a message. The queue's own connection can look at it and end it, while the handler's
+// connection is busy or dead.
+internal sealed class MessageTransaction(QueueDefinition queue, QueueSession session, LoopConnection loop)
+{
+    private const string NotThereToTake = "OBQ01";
+
+    // A COMMIT has to run the query of this cursor, which fails. The cursor holds a snapshot until it is closed.
+    private const string DeclareSealSql = """
+        DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handler of outbox must not commit')
+        """;
+
+    // The advisory lock marks the session, also behind a pooler and if the answer to this statement is lost.
+    private const string TakeSql = """
+        SELECT pg_backend_pid(), pg_current_xact_id()::text, pg_try_advisory_xact_lock(@p3, @p4)::text,
+               set_config('lock_timeout', '1s', true), outbox.take(@p1, @p2)::text,
+               set_config('lock_timeout', earlier_timeout, true)
+        FROM current_setting('lock_timeout') AS earlier_timeout
+        """;
+
+    // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
+    private const string CheckSql = "SELECT pg_current_xact_id_if_assigned()::text";
+
+    // This has no row if the session is gone.
+    private const string StatusSql = "SELECT pg_xact_status(@p2::xid8) FROM pg_stat_get_activity(@p1)";
+
+    // Only the role that has logged in is sure to have the right to end its sessions.
+    private const string TerminateSql = """
+        SET LOCAL ROLE NONE;
+        SELECT pg_terminate_backend(pid, 1000) FROM pg_locks
+        WHERE locktype = 'advisory' AND classid = @p1::oid AND objid = @p2::oid AND objsubid = 2 AND granted
+        """;
+
+    private readonly (int High, int Low) mark = (Random.Shared.Next(), Random.Shared.Next());
+    private IDbContextTransaction? transaction;
+    private (int Pid, string Id) onServer;
+
+    // EF Core's transaction, from TakeAsync() on.
+    public IDbContextTransaction Current => transaction!;
+
+    // Whether a statement runs on the connection, or a reader is open.
+    public bool IsBusy => (State & (ConnectionState.Executing | ConnectionState.Fetching)) != 0;
+
+    public ConnectionState State => (session.Connection as NpgsqlConnection)?.FullState ?? session.Connection.State;
+
+    // Returns false if the message was no longer there.
+    public async Task<bool> TakeAsync(QueueMessage message)
+    {
+        transaction = await session.Db.Database.BeginTransactionAsync();
+        try
+        {
+            var sql = queue.Options.RefuseSqlCommit ? $"{DeclareSealSql}; {TakeSql}" : TakeSql;
+            var rows = await session.QueryAsync(sql, queue.Name, message.Id, mark.High, mark.Low);
+            onServer = ((int)rows[0][0], (string)rows[0][1]);
+            return true;
+        }
+        catch (PostgresException error) when (error.SqlState == NotThereToTake)
+        {
+            return false;
+        }
+    }
+
+    public async Task CommitAsync(CancellationToken token)
+    {
+        var rows = await session.QueryAsync(
+            queue.Options.RefuseSqlCommit ? $"CLOSE outbox_seal; {CheckSql}" : CheckSql);
+        if (!onServer.Id.Equals(rows[0][0]))
+        {
+            throw Seal.Ended();
+        }
+        await Current.CommitAsync(token);
+    }
+
+    // Both return false if the server cannot be asked.
+    public async Task<bool> HasCommittedAsync() => await StatusAsync() is [["committed"]];
+
+    public async Task<bool> IsLostAsync() => await StatusAsync() is [] or [["aborted"]];
+
+    // Returns false if the connection is busy, lost or silent.
+    public async Task<bool> TryRollBackAsync()
+    {
+        try
+        {
+            if (State != ConnectionState.Open)
+            {
+                return false;
+            }
+            if (transaction is not null && Seal.IsOpen(transaction.GetDbTransaction()))
+            {
+                await session.QueryAsync("ROLLBACK").WaitAsync(QueueSession.Deadline);
+            }
+            return true;
+        }
+        catch (Exception)
+        {
+            return false;
+        }
+    }
+
+    // Ends the session if it still has the transaction. Closing the socket would not end a running statement.
+    public Task TerminateAsync() => loop.QueryAsync(TerminateSql, [mark.High, mark.Low]);
+
+    public ValueTask ForgetAsync() => transaction?.DisposeAsync() ?? default;
+
+    private async Task<List<object[]>?> StatusAsync()
+    {
+        try
+        {
+            return await loop.QueryAsync(StatusSql, [onServer.Pid, onServer.Id]);
+        }
+        catch (Exception)
+        {
+            // The loop logs an outage when it next tries to receive.
+            return null;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+using System.Text.Json;
+using Microsoft.EntityFrameworkCore;
+using Microsoft.Extensions.DependencyInjection;
+using Microsoft.Extensions.DependencyInjection.Extensions;
+
+namespace PgOutbox;
+
+/// <summary>Collects the options of a queue, and a handler for each of its event types.</summary>
+/// <typeparam name="TContext">The context whose database has the queue.</typeparam>
+public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TContext : DbContext
+{
+    private readonly IServiceCollection services;
+    private readonly Dictionary<string, MessageHandler> handlers = [];
+
+    internal OutboxQueueBuilder(IServiceCollection services)
+    {
+        this.services = services;
+        UnwrapCloudEvents = true;
+        RefuseSqlCommit = true;
+    }
+
+    /// <summary>Whether an event without a handler is dropped. By default it fails, and is finally parked.</summary>
+    public bool IgnoreUnknownTypes { get; set; }
+
+    /// <summary>Names the handler of an event type.</summary>
+    /// <typeparam name="TPayload">The type into which the event's JSON is read.</typeparam>
+    /// <typeparam name="THandler">The handler. It is added as a scoped service, unless it is one already.</typeparam>
+    /// <param name="eventType">The type that the producer has named, such as "paid".</param>
+    /// <param name="json">Replaces the default of <see cref="QueueMessage.Read"/>.</param>
+    /// <exception cref="InvalidOperationException">The event type has a handler already.</exception>
+    public OutboxQueueBuilder<TContext> On<TPayload, THandler>(string eventType, JsonSerializerOptions? json = null)
+        where THandler : class, IQueueHandler<TContext, TPayload>
+    {
+        if (!handlers.TryAdd(eventType, Handle))
+        {
+            throw new InvalidOperationException(
+                $"The event type \"{eventType}\" has a handler already. Give the second handler its own queue.");
+        }
+        services.TryAddScoped<THandler>();
+        return this;
+
+        Task Handle(QueueSession session, QueueMessage message, CancellationToken token) => session.Services
+            .GetRequiredService<THandler>()
+            .HandleAsync((TContext)session.Db, message.Read<TPayload>(json), message, token);
+    }
+
+    internal Task DispatchAsync(QueueSession session, QueueMessage message, CancellationToken token)
+    {
+        if (handlers.TryGetValue(message.Type, out var handler))
+        {
+            return handler(session, message, token);
+        }
+        return IgnoreUnknownTypes
+            ? Task.CompletedTask
+            : throw new InvalidOperationException(
+                $"The event type \"{message.Type}\" has no handler. Add one with On(), or set IgnoreUnknownTypes.");
+    }
+}

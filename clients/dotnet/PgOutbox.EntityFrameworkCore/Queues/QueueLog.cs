@@ -1,0 +1,77 @@
+using Microsoft.Extensions.Logging;
+
+namespace PgOutbox;
+
+// The log of one queue. The event's id is called MessageId, because Serilog overwrites a property named EventId.
+internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
+{
+    private const string Attempt =
+        "Queue {Queue}: attempt {Attempt} at event {MessageId} ({EventType} of {AggregateType} {AggregateId})";
+
+    private readonly ILogger log = logs.CreateLogger($"PgOutbox.{queue}");
+    private bool hasWarnedOfEventOutside;
+
+    public void Receiving(int concurrency) => LogReceiving(queue, concurrency);
+
+    public void CannotReceive(Exception error) => LogCannotReceive(error, queue, error.Message);
+
+    public void Ended(QueueMessage message, bool wasThere) =>
+        LogEnded(queue, message.Id, wasThere ? "is handled" : "was no longer there");
+
+    public void Failed(QueueMessage message, Failure failure) => LogFailed(
+        failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning, failure.Error,
+        queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
+
+    public void CannotBegin(Exception error) => LogCannotBegin(error, queue, error.Message);
+
+    public void CannotGiveBack(QueueMessage message, Exception error) => LogCannotGiveBack(error, queue, message.Id);
+
+    public void Slow(QueueMessage message) =>
+        LogSlow(queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
+
+    public void CannotPark(QueueMessage message) =>
+        LogCannotPark(queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
+
+    public void EventOutside()
+    {
+        if (!Interlocked.Exchange(ref hasWarnedOfEventOutside, true))
+        {
+            LogEventOutside(queue);
+        }
+    }
+
+    [LoggerMessage(1, LogLevel.Information, "Queue {Queue} is receiving, for up to {Concurrency} handlers at once.")]
+    private partial void LogReceiving(string queue, int concurrency);
+
+    [LoggerMessage(2, LogLevel.Error, "Queue {Queue} cannot receive, and keeps trying. {Reason}")]
+    private partial void LogCannotReceive(Exception error, string queue, string reason);
+
+    [LoggerMessage(3, LogLevel.Debug, "Queue {Queue}: event {MessageId} {Outcome}.")]
+    private partial void LogEnded(string queue, Guid messageId, string outcome);
+
+    [LoggerMessage(EventId = 4, Message = Attempt + " has failed.")]
+    private partial void LogFailed(
+        LogLevel level, Exception error,
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
+
+    [LoggerMessage(5, LogLevel.Warning, "Queue {Queue} could not begin a message, and gives it back untried. {Reason}")]
+    private partial void LogCannotBegin(Exception error, string queue, string reason);
+
+    [LoggerMessage(6, LogLevel.Warning, "Queue {Queue} could not give back event {MessageId}. It returns by itself.")]
+    private partial void LogCannotGiveBack(Exception error, string queue, Guid messageId);
+
+    [LoggerMessage(7, LogLevel.Warning,
+        Attempt + " has run for a minute. Set the queue's Timeout to end such attempts.")]
+    private partial void LogSlow(
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
+
+    [LoggerMessage(8, LogLevel.Warning,
+        Attempt + " counts as an ordinary failure, because parking needs outbox 1.7.0 or newer in the database.")]
+    private partial void LogCannotPark(
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
+
+    [LoggerMessage(9, LogLevel.Warning,
+        "A handler of queue {Queue} has saved an event outside the message's transaction, so a retry repeats it. " +
+        "Add events to the handler's own context.")]
+    private partial void LogEventOutside(string queue);
+}

@@ -1,0 +1,208 @@
+using System.Data;
+using System.Data.Common;
+using System.Diagnostics;
+using Microsoft.EntityFrameworkCore;
+using Microsoft.EntityFrameworkCore.Diagnostics;
+using Microsoft.EntityFrameworkCore.Storage;
+
+namespace PgOutbox;
+
+// Keeps what a handler sends on its connection inside the message's transaction, whether EF Core or Dapper sends it.
+//
+// Interceptors cannot do that: they see no raw command, and a context that builds its own options would lack them.
+// A wrapper cannot either, because handlers cast the connection to NpgsqlConnection. So this class listens to the
+// diagnostics of EF Core and Npgsql, which call their listeners before they act and pass on their exceptions.
+internal sealed class Seal
+{
+    // This flows into every branch of a handler, also into one that outlives it.
+    private static readonly AsyncLocal<Seal?> Current = new();
+
+    // A process that only produces events gets no listeners.
+    private static readonly Lazy<ActivityListener> Listening = new(Listen);
+
+    private readonly QueueSession session;
+    private readonly MessageTransaction transaction;
+    private readonly DbTransaction dbTransaction;
+    private readonly DbContextId lease;
+    private readonly SecondContexts secondContexts;
+    private readonly Action warnOfEventOutside;
+    private DbCommand? lastCommand;
+    private bool? hasHandlerCommitted;
+    private volatile bool isClosed;
+    private volatile bool isReleased;
+
+    public Seal(QueueDefinition queue, QueueSession session, MessageTransaction transaction, Action warnOfEventOutside)
+    {
+        _ = Listening.Value;
+        this.session = session;
+        this.transaction = transaction;
+        this.warnOfEventOutside = warnOfEventOutside;
+        dbTransaction = transaction.Current.GetDbTransaction();
+        lease = session.Db.ContextId;
+        secondContexts = new SecondContexts(queue.Registrations, session, dbTransaction);
+        session.Connection.StateChange += RefuseReopening;
+    }
+
+    // A pooled context gets a new id with each user, and keeps its connection.
+    private bool HasNextUser => session.Db.ContextId != lease;
+
+    public static InvalidOperationException Ended() => new(
+        "The message's transaction has ended, or its connection was lost. A handler must not commit or roll back: " +
+        "return to commit, and throw to roll back.");
+
+    // Npgsql follows the server's state of the transaction, but shows it only by refusing calls.
+    public static bool IsOpen(DbTransaction transaction)
+    {
+        try
+        {
+            _ = transaction.IsolationLevel;
+            return true;
+        }
+        catch (InvalidOperationException)
+        {
+            return false;
+        }
+    }
+
+    // The producer calls this when it saves events.
+    public static void NoteEventsOn(DbConnection connection)
+    {
+        if (Current.Value is { isClosed: false } seal && seal.session.Connection != connection)
+        {
+            seal.warnOfEventOutside();
+        }
+    }
+
+    // Runs the handler, and saves what it has left unsaved. Afterwards, its branches can send nothing more.
+    public async Task RunAsync(Func<Task> handler, CancellationToken token)
+    {
+        Current.Value = this;
+        try
+        {
+            await handler();
+            if (isClosed || session.Db.Database.CurrentTransaction != transaction.Current)
+            {
+                throw Ended();
+            }
+            await session.Db.SaveChangesAsync(token);
+            await secondContexts.SaveAsync(token);
+        }
+        finally
+        {
+            Close();
+        }
+    }
+
+    // From now on, each new statement of the handler is refused. An earlier one shows in the connection's state.
+    public void Close()
+    {
+        isClosed = true;
+        Interlocked.MemoryBarrier();
+    }
+
+    // Breaks off a statement of EF Core that waits on a silent connection. This can block.
+    public void CancelStatement() => lastCommand?.Cancel();
+
+    // From now on, code other than the handler's may open the connection again.
+    public void Release() => isReleased = true;
+
+    private static ActivityListener Listen()
+    {
+        DiagnosticListener.AllListeners.Subscribe(new Observer<DiagnosticListener>(ListenToEfCore));
+        var npgsql = new ActivityListener
+        {
+            ShouldListenTo = source => source.Name == "Npgsql",
+            Sample = (ref _) =>
+            {
+                Current.Value?.BeforeStatement();
+                return ActivitySamplingResult.None;
+            },
+        };
+        ActivitySource.AddActivityListener(npgsql);
+        return npgsql;
+    }
+
+    private static void ListenToEfCore(DiagnosticListener listener)
+    {
+        if (listener.Name == DbLoggerCategory.Name)
+        {
+            listener.Subscribe(
+                new Observer<KeyValuePair<string, object?>>(entry => Current.Value?.BeforeStep(entry.Value)),
+                name => Current.Value is not null && IsStep(name));
+        }
+    }
+
+    private static bool IsStep(string name) =>
+        name == RelationalEventId.CommandExecuting.Name
+        || name == RelationalEventId.TransactionCommitting.Name
+        || name == CoreEventId.ContextInitialized.Name;
+
+    // Another listener can enable further events of the same classes, which then come here too.
+    private void BeforeStep(object? step)
+    {
+        switch (step)
+        {
+            case TransactionEventData commit when commit.EventId == RelationalEventId.TransactionCommitting:
+                if (!HasNextUser && commit.Context?.Database.GetDbConnection() == session.Connection)
+                {
+                    throw new InvalidOperationException(
+                        "A handler must not commit. The message's transaction is committed when the handler returns.");
+                }
+                break;
+            case CommandEventData command when command.EventId == RelationalEventId.CommandExecuting:
+                lastCommand = command.Connection == session.Connection ? command.Command : lastCommand;
+                secondContexts.RefuseWriteOutside(command);
+                break;
+            case ContextInitializedEventData created when !isReleased:
+                secondContexts.Notice(created.Context, created.ContextOptions);
+                break;
+        }
+    }
+
+    // Npgsql does not say whose statement begins, but it has marked that connection as busy.
+    private void BeforeStatement()
+    {
+        if (HasNextUser || !transaction.IsBusy || (!isClosed && IsOpen(dbTransaction)))
+        {
+            return;
+        }
+        // After a COMMIT that nothing has refused, the message is gone. A refusal would lose the rest of its work.
+        if (isClosed || !(hasHandlerCommitted ??= Task.Run(HasCommittedAsync).GetAwaiter().GetResult()))
+        {
+            throw Ended();
+        }
+    }
+
+    private Task<bool> HasCommittedAsync()
+    {
+        Current.Value = null;
+        return transaction.HasCommittedAsync();
+    }
+
+    // EF Core and Dapper open a lost connection again. What they wrote then would commit without the message.
+    private void RefuseReopening(object? connection, StateChangeEventArgs change)
+    {
+        if (change.CurrentState != ConnectionState.Open)
+        {
+            return;
+        }
+        if (!isReleased || (Current.Value == this && !HasNextUser))
+        {
+            throw Ended();
+        }
+        session.Connection.StateChange -= RefuseReopening;
+    }
+
+    private sealed class Observer<T>(Action<T> next) : IObserver<T>
+    {
+        public void OnNext(T value) => next(value);
+
+        public void OnError(Exception error)
+        {
+        }
+
+        public void OnCompleted()
+        {
+        }
+    }
+}

@@ -1,0 +1,259 @@
+using System.Data.Common;
+using Microsoft.EntityFrameworkCore.Storage;
+using Microsoft.Extensions.DependencyInjection;
+using Npgsql;
+using PgOutbox;
+
+namespace Recipes.Queues;
+
+// The ways out of a message's transaction that are peculiar to .NET. test/t/libraries/ has the common ones.
+public sealed class Sealing() : QueueTest("extension")
+{
+    [Fact]
+    public async Task EfCoreCannotCommitHalfway()
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            await Write(db, "half");
+            await db.Database.CommitTransactionAsync(token);
+        }));
+
+        Assert.Empty(await Effects());
+        Assert.Equal(["1"], await Stored("attempts"));
+    }
+
+    [Theory]
+    [InlineData("commit")]
+    [InlineData("rollback")]
+    public async Task NoRawCommandFollowsARawEnd(string end)
+    {
+        Options = queue => queue.RefuseSqlCommit = end == "commit";
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            var transaction = db.Database.CurrentTransaction!.GetDbTransaction();
+            await Write(db, "before");
+            await (end == "commit"
+                ? Assert.ThrowsAsync<PostgresException>(() => transaction.CommitAsync(token))
+                : transaction.RollbackAsync(token));
+            await Write(db, "after");
+        }));
+
+        Assert.Empty(await Effects());
+        Assert.Equal(["1"], await Stored("attempts"));
+    }
+
+    [Fact]
+    public async Task ALaterTransactionIsNotCommitted()
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            await db.Database.ExecuteSqlRawAsync("ROLLBACK AND CHAIN", token);
+            await Write(db, "later");
+        }));
+
+        Assert.Empty(await Effects());
+    }
+
+    // The message has left with the first COMMIT, so a refusal would lose the second row.
+    [Fact]
+    public async Task AnUntypedHandlerThatSendsCommitStillDoesAllItsWork()
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            await Write(db, "before");
+            await db.Database.ExecuteSqlRawAsync("COMMIT", token);
+            await Write(db, "after");
+        }));
+
+        Assert.Equal(["before", "after"], await Effects());
+        Assert.Empty(await Stored("id"));
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task AnIndexWaitsForAHandlerOnlyWithRefuseSqlCommit(bool isRefused)
+    {
+        Options = isRefused ? queue => queue.RefuseSqlCommit = true : null;
+        await Sql($"CREATE TABLE {Name} (n integer)");
+        await Put("a/1");
+
+        await HandleDue(async (_, _, _) =>
+        {
+            var indexing = Sql($"CREATE INDEX CONCURRENTLY ON {Name} (n)");
+            await WaitUntil(async () => indexing.IsCompleted || await Sql($"""
+                SELECT 1 FROM pg_stat_progress_create_index p JOIN pg_stat_activity a ON a.pid = p.current_locker_pid
+                WHERE a.application_name = '{Name}' AND a.state = 'idle in transaction'
+                """) is [_]);
+            Assert.Equal(!isRefused, indexing.IsCompletedSuccessfully);
+        });
+    }
+
+    // The keepalive finds the connection dead, so the handler gets no error that it could have heeded.
+    [Fact]
+    public async Task AConnectionThatAKeepaliveHasClosedStaysClosed()
+    {
+        Settings = "Keepalive=1";
+        await Put("a/1");
+
+        await Assert.ThrowsAnyAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            var connection = (NpgsqlConnection)db.Database.GetDbConnection();
+            await Sql($"SELECT pg_terminate_backend({connection.ProcessID})");
+            await WaitUntil(() => connection.State == System.Data.ConnectionState.Closed);
+            await Assert.ThrowsAsync<InvalidOperationException>(() => connection.OpenAsync(token));
+            await db.Database.ExecuteSqlAsync($"INSERT INTO parcels (test, text) VALUES ({Name}, 'alone')", token);
+        }));
+
+        Assert.Empty(await Effects());
+    }
+
+    [Fact]
+    public async Task ABranchCannotReopenTheConnectionOfAPooledContext()
+    {
+        await Put("a/1");
+        TaskCompletionSource handled = new();
+        var branch = Task.CompletedTask;
+
+        await HandleDue(
+            (db, _, _) => Task.FromResult(branch = ReopenAsync(db.Database.GetDbConnection())),
+            services => services.AddDbContextPool<Depot>(options => Configure(options)));
+        handled.SetResult();
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => branch);
+
+        async Task ReopenAsync(DbConnection connection)
+        {
+            await handled.Task;
+            await connection.OpenAsync();
+        }
+    }
+
+    [Theory]
+    [InlineData("interface", false)]
+    [InlineData("interface", true)]
+    [InlineData("transient", false)]
+    [InlineData("transient", true)]
+    public async Task ASecondContextOfTheScopeIsSavedOnce(string registration, bool savesItself)
+    {
+        await Put("a/1");
+        await using var services = Register(registration, async (scope, message) =>
+        {
+            var second = (Depot)scope.GetRequiredService<IDepot>();
+            Add(second, $"attempt {message.Attempt}").Raise("made", 0);
+            _ = savesItself ? await second.SaveChangesAsync() : 0;
+            _ = message.Attempt > 1 ? 0 : throw new RetryAfterException(TimeSpan.Zero);
+        });
+
+        await Assert.ThrowsAsync<RetryAfterException>(() => services.HandleDueMessagesAsync(Name));
+        await services.HandleDueMessagesAsync(Name);
+
+        Assert.Equal(["attempt 2"], await Effects());
+        Assert.Equal(["made"], await Produced());
+    }
+
+    [Fact]
+    public async Task TransientContextsReadAtOnceButSendNoWriteAlone()
+    {
+        await Put("a/1");
+        await using var services = Register("transient", async (scope, _) =>
+        {
+            await Task.WhenAll(Enumerable.Range(0, 3).Select(_ => scope.GetRequiredService<Depot>().Database
+                .SqlQuery<string>($"SELECT pg_sleep(0.1)::text").ToListAsync()));
+            await scope.GetRequiredService<Depot>().Database
+                .ExecuteSqlAsync($"INSERT INTO parcels (test, text) VALUES ({Name}, 'alone')");
+        });
+
+        var error = await Assert.ThrowsAsync<InvalidOperationException>(() => services.HandleDueMessagesAsync(Name));
+
+        Assert.Contains("as scoped", error.Message);
+        Assert.Empty(await Effects());
+    }
+
+    [Fact]
+    public async Task AnInterfaceThatNoHandlerUsesDoesNoHarm()
+    {
+        await Put("a/1");
+
+        await HandleDue(Record, services => services.AddScoped<IDepot, Depot>());
+
+        Assert.Equal(["a/1"], await Effects());
+        Assert.Empty(Complaints);
+    }
+
+    [Fact]
+    public async Task AFactorysContextCommitsAloneAlsoAfterAnSqlError()
+    {
+        await Put("a/1");
+        await using var services = Register("factory", async (scope, _) =>
+        {
+            await Assert.ThrowsAsync<PostgresException>(
+                () => scope.GetRequiredService<Depot>().Database.ExecuteSqlRawAsync("SELECT 1 / 0"));
+            await using var audit = scope.GetRequiredService<IDbContextFactory<Depot>>().CreateDbContext();
+            Add(audit, "audit");
+            Add(audit, "log");
+            await audit.SaveChangesAsync();
+            throw new FormatException();
+        });
+
+        await Assert.ThrowsAsync<FormatException>(() => services.HandleDueMessagesAsync(Name));
+
+        Assert.Equal(["audit", "log"], (await Effects()).Order());
+    }
+
+    [Fact]
+    public async Task AContextCanTakeItsTenantFromTheMessage()
+    {
+        await Put("a/1", "b/1");
+
+        await HandleDue(
+            (db, _, _) => Task.FromResult(Add(db, ((TenantsDepot)db).Tenant)),
+            services => services.AddScoped<Depot, TenantsDepot>().AddSingleton(
+                (DbContextOptions<Depot>)Configure(new DbContextOptionsBuilder<Depot>()).Options));
+
+        Assert.Equal(["a", "b"], await Effects());
+    }
+
+    // This goes around EF Core, as Dapper does.
+    private async Task Write(Depot db, string text)
+    {
+        await using var command = db.Database.GetDbConnection().CreateCommand();
+        command.CommandText = $"INSERT INTO parcels (test, text) VALUES ('{Name}', '{text}')";
+        await command.ExecuteNonQueryAsync();
+    }
+
+    // The context comes after the queue, as it may in an application.
+    private ServiceProvider Register(string registration, Func<IServiceProvider, QueueMessage, Task> work)
+    {
+        var services = new ServiceCollection().AddSingleton(work).AddOutboxQueue<Depot, ScopeHandler>(Name);
+        _ = registration switch
+        {
+            "interface" => services.AddDbContext<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
+            "factory" => services.AddDbContextFactory<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
+            _ => services
+                .AddDbContext<Depot>(options => Configure(options), ServiceLifetime.Transient)
+                .AddScoped<IDepot>(scope => scope.GetRequiredService<Depot>()),
+        };
+        return services.BuildServiceProvider(validateScopes: true);
+    }
+
+    private sealed class ScopeHandler(IServiceProvider scope, Func<IServiceProvider, QueueMessage, Task> work)
+        : IQueueHandler<Depot>
+    {
+        public Task HandleAsync(Depot db, QueueMessage message, CancellationToken cancellationToken) =>
+            work(scope, message);
+    }
+
+    private sealed class TenantsDepot(DbContextOptions<Depot> options, QueueMessage message) : Depot(options)
+    {
+        public string Tenant => message.AggregateId;
+    }
+}
