@@ -120,6 +120,25 @@ public abstract class Consuming(string database) : Edition(database)
         Assert.Equal(numbers, effects);
     }
 
+    [Fact]
+    public async Task AHandlerThatLosesItsConnectionAndWritesOnRepeatsNothing()
+    {
+        var numbers = await Produce(3);
+        var failures = 1;
+
+        var effects = await Consume(3, (db, received) =>
+        {
+            if (failures-- > 0)
+            {
+                _ = Record.Exception(() => db.Database.ExecuteSql($"SELECT pg_terminate_backend(pg_backend_pid())"));
+            }
+            db.Database.ExecuteSql($"INSERT INTO effects (consumer, text) VALUES ({Name}, {received.Read<string>()})");
+            return null;
+        });
+
+        Assert.Equal(numbers, effects);
+    }
+
     // The error is one that EnableRetryOnFailure() would retry with the same context.
     [Fact]
     public async Task NeitherARollbackNorARedeliveryRepeatsAnEffect()

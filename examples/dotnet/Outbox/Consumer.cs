@@ -6,6 +6,7 @@
 using System;
 using System.Collections.Concurrent;
 using System.Collections.Generic;
+using System.Data;
 using System.Diagnostics;
 using System.IO;
 using System.Linq;
@@ -171,12 +172,30 @@ internal sealed class Inbox<TContext, THandler>(ConsumerOptions options, IServic
                 .SqlQuery<bool>($"SELECT unnest(outbox.inbox_accept_many({options.Name}, {ids}))")
                 .ToListAsync();
             var accepted = batch.Where((_, i) => isNew[i]).ToList();
-            await HandleAsync(db, handler, accepted);
-            // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
-            await db.Database.ExecuteSqlRawAsync("SELECT 1");
+            var connection = db.Database.GetDbConnection();
+            connection.StateChange += RefuseReopening;
+            try
+            {
+                await HandleAsync(db, handler, accepted);
+                // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
+                await db.Database.ExecuteSqlRawAsync("SELECT 1");
+            }
+            finally
+            {
+                connection.StateChange -= RefuseReopening;
+            }
             await transaction.CommitAsync();
             return accepted.Count;
         });
+    }
+
+    // EF Core and Dapper open a lost connection again. What they wrote then would commit without the inbox's entries.
+    private static void RefuseReopening(object? connection, StateChangeEventArgs change)
+    {
+        if (change.CurrentState == ConnectionState.Open)
+        {
+            throw new InvalidOperationException("the inbox's transaction has ended, or its connection was lost");
+        }
     }
 
     private async Task HandleAsync(TContext db, THandler handler, List<ReceivedEvent> accepted)
