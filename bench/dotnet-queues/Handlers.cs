@@ -11,7 +11,16 @@ builder.Logging.SetMinimumLevel(LogLevel.Warning);
 builder.Services.AddDbContext<DbContext>(options => options.UseNpgsql(connection));
 if (kind == "queue")
 {
+#if RELEASED
     builder.Services.AddOutboxQueue<DbContext, Handler>(name, concurrency: size);
+#else
+    builder.Services.AddOutboxQueue<DbContext>(name, queue =>
+    {
+        queue.Concurrency = size;
+        queue.Timeout = TimeSpan.FromMinutes(1);
+        queue.On<Order, TypedHandler>("placed");
+    });
+#endif
 }
 else
 {
@@ -30,6 +39,14 @@ internal sealed class Handler : IQueueHandler<DbContext>, IOutboxHandler<DbConte
 
     public Task HandleAsync(DbContext db, ReceivedEvent received) => Apply(db, received.Read<Order>());
 
-    private static async Task Apply(DbContext db, Order order) =>
+    public static async Task Apply(DbContext db, Order order) =>
         await db.Database.ExecuteSqlAsync($"SELECT add_revenue('dotnet', {order.Total})");
 }
+
+#if !RELEASED
+internal sealed class TypedHandler : IQueueHandler<DbContext, Order>
+{
+    public Task HandleAsync(DbContext db, Order payload, QueueMessage message, CancellationToken cancellationToken) =>
+        Handler.Apply(db, payload);
+}
+#endif
