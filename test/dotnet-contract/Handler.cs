@@ -1,0 +1,148 @@
+using System.Diagnostics;
+using System.Globalization;
+using Microsoft.EntityFrameworkCore;
+using Outbox;
+using PgOutbox;
+
+namespace Contract;
+
+#if RELEASED
+internal sealed class Handler(Setup setup, DbContextOptions<Store> options) : IQueueHandler<Store>
+{
+    public Task HandleAsync(Store db, QueueMessage message, CancellationToken cancellationToken) =>
+        message.Type == "run"
+            ? new Run(setup, options, db, message, cancellationToken).AttemptAsync(message.Read<Script>())
+            : throw new InvalidOperationException("The event type is unknown.");
+}
+#else
+internal sealed class Handler(Setup setup, DbContextOptions<Store> options) : IQueueHandler<Store, Script>
+{
+    public Task HandleAsync(Store db, Script payload, QueueMessage message, CancellationToken cancellationToken) =>
+        new Run(setup, options, db, message, cancellationToken).AttemptAsync(payload);
+}
+#endif
+
+// Does the steps of one attempt. Rows and events go through EF Core, and SQL goes around it, as with Dapper.
+internal sealed class Run(
+    Setup setup, DbContextOptions<Store> options, Store db, QueueMessage message, CancellationToken cancellation)
+{
+    public Task AttemptAsync(Script script) =>
+        ListAsync(script.Attempts[Math.Min(message.Attempt, script.Attempts.Length) - 1]);
+
+    private static async Task Quietly(Task task) => await task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+
+    private async Task ListAsync(Step[]? steps)
+    {
+        foreach (var step in steps!)
+        {
+            await DoAsync(step);
+        }
+    }
+
+    private async Task DoAsync(Step step) => await (step.Do switch
+    {
+        "write" => WriteAsync(step.Text),
+        "add" => Do(() => Add(step.Text)),
+        "sql" => SqlAsync(step.Text),
+        "commit" => db.Database.CommitTransactionAsync(),
+        "rollback" => db.Database.RollbackTransactionAsync(),
+        "repository" => RepositoryAsync(step.Steps),
+        "reconnect" => db.Database.GetDbConnection().OpenAsync(),
+        "enqueue" => EnqueueAsync(db, step.Text),
+        "enqueue_outside" => EnqueueOutsideAsync(step.Text),
+        "try" => TryAsync(step.Steps),
+        "list" => ListAsync(step.Steps),
+        "all" => AllAsync(step.Steps),
+        "detach" => Do(() => _ = Quietly(ListAsync(step.Steps))),
+        "wait" => WaitAsync(step.Text),
+        "hang" => Task.Delay(Timeout.Infinite),
+        "await_cancel" => AwaitCancelAsync(),
+        "fail" => throw new FormatException(step.Text.Replace("<nul>", "\0").Replace("<surrogate>", "\ud800")),
+        "fail_oddly" => throw new OddException(),
+#if !RELEASED
+        "retry_after" => throw new RetryAfterException(
+            TimeSpan.FromMilliseconds(int.Parse(step.Text, CultureInfo.InvariantCulture))),
+        "park" => throw new ParkException(step.Text),
+#endif
+        "note" => Do(() => Note(step.Text)),
+        "exit" => Do(Process.GetCurrentProcess().Kill),
+        _ => throw new NotSupportedException($"The step \"{step.Do}\" is unknown."),
+    });
+
+    private static Task Do(Action action)
+    {
+        action();
+        return Task.CompletedTask;
+    }
+
+    private void Add(string name) =>
+        db.Add(new Effect(setup.Queue, message.AggregateId, message.Id, message.Attempt, name));
+
+    private void Note(string note) => Output.Print(new { note, @event = message.Id, attempt = message.Attempt });
+
+    private async Task WriteAsync(string name)
+    {
+        Add(name);
+        await db.SaveChangesAsync();
+    }
+
+    private async Task SqlAsync(string text)
+    {
+        await using var command = db.Database.GetDbConnection().CreateCommand();
+        command.CommandText = text;
+        await command.ExecuteNonQueryAsync();
+    }
+
+    private async Task RepositoryAsync(Step[]? steps)
+    {
+        await using var transaction = await db.Database.BeginTransactionAsync();
+        await ListAsync(steps);
+        await transaction.CommitAsync();
+    }
+
+    private Task<int> EnqueueAsync(Store store, string type) =>
+        store.SaveChangesWithEventAsync("invoice", message.AggregateId, type, new { });
+
+    private async Task EnqueueOutsideAsync(string type)
+    {
+        await using var other = new Store(options);
+        await EnqueueAsync(other, type);
+    }
+
+    private async Task TryAsync(Step[]? steps)
+    {
+        foreach (var step in steps!)
+        {
+            await Quietly(DoAsync(step));
+        }
+    }
+
+    // Task.WhenAll() would wait for the other branches after an error.
+    private async Task AllAsync(Step[]? steps)
+    {
+        await foreach (var branch in Task.WhenEach(steps!.Select(DoAsync).ToList()))
+        {
+            await branch;
+        }
+    }
+
+    private async Task WaitAsync(string gate)
+    {
+        while (!File.Exists(Path.Combine(setup.Gates, gate)))
+        {
+            await Task.Delay(50);
+        }
+    }
+
+    private async Task AwaitCancelAsync()
+    {
+        await Quietly(Task.Delay(Timeout.Infinite, cancellation));
+        Note("cancelled");
+        cancellation.ThrowIfCancellationRequested();
+    }
+
+    private sealed class OddException : Exception
+    {
+        public override string Message => throw new NotSupportedException();
+    }
+}

@@ -1,0 +1,31 @@
+using System.ComponentModel.DataAnnotations;
+using System.ComponentModel.DataAnnotations.Schema;
+using Microsoft.EntityFrameworkCore;
+
+namespace Contract;
+
+internal sealed record Setup(
+    string Host, int Port, string Database, string User, string Password, bool Pooler, int PoolSize,
+    string Queue, int Concurrency, int? TimeoutMs, bool Lenient, string Gates);
+
+internal sealed record Script(Step[][] Attempts);
+
+internal sealed record Step(string Do, string Text = "", Step[]? Steps = null);
+
+[Table("effects")]
+internal sealed record Effect(
+    [property: Column("queue")] string Queue,
+    [property: Column("aggregate")] string Aggregate,
+    [property: Column("event")] Guid Event,
+    [property: Column("attempt")] int Attempt,
+    [property: Column("name")] string Name)
+{
+    [Key]
+    [Column("n")]
+    public long N { get; init; }
+}
+
+internal sealed class Store(DbContextOptions<Store> options) : DbContext(options)
+{
+    public DbSet<Effect> Effects => Set<Effect>();
+}
