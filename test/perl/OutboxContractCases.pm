@@ -12,7 +12,10 @@ use Exporter 'import';
 our @EXPORT = qw(step work careless_cases cannot_pass);
 
 # For each client, the cases that it cannot pass. Each has the words with which docs/libraries.md says so.
-my %cannot_pass = ();
+my %cannot_pass = (
+	efcore => {
+		'sends several statements' => 'SQL that follows `ROLLBACK` in the same command',
+		'has the isolation of its role' => 'READ COMMITTED' });
 
 sub cannot_pass { my ($client) = @_; return %{ $cannot_pass{$client} // {} } }
 

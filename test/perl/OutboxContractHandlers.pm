@@ -280,9 +280,14 @@ sub check_leniency
 	each_is($workers, '... and reaches no handler', sub { $_->effects_of('ignored') }, 'nothing, 0 events');
 	eventually($workers, "the role's defaults don't change a wait",
 		sub { $_->are(q{due_at - now() BETWEEN '50 min' AND '1 hour'}, 'wait/1') });
-	each_is($workers, "... and the handler has them",
-		sub { $_->sql("SELECT DISTINCT settings FROM effects WHERE queue = '@{[ $_->queue ]}'") },
-		'serializable 7min 8min');
+	foreach my $worker (@$workers)
+	{
+		my %cannot_pass = cannot_pass($worker->client);
+
+		each_is([$worker], "... and the handler has them",
+			sub { $_->sql("SELECT DISTINCT settings FROM effects WHERE queue = '@{[ $_->queue ]}'") },
+			($cannot_pass{'has the isolation of its role'} ? 'read committed' : 'serializable') . ' 7min 8min');
+	}
 	return;
 }
 
