@@ -86,8 +86,10 @@ public sealed class Sealing() : QueueTest("extension")
         await Sql($"CREATE TABLE {Name} (n integer)");
         await Put("a/1");
 
-        await HandleDue(async (_, _, _) =>
+        await HandleDue(async (db, _, _) =>
         {
+            // After a query, such as take(), the portal of Npgsql's last statement holds a snapshot anyway.
+            await Write(db, "first");
             var indexing = Sql($"CREATE INDEX CONCURRENTLY ON {Name} (n)");
             await WaitUntil(async () => indexing.IsCompleted || await Sql($"""
                 SELECT 1 FROM pg_stat_progress_create_index p JOIN pg_stat_activity a ON a.pid = p.current_locker_pid
@@ -142,6 +144,7 @@ public sealed class Sealing() : QueueTest("extension")
     [InlineData("interface", true)]
     [InlineData("transient", false)]
     [InlineData("transient", true)]
+    [InlineData("transient with one set of options", true)]
     public async Task ASecondContextOfTheScopeIsSavedOnce(string registration, bool savesItself)
     {
         await Put("a/1");
@@ -209,6 +212,33 @@ public sealed class Sealing() : QueueTest("extension")
         Assert.Equal(["audit", "log"], (await Effects()).Order());
     }
 
+    // The pool has no other connection for the second attempt.
+    [Fact]
+    public async Task AHandlerThatHangsInAnOpenReaderFreesItsConnection()
+    {
+        Settings = "Maximum Pool Size=2";
+        Options = queue => (queue.Concurrency, queue.Timeout) = (1, TimeSpan.FromSeconds(1));
+        await Put("a/1");
+
+        await Start(
+            async (db, message, token) =>
+            {
+                await Record(db, message, token);
+                if (message.Attempt == 1)
+                {
+                    await using var command = db.Database.GetDbConnection().CreateCommand();
+                    command.CommandText = "SELECT repeat('x', 100000) FROM generate_series(1, 100)";
+                    await using var reader = await command.ExecuteReaderAsync(CancellationToken.None);
+                    await reader.ReadAsync(CancellationToken.None);
+                    await Task.Delay(Timeout.Infinite, CancellationToken.None);
+                }
+            },
+            configure: services => services.AddDbContextPool<Depot>(options => Configure(options)));
+        await WaitForEffects(1);
+
+        Assert.Equal(["a/1"], await Effects());
+    }
+
     [Fact]
     public async Task AContextCanTakeItsTenantFromTheMessage()
     {
@@ -238,9 +268,12 @@ public sealed class Sealing() : QueueTest("extension")
         {
             "interface" => services.AddDbContext<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
             "factory" => services.AddDbContextFactory<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
-            _ => services
+            "transient" => services
                 .AddDbContext<Depot>(options => Configure(options), ServiceLifetime.Transient)
                 .AddScoped<IDepot>(scope => scope.GetRequiredService<Depot>()),
+            _ => services
+                .AddDbContext<Depot>(options => Configure(options), optionsLifetime: ServiceLifetime.Singleton)
+                .AddTransient<IDepot, Depot>(),
         };
         return services.BuildServiceProvider(validateScopes: true);
     }

@@ -1,4 +1,5 @@
 using Microsoft.EntityFrameworkCore;
+using Microsoft.EntityFrameworkCore.Infrastructure;
 using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
@@ -6,9 +7,11 @@ namespace PgOutbox;
 // The registrations through which one scope can get several instances of a queue's context.
 internal sealed class ContextRegistrations
 {
+    private readonly bool hasTransients;
+    private readonly bool hasOptionsPerScope;
+
     public ContextRegistrations(IServiceCollection services, Type contextType)
     {
-        var factoryType = typeof(IDbContextFactory<>).MakeGenericType(contextType);
         var unkeyed = services.Where(service => !service.IsKeyedService).ToList();
         var contexts = unkeyed
             .Where(service => service.ServiceType == contextType || service.ImplementationType == contextType)
@@ -16,14 +19,19 @@ internal sealed class ContextRegistrations
         Aliases = [.. contexts
             .Where(service => service.Lifetime == ServiceLifetime.Scoped && service.ServiceType != contextType)
             .Select(service => service.ServiceType)];
-        // The contexts of a factory that is no singleton look like transient ones, and are separate on purpose.
-        var hasScopedFactory = unkeyed.Any(
-            service => service.ServiceType == factoryType && service.Lifetime != ServiceLifetime.Singleton);
-        HasTransients = !hasScopedFactory && contexts.Any(service => service.Lifetime == ServiceLifetime.Transient);
+        // The contexts of a factory look like transient ones, and are separate on purpose.
+        hasTransients = contexts.Any(service => service.Lifetime == ServiceLifetime.Transient)
+            && LifetimeOf(typeof(IDbContextFactory<>)) is null;
+        hasOptionsPerScope = LifetimeOf(typeof(DbContextOptions<>)) is not (null or ServiceLifetime.Singleton);
+
+        ServiceLifetime? LifetimeOf(Type generic) =>
+            unkeyed.LastOrDefault(service => service.ServiceType == generic.MakeGenericType(contextType))?.Lifetime;
     }
 
     // The services such as IDb in AddScoped<IDb, Db>(), each of which has its own instance.
     public IReadOnlyList<Type> Aliases { get; }
 
-    public bool HasTransients { get; }
+    // Only options that are made for each scope tell which scope a context is from.
+    public bool IsTransientOf(IServiceProvider scope, DbContextOptions options) => hasTransients
+        && (!hasOptionsPerScope || options.FindExtension<CoreOptionsExtension>()?.ApplicationServiceProvider == scope);
 }

@@ -40,6 +40,7 @@ internal sealed class Seal
         dbTransaction = transaction.Current.GetDbTransaction();
         lease = session.Db.ContextId;
         secondContexts = new SecondContexts(queue.Registrations, session, dbTransaction);
+        secondContexts.JoinAliases();
         session.Connection.StateChange += RefuseReopening;
     }
 

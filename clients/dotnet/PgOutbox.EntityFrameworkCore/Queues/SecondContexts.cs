@@ -2,33 +2,34 @@ using System.Collections.Concurrent;
 using System.Data.Common;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Diagnostics;
-using Microsoft.EntityFrameworkCore.Infrastructure;
 
 namespace PgOutbox;
 
 // Brings the further instances of the context that a handler's scope makes into the message's transaction. Their
-// changes would otherwise commit alone, or never. A context from a factory or from another scope is left alone.
+// changes would otherwise commit alone, or never. The contexts of a factory are left alone.
 internal sealed class SecondContexts(
     ContextRegistrations registrations, QueueSession session, DbTransaction transaction)
 {
     private readonly ConcurrentQueue<DbContext> known = new();
 
-    // Call this when a context is first used.
+    public void JoinAliases()
+    {
+        foreach (var alias in registrations.Aliases)
+        {
+            if (session.Services.GetService(alias) is DbContext other && other != session.Db)
+            {
+                known.Enqueue(other);
+                Join(other);
+            }
+        }
+    }
+
+    // Call this when a context is first used. A transient one keeps its own connection until it saves, because
+    // several may read at the same time.
     public void Notice(DbContext other, DbContextOptions options)
     {
-        if (other.GetType() != session.Db.GetType())
+        if (other.GetType() == session.Db.GetType() && registrations.IsTransientOf(session.Services, options))
         {
-            return;
-        }
-        if (registrations.Aliases.Any(alias => session.Services.GetService(alias) == other))
-        {
-            known.Enqueue(other);
-            Join(other);
-        }
-        else if (registrations.HasTransients
-            && options.FindExtension<CoreOptionsExtension>()?.ApplicationServiceProvider == session.Services)
-        {
-            // Until they save, transient contexts keep their own connections, because they may read at the same time.
             known.Enqueue(other);
             other.SavingChanges += (_, _) => Join(other);
         }
@@ -46,19 +47,18 @@ internal sealed class SecondContexts(
 
     public async Task SaveAsync(CancellationToken token)
     {
-        foreach (var other in known.Where(IsUsable))
+        foreach (var other in known.Where(TracksEntities))
         {
             await other.SaveChangesAsync(token);
         }
     }
 
     // A repository may have disposed its transient context.
-    private static bool IsUsable(DbContext other)
+    private static bool TracksEntities(DbContext other)
     {
         try
         {
-            _ = other.Database;
-            return true;
+            return other.ChangeTracker.Entries().Any();
         }
         catch (ObjectDisposedException)
         {
