@@ -12,8 +12,6 @@ export DOTNET_hostBuilder__reloadConfigOnChange=false
 # The SDK's programs end before it pays to compile their code a second time.
 DOTNET_SDK=(env DOTNET_TieredPGO=0 DOTNET_TC_CallCountingDelayMs=0xFFFFF DOTNET_gcServer=0 Configuration=Release dotnet)
 DOTNET_BUILD=("${DOTNET_SDK[@]}" build --configuration Release --disable-build-servers -maxCpuCount:1)
-# The analyzers take much of a build's time, and have seen this code before.
-DOTNET_UNCHECKED=(--disable-build-servers -maxCpuCount:1 -p:RunAnalyzers=false -p:NuGetAudit=false)
 
 has_dotnet() { grep -q '^10\.' <<<"$(dotnet --list-sdks 2>/dev/null)"; }
 
@@ -37,22 +35,6 @@ build_dotnet() {
 # assembly PROJECT: prints the file that "dotnet" runs.
 assembly() { say "$OUTBOX_DOTNET/$1/release/$1.dll"; }
 
-# pack_last_release FOLDER: packs the libraries of the last release, from the git history, into FOLDER/packages.
-pack_last_release() {
-	local commit
-	read -r _ commit <"$ROOT/sql/update/RELEASED"
-	mkdir "$1"
-	git -C "$ROOT" archive "$commit" clients/dotnet examples/dotnet/Directory.Build.props outbox.control LICENSE |
-		tar -C "$1" --no-same-owner -xf - &&
-		"${DOTNET_SDK[@]}" pack "$1/clients/dotnet" --output "$1/packages" "${DOTNET_UNCHECKED[@]}"
-}
-
-# build_on_last_release FOLDER PROJECT: builds a program on those libraries, into FOLDER/bin. It defines RELEASED.
-build_on_last_release() {
-	"${DOTNET_SDK[@]}" build "$2" --artifacts-path "$1" "${DOTNET_UNCHECKED[@]}" \
-		-p:ReleasedLibrary="$1/clients/dotnet/build/bin/PgOutbox.EntityFrameworkCore/release"
-}
-
 # For suite_dotnet. OUTBOX_DOTNET_RELEASED names the folder of the last release. Without the history it stays unset.
 check_last_release() {
 	local commit folder=$WORK/dotnet-released
@@ -61,11 +43,10 @@ check_last_release() {
 		go_on_without 'the commit of the last release in the history, for its .NET libraries'
 		return 0
 	fi
-	check "the last release's libraries compile" pack_last_release "$folder" || return 0
-	check "the packages have the last release's API" "${DOTNET_SDK[@]}" pack "$WORK/src/clients/dotnet" --no-build \
+	check "the last release compiles" "$ROOT/test/dotnet-contract/build-released.sh" "$folder" \
+		"$WORK/src/test/dotnet-contract" || return 0
+	check "the last release's API stays" "${DOTNET_SDK[@]}" pack "$WORK/src/clients/dotnet" --no-build \
 		--output "$folder/compared" -p:ReleasedPackages="$folder/packages" || true
-	check "the suite's program compiles with the last release" \
-		build_on_last_release "$folder" "$WORK/src/test/dotnet-contract" || return 0
 	give_to_postgres "$folder"
 	export OUTBOX_DOTNET_RELEASED=$folder
 }

@@ -37,8 +37,7 @@ run_dotnet_queues() {
 	need_dotnet
 	build_dotnet bench/dotnet-queues
 	read -r release _ <"$ROOT/sql/update/RELEASED"
-	quietly pack_last_release "$WORK/dotnet-released"
-	quietly build_on_last_release "$WORK/dotnet-released" "$WORK/src/bench/dotnet-queues"
+	quietly "$ROOT/test/dotnet-contract/build-released.sh" "$WORK/dotnet-released" "$WORK/src/bench/dotnet-queues"
 	fresh_postgres
 	new_database postgres
 	create_effects

@@ -131,8 +131,12 @@ public abstract class Consuming(string database) : Edition(database)
             if (failures-- > 0)
             {
                 _ = Record.Exception(() => db.Database.ExecuteSql($"SELECT pg_terminate_backend(pg_backend_pid())"));
+                // Dapper does this by itself.
+                db.Database.GetDbConnection().Open();
             }
-            db.Database.ExecuteSql($"INSERT INTO effects (consumer, text) VALUES ({Name}, {received.Read<string>()})");
+            using var command = db.Database.GetDbConnection().CreateCommand();
+            command.CommandText = $"INSERT INTO effects (consumer, text) VALUES ('{Name}', {received.Read<string>()})";
+            command.ExecuteNonQuery();
             return null;
         });
 
