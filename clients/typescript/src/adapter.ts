@@ -1,4 +1,7 @@
 // What the library needs from a database client, and how most clients provide it.
+import { CHECK, Seal } from './seal.js'
+import { WatchedSession, type Session } from './session.js'
+import { valueOf } from './sql.js'
 
 /** Connects the library to a database client, whose transactions have the type `Tx`. */
 export interface Adapter<Tx> {
@@ -7,34 +10,51 @@ export interface Adapter<Tx> {
 	/** Runs a statement in the transaction, and returns its rows. It has the parameters `$1`, `$2` and so on. */
 	query(tx: Tx, statement: string, values: string[]): Promise<object[]>
 	/** Runs a statement in a `READ COMMITTED` transaction of its own, and returns its rows. */
-	queryAlone(statement: string): Promise<object[]>
+	queryAlone(statement: string, session?: Session): Promise<object[]>
 	/** Runs `firstStatement` and then `work` in a new transaction. It rejects unless that has committed. */
-	transaction(firstStatement: string, work: (tx: Tx) => Promise<void>): Promise<void>
+	transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): Promise<void>
+	/** Returns true if `tx`, which has just run a statement, is no transaction but a pool or the like. */
+	isOutsideTransaction?(tx: Tx): boolean
 }
 
 export const READ_COMMITTED = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED'
 
-/** Makes an adapter for a client that commits or rolls back around a callback. */
-export function callbackAdapter<Tx>(
-	inTransaction: <Result>(work: (tx: Tx) => Promise<Result>) => Promise<Result>,
-	query: Adapter<Tx>['query'],
-	poolSize?: number,
-): Adapter<Tx> {
+/** A client that commits or rolls back around a callback, and refuses statements afterwards. */
+export interface CallbackClient<Tx> extends Pick<Adapter<Tx>, 'poolSize' | 'query' | 'isOutsideTransaction'> {
+	/** If there is a seal, the statements of `tx` should pass it. */
+	inTransaction<Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal): Promise<Result>
+	/** Returns a transaction's first statement, with a mark by which the session finds its connection. */
+	mark?(statement: string, session: Session): string
+}
+
+export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
+	function begin<Result>(first: string, work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) {
+		const marked = client.mark?.(first, session) ?? first
+
+		return client.inTransaction(tx => client.query(tx, marked, []).then(() => work(tx)), session, seal)
+	}
+
 	return {
-		poolSize,
-		query,
-		queryAlone: statement =>
-			inTransaction(async tx => {
-				await query(tx, READ_COMMITTED, [])
-				return query(tx, statement, [])
-			}),
-		transaction: (firstStatement, work) =>
-			inTransaction(async tx => {
-				await query(tx, firstStatement, [])
-				await work(tx)
-				// This fails if the work has swallowed an SQL error. COMMIT would roll back, and report no error.
-				await query(tx, 'SELECT 1', [])
-			}),
+		poolSize: client.poolSize,
+		query: (...parameters) => client.query(...parameters),
+		isOutsideTransaction: tx => client.isOutsideTransaction?.(tx) ?? false,
+
+		queryAlone: (statement, session = new WatchedSession()) =>
+			begin(READ_COMMITTED, tx => client.query(tx, statement, []), session),
+
+		transaction(firstStatement, work, session = new WatchedSession()) {
+			const seal = new Seal()
+
+			async function workAndCheck(tx: Tx): Promise<void> {
+				await work(tx).finally(() => seal.close())
+				seal.checkNotRolledBack()
+				void session.expect(committed)
+				await client.query(tx, CHECK, [])
+			}
+			const committed = begin(firstStatement, workAndCheck, session, seal)
+
+			return committed
+		},
 	}
 }
 
@@ -45,8 +65,12 @@ export function savepointAdapter<Tx>(adapter: Adapter<Tx>, tx: Tx): Adapter<Tx> 
 	return {
 		query: (...parameters) => adapter.query(...parameters),
 		async queryAlone(statement) {
+			const [lockTimeout] = await run("SELECT current_setting('lock_timeout')")
+
 			await run('SET LOCAL outbox.queue_testing = on')
-			return run(statement)
+			const rows = await run(statement)
+			await adapter.query(tx, "SELECT set_config('lock_timeout', $1, true)", [valueOf(lockTimeout)])
+			return rows
 		},
 		async transaction(firstStatement, work) {
 			await run('SAVEPOINT outbox_handler')

@@ -2,6 +2,7 @@
 import { ALREADY_TAKEN, codeOf, describe, remedyFor } from './errors.js'
 import type { OtherMessage } from './events.js'
 import type { Queue } from './queue.js'
+import { failure } from './steering.js'
 
 const LEASE_MS = 30_000
 
@@ -14,15 +15,20 @@ export function explain(error: unknown): never {
 
 /** Returns false if a worker was faster. */
 async function handle<Tx>(queue: Queue<Tx>, message: OtherMessage): Promise<boolean> {
-	let taken = false
+	const attempt = { message, hasBegun: false }
+
+	function work(tx: Tx): Promise<void> {
+		attempt.hasBegun = true
+		return queue.callHandler(message, tx, new AbortController().signal)
+	}
 
 	try {
-		await queue.handle(message, new AbortController().signal, () => (taken = true))
+		await queue.observe(attempt, () => queue.take(message, work))
 		return true
 	} catch (error) {
-		if (!taken && codeOf(error) === ALREADY_TAKEN) return false
+		if (!attempt.hasBegun && codeOf(error) === ALREADY_TAKEN) return false
 		// The test must see the handler's error, even if the database is gone.
-		await queue.giveBack([{ message, error: taken ? describe(error) : null }]).catch(() => {})
+		await queue.giveBack([attempt.hasBegun ? failure(message, error) : { message, error: null }]).catch(() => {})
 		throw error
 	}
 }

@@ -2,6 +2,10 @@
 import { inspect } from 'node:util'
 
 export const ALREADY_TAKEN = 'OBQ01'
+export const IN_FAILED_TRANSACTION = '25P02'
+export const INSUFFICIENT_PRIVILEGE = '42501'
+export const LOCK_NOT_AVAILABLE = '55P03'
+export const QUERY_CANCELED = '57014'
 export const SERIALIZATION_FAILURE = '40001'
 export const UNTRANSLATABLE_CHARACTER = '22P05'
 
@@ -15,7 +19,8 @@ const REMEDIES: Record<string, string> = {
 	'3F000': `The database has no outbox. ${INSTALL}`,
 	'42883': `The database's outbox is too old for queues. ${INSTALL}`,
 	'42704': 'The queue does not exist. Create it in a migration, with outbox.subscribe_queue().',
-	'42501': "The role lacks a privilege. Call outbox.grant_consumer() for it, and make it the queue's role.",
+	[INSUFFICIENT_PRIVILEGE]:
+		"The role lacks a privilege. Call outbox.grant_consumer() for it, and make it the queue's role.",
 }
 
 interface ClientError {
@@ -24,22 +29,36 @@ interface ClientError {
 	meta?: { code?: unknown; driverAdapterError?: { cause?: { originalCode?: unknown } } }
 }
 
+/** A handler can throw anything, even an object whose properties throw when they are read. */
+export function readSafely<Value>(read: () => Value): Value | undefined {
+	try {
+		return read()
+	} catch {
+		return undefined
+	}
+}
+
 /** Returns the error, followed by the errors that it wraps. */
-function chainOf(error: unknown): unknown[] {
+export function chainOf(error: unknown): unknown[] {
 	const chain = [error]
 
-	while (error instanceof Object && 'cause' in error && error.cause != null && chain.length <= MAX_CAUSES) {
-		error = error.cause
-		chain.push(error)
+	while (chain.length <= MAX_CAUSES) {
+		const cause = readSafely(() => (chain.at(-1) as ClientError).cause)
+
+		if (cause == null) break
+		chain.push(cause)
 	}
 	return chain
 }
 
 /** Returns the code of the innermost error, which is the SQLSTATE if the server has raised it. */
 export function codeOf(error: unknown): string | undefined {
-	const { code, meta } = (chainOf(error).at(-1) ?? {}) as ClientError
-	// Prisma has codes of its own, and keeps the server's in "meta".
-	const found = meta?.driverAdapterError?.cause?.originalCode ?? meta?.code ?? code
+	const found = readSafely(() => {
+		const { code, meta } = chainOf(error).at(-1) as ClientError
+
+		// Prisma has codes of its own, and keeps the server's in "meta".
+		return meta?.driverAdapterError?.cause?.originalCode ?? meta?.code ?? code
+	})
 
 	return typeof found === 'string' ? found : undefined
 }
@@ -56,7 +75,7 @@ function textOf(error: unknown): string {
 
 /** Describes whatever was thrown, with its causes, in a text that PostgreSQL can store. */
 export function describe(error: unknown): string {
-	const texts = chainOf(error).map(textOf)
+	const texts = chainOf(error).map(each => readSafely(() => textOf(each)) ?? 'an error that cannot be read')
 	const text = texts.map((each, i) => (i < texts.length - 1 ? each.slice(0, MAX_WRAPPER_LENGTH) : each))
 
 	return text.join('\nCaused by ').slice(0, MAX_LENGTH).replace(/[\0\p{Surrogate}]/gu, '\uFFFD')
@@ -64,5 +83,10 @@ export function describe(error: unknown): string {
 
 /** Returns the frames of the error's stack, each after a line break. */
 export function framesOf(error: unknown): string {
-	return (error instanceof Error && error.stack?.match(/\n +at .*/g)?.join('')) || ''
+	return readSafely(() => error instanceof Error && error.stack?.match(/\n +at .*/g)?.join('')) || ''
+}
+
+/** Returns the name of the error's class, or OpenTelemetry's word for an unknown one. */
+export function typeOf(error: unknown): string {
+	return readSafely(() => error instanceof Error && String(error.constructor.name)) || '_OTHER'
 }

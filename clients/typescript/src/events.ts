@@ -65,7 +65,8 @@ export interface OtherMessage extends MessageFields {
 
 /**
  * Handles a message in the transaction `tx`, which commits when the handler resolves. If the handler throws, the
- * transaction rolls back, and the queue retries the message. `signal` aborts when a stop has run out of time.
+ * transaction rolls back, and the queue retries the message.
+ * `signal` aborts when the attempt has failed or timed out, and when a stop has run out of time.
  */
 export type Handler<Received, Tx> = (message: Received, tx: Tx, signal: AbortSignal) => unknown
 

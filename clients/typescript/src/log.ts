@@ -8,15 +8,53 @@ export interface Logger {
 	warn(message: string): unknown
 }
 
+/** An entry for a structured log. */
+export interface LogEntry {
+	level: 'error' | 'warn'
+	/** The whole text, as a `Logger` gets it. */
+	message: string
+	queue?: string
+	eventId?: string
+	eventType?: string | null
+	aggregateType?: string | null
+	aggregateId?: string | null
+	attempt?: number
+	/** What was thrown. */
+	error?: unknown
+}
+
+export interface LogOptions {
+	logger?: Logger | undefined
+	onLog?: ((entry: LogEntry) => unknown) | undefined
+}
+
 const REPEAT_AFTER_MS = 60_000
+
+export function writeLog({ logger, onLog }: LogOptions, entry: LogEntry): void {
+	const write = () => (onLog ? onLog(entry) : (logger ?? console)[entry.level](entry.message))
+
+	// A broken logger must not stop the queue, and there is nowhere to report it.
+	new Promise(resolve => resolve(write())).catch(() => {})
+}
+
+function fieldsOf({ eventId, eventType, aggregateType, aggregateId, attempt }: OtherMessage): Partial<LogEntry> {
+	return { eventId, eventType, aggregateType, aggregateId, attempt }
+}
+
+function nameOf({ eventId, eventType, aggregateType, aggregateId }: OtherMessage): string {
+	const aggregate = `${JSON.stringify(aggregateType)} ${JSON.stringify(aggregateId)}`
+
+	return `event ${eventId} of type ${JSON.stringify(eventType)} for ${aggregate}`
+}
 
 export class QueueLog {
 	/** When each kind of trouble was last logged, by its remedy. */
 	private readonly loggedAt = new Map<string, number>()
 	private owesRecovery = false
+	private hasWarnedOfEnvelope = false
 
 	constructor(
-		private readonly logger: Logger,
+		private readonly options: LogOptions,
 		private readonly queue: string,
 	) {}
 
@@ -25,9 +63,34 @@ export class QueueLog {
 	}
 
 	handlerFailed(message: OtherMessage, error: unknown): void {
-		const event = `event ${message.eventId} of type ${JSON.stringify(message.eventType)}`
+		const text = `attempt ${message.attempt} of ${nameOf(message)} failed: ${describe(error)}${framesOf(error)}`
 
-		this.write('error', `attempt ${message.attempt} of ${event} failed: ${describe(error)}${framesOf(error)}`)
+		this.write('error', text, { ...fieldsOf(message), error })
+	}
+
+	handlerIsSlow(message: OtherMessage): void {
+		const text = `attempt ${message.attempt} of ${nameOf(message)} has run for a minute.`
+
+		this.write('warn', `${text} The option "timeoutMs" ends a handler that hangs.`, fieldsOf(message))
+	}
+
+	cannotPark(message: OtherMessage): void {
+		const text = `Park needs outbox 1.7.0 in the database, so ${nameOf(message)} is retried like any failure.`
+
+		this.write('warn', text, fieldsOf(message))
+	}
+
+	cannotEndSession(error: unknown): void {
+		this.write('error', `The role may not end the session of a failed handler. ${describe(error)}`, { error })
+	}
+
+	/** Logs only the first one. */
+	handlerGotEnvelope(message: OtherMessage): void {
+		const text = `${nameOf(message)} is a structured CloudEvent, so its payload is the whole envelope.`
+		const remedy = 'Set the option "unwrapCloudEvents" to true for its data, or to false to keep the envelope.'
+
+		if (!this.hasWarnedOfEnvelope) this.write('warn', `${text} ${remedy}`, fieldsOf(message))
+		this.hasWarnedOfEnvelope = true
 	}
 
 	/** Logs each kind of trouble at most once a minute. */
@@ -38,7 +101,7 @@ export class QueueLog {
 		if (now - (this.loggedAt.get(remedy) ?? -Infinity) < REPEAT_AFTER_MS) return
 		this.loggedAt.set(remedy, now)
 		this.owesRecovery = true
-		this.write('error', `${remedy} The worker keeps trying. ${describe(error)}`)
+		this.write('error', `${remedy} The worker keeps trying. ${describe(error)}`, { error })
 	}
 
 	databaseAnswered(): void {
@@ -46,11 +109,9 @@ export class QueueLog {
 		this.owesRecovery = false
 	}
 
-	private write(level: keyof Logger, text: string): void {
-		try {
-			this.logger[level](`outbox queue "${this.queue}": ${text}`)
-		} catch {
-			// A broken logger must not stop the queue, and there is nowhere to report it.
-		}
+	private write(level: LogEntry['level'], text: string, fields?: Partial<LogEntry>): void {
+		const { options, queue } = this
+
+		writeLog(options, { level, message: `outbox queue "${queue}": ${text}`, queue, ...fields })
 	}
 }

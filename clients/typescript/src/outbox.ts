@@ -1,17 +1,24 @@
 // The class that applications use.
 import { savepointAdapter, type Adapter } from './adapter.js'
+import { Deadlines } from './deadlines.js'
 import { drain, explain } from './drain.js'
 import type { Handler, Handlers, NewEvent, OtherMessage } from './events.js'
-import { QueueLog, type Logger } from './log.js'
-import { Queue, type AnyHandler } from './queue.js'
+import { QueueLog, writeLog, type LogEntry, type Logger } from './log.js'
+import { Queue, type AnyHandler, type QueueSetup } from './queue.js'
 import * as sql from './sql.js'
+import { MAX_TIMER_MS } from './timers.js'
 import { withTrace, type OpenTelemetry } from './tracing.js'
 import { QueueWorker, type Worker } from './worker.js'
 
 export interface OutboxOptions {
 	/** Gets the failures of workers. The default is `console`. */
 	logger?: Logger | undefined
-	/** The module `@opentelemetry/api`. With it, events carry the active trace, and each handler runs in a span. */
+	/** Replaces `logger`, for a structured log. It gets each entry with the event's fields and the error's object. */
+	onLog?: ((entry: LogEntry) => unknown) | undefined
+	/**
+	 * The module `@opentelemetry/api`. With it, events carry the active trace, each handler runs in a span and is
+	 * measured, and polls are not traced.
+	 */
 	openTelemetry?: OpenTelemetry | undefined
 }
 
@@ -21,6 +28,11 @@ export interface HandleOptions<Tx> {
 	 * Without it they fail, so that an event waits for the deployment that knows its type.
 	 */
 	otherwise?: Handler<OtherMessage, Tx> | undefined
+	/**
+	 * With true, a structured CloudEvent looks like a binary one: its data is the payload, and its attributes are
+	 * headers. With false, the payload is the whole envelope. So it is without the option, but a warning says so once.
+	 */
+	unwrapCloudEvents?: boolean | undefined
 }
 
 export interface WorkOptions<Tx> extends HandleOptions<Tx> {
@@ -36,6 +48,11 @@ export interface WorkOptions<Tx> extends HandleOptions<Tx> {
 	 * The messages of a killed process return after this time. The default is 30,000.
 	 */
 	leaseMs?: number | undefined
+	/**
+	 * How long a handler may run. Then its transaction is ended, its signal aborts, and the attempt has failed.
+	 * There is no default. Without it, a handler that has run for a minute is logged.
+	 */
+	timeoutMs?: number | undefined
 }
 
 export interface TestOptions<Tx> {
@@ -67,6 +84,8 @@ function handlersByType<Tx>(handlers: object): Map<string | null, AnyHandler<Tx>
 
 /** The workers that share the pool of each adapter. */
 const workersOf = new WeakMap<object, { concurrency: number }[]>()
+/** The adapters through which an event was enqueued outside a transaction. */
+const warnedAdapters = new WeakSet<object>()
 
 /**
  * Enqueues events and handles queues, through one database client.
@@ -93,6 +112,13 @@ export class Outbox<Events = Record<string, unknown>, Tx = unknown> {
 		const { statement, values } = sql.enqueue({ ...event, headers })
 		const [row] = await this.adapter.query(tx, statement, values)
 
+		if (!warnedAdapters.has(this.adapter) && this.adapter.isOutsideTransaction?.(tx)) {
+			const message = `outbox: an event of type ${JSON.stringify(event.eventType)} was enqueued outside a ` +
+				'transaction, so a rollback cannot undo it. Pass the transaction to enqueue(). This is logged once.'
+
+			warnedAdapters.add(this.adapter)
+			writeLog(this.options, { level: 'warn', message, eventType: event.eventType })
+		}
 		return sql.valueOf(row)
 	}
 
@@ -101,21 +127,24 @@ export class Outbox<Events = Record<string, unknown>, Tx = unknown> {
 	 * The worker never ends by itself: it logs a lost database or a missing queue, and tries again each second.
 	 */
 	work(queue: string, handlers: Handlers<Events, Tx>, options: WorkOptions<Tx> = {}): Worker {
-		const { concurrency = 4, pollIntervalMs = 100, leaseMs = 30_000 } = options
+		const { concurrency = 4, pollIntervalMs = 100, leaseMs = 30_000, timeoutMs } = options
 
 		checkRange('concurrency', concurrency, 1, 1000)
 		checkRange('pollIntervalMs', pollIntervalMs, 1, DAY_MS)
 		checkRange('leaseMs', leaseMs, 1000, DAY_MS)
+		if (timeoutMs !== undefined) checkRange('timeoutMs', timeoutMs, 1, MAX_TIMER_MS)
 
-		const log = new QueueLog(this.options.logger ?? console, queue)
+		const deadlines = new Deadlines(this.adapter, this.options.openTelemetry)
+		const setup = this.setup(queue, this.adapter, handlers, options)
 		const others = workersOf.get(this.adapter)?.filter(worker => worker.concurrency > 0) ?? []
 		const taken = others.reduce((sum, worker) => sum + worker.concurrency, 0)
 		// If possible, a connection stays free: to give messages back, and for a handler that queries outside its transaction.
 		const room = Math.max((this.adapter.poolSize ?? Infinity) - 1 - taken, 1)
-		const settings = { concurrency: Math.min(concurrency, room), pollIntervalMs, leaseMs }
-		const worker = new QueueWorker(this.queue(queue, this.adapter, handlers, options), log, settings)
+		const settings = { concurrency: Math.min(concurrency, room), pollIntervalMs, leaseMs, timeoutMs }
+		const queryAlone = (statement: string) => deadlines.queryAlone(statement)
+		const worker = new QueueWorker(new Queue({ ...setup, queryAlone }), deadlines, setup.log, settings)
 
-		if (concurrency > room && (options.concurrency !== undefined || taken > 0)) log.concurrencyLowered(room)
+		if (concurrency > room && (options.concurrency !== undefined || taken > 0)) setup.log.concurrencyLowered(room)
 		workersOf.set(this.adapter, [...others, worker])
 		return worker
 	}
@@ -125,7 +154,7 @@ export class Outbox<Events = Record<string, unknown>, Tx = unknown> {
 	 * If a handler fails, the call records the attempt and throws the handler's error.
 	 */
 	drain(queue: string, handlers: Handlers<Events, Tx>, options: DrainOptions<Tx> = {}): Promise<number> {
-		return drain(this.queue(queue, this.testAdapter(options), handlers, options))
+		return drain(new Queue(this.setup(queue, this.testAdapter(options), handlers, options)))
 	}
 
 	/**
@@ -142,13 +171,21 @@ export class Outbox<Events = Record<string, unknown>, Tx = unknown> {
 		return transaction ? savepointAdapter(this.adapter, transaction) : this.adapter
 	}
 
-	private queue(name: string, adapter: Adapter<Tx>, handlers: Handlers<Events, Tx>, options: HandleOptions<Tx>) {
-		return new Queue({
+	private setup(
+		name: string,
+		adapter: Adapter<Tx>,
+		handlers: Handlers<Events, Tx>,
+		options: HandleOptions<Tx>,
+	): QueueSetup<Tx> {
+		return {
 			name,
 			adapter,
+			queryAlone: statement => adapter.queryAlone(statement),
 			handlers: handlersByType<Tx>(handlers),
 			otherwise: options.otherwise,
+			unwrapCloudEvents: options.unwrapCloudEvents,
+			log: new QueueLog(this.options, name),
 			openTelemetry: this.options.openTelemetry,
-		})
+		}
 	}
 }

@@ -26,3 +26,31 @@ export function outlastLostConnections(pool: PoolEvents): void {
 	if (!guarded.has(pool)) pool.on('acquire', ignoreErrors)
 	ignoreErrors(pool)
 }
+
+/** The part of a client of node-postgres that is used. */
+export interface PgClient {
+	query(...parameters: unknown[]): unknown
+	on(event: 'error', listener: (error: unknown) => void): unknown
+	removeListener(event: 'error', listener: (error: unknown) => void): unknown
+	end(): unknown
+	connection?: { stream?: { destroy(): unknown } }
+}
+
+/** Closes a connection without waiting for the server. Its statements fail, and its pool drops it at the release. */
+export function destroy(client: PgClient): true {
+	void client.end()
+	client.connection?.stream?.destroy()
+	return true
+}
+
+/** Returns the SQL of the first argument of query(). */
+export function textOf(query: unknown): string {
+	const text = typeof query === 'string' ? query : (query as { text?: unknown } | null)?.text
+
+	return typeof text === 'string' ? text : ''
+}
+
+/** Returns true for a pool of node-postgres, and for one of its clients that is in no transaction. */
+export function isPoolOrIdle(client: object): boolean {
+	return 'idleCount' in client || (client as { getTransactionStatus?(): unknown }).getTransactionStatus?.() === 'I'
+}

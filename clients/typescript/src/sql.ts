@@ -11,7 +11,14 @@ type Argument = [name: string, type: string, value: string | number | bigint | u
 export interface GivenBack {
 	message: OtherMessage
 	error: string | null
+	/** Replaces the queue's own wait. */
+	retryAfterMs?: number | undefined
+	park?: boolean | undefined
 }
+
+const LOCK_TIMEOUT_MS = 1000
+/** The loop receives nothing while it waits for give_back(), and it repeats that call anyway. */
+const GIVE_BACK_LOCK_TIMEOUT_MS = 200
 
 /** Quotes a text, for a statement that has no parameters and can thus share a round trip with another. */
 function literal(text: string | null): string {
@@ -66,12 +73,17 @@ export function putMessage(queue: string, event: AnyEvent): string {
 	return call('put_message', [['queue', 'text', queue], ...messageArguments(event)], literal)
 }
 
+/** The sub-select makes it a condition that the server checks once, before it reads the first row. */
+function withLockTimeout(ms: number): string {
+	return `WHERE (SELECT set_config('lock_timeout', '${ms}', true)) IS NOT NULL`
+}
+
 export function receive(queue: string, count: number, leaseMs: number): string {
 	return `SELECT row_to_json(m)::text FROM (
 		SELECT event_id AS "eventId", event_type AS "eventType", aggregate_type AS "aggregateType",
 			aggregate_id AS "aggregateId", aggregate_version AS "aggregateVersion", payload, headers, subject, attempt,
 			CASE WHEN payload IS NULL THEN encode(coalesce(data, ''), 'base64') END AS body
-		FROM outbox.receive(${literal(queue)}, ${count}, '${leaseMs} ms')) m`
+		FROM outbox.receive(${literal(queue)}, ${count}, '${leaseMs} ms')) m ${withLockTimeout(LOCK_TIMEOUT_MS)}`
 }
 
 /** Reads a row of receive(). */
@@ -81,19 +93,60 @@ export function messageOf(row: object): OtherMessage {
 	return body === null ? message : { ...message, payload: undefined, data: Buffer.from(body, 'base64') }
 }
 
-/** The statement also gives the trace to all events of the transaction, including those of captured tables. */
-export function take(queue: string, eventId: string, traceparent: string | undefined): string {
+/**
+ * The server evaluates the calls from left to right, so the handler gets the session's own lock_timeout back.
+ * The trace goes to all events of the transaction, including those of captured tables.
+ * The advisory lock shows other sessions whether the transaction lasts, and who runs it, even behind a pooler.
+ */
+export function take(queue: string, eventId: string, traceparent?: string, lockKey?: number): string {
 	// Prisma cannot read a result of type void.
-	const statement = `SELECT outbox.take(${literal(queue)}, ${literal(eventId)})::text`
+	const calls = [
+		lockKey && `pg_try_advisory_xact_lock(${lockKey})`,
+		"set_config('outbox_client.lock_timeout', current_setting('lock_timeout'), true)",
+		`set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true)`,
+		`outbox.take(${literal(queue)}, ${literal(eventId)})::text`,
+		"set_config('lock_timeout', current_setting('outbox_client.lock_timeout'), true)",
+		traceparent && `set_config('outbox.traceparent', ${literal(traceparent)}, true)`,
+	]
 
-	return traceparent ? `${statement}, set_config('outbox.traceparent', ${literal(traceparent)}, true)` : statement
+	return `SELECT ${calls.filter(Boolean).join(', ')}`
 }
 
+/** It names park_message() only if a message needs it, because outbox 1.6.0 lacks that function. */
 export function giveBack(queue: string, messages: GivenBack[]): string {
-	const rows = messages.map(
-		({ message, error }) => `(${literal(message.eventId)}, ${message.attempt}, ${literal(error)})`,
+	const rows = messages.map(({ message, error, retryAfterMs, park = false }) =>
+		[literal(message.eventId), message.attempt, literal(error), retryAfterMs ?? 'NULL', park].join(', '),
 	)
+	const call = `outbox.give_back(${literal(queue)}, id::uuid, attempt, error, ms::float8 * interval '1 ms')`
+	const parking = `CASE WHEN NOT ${call} THEN false WHEN park THEN outbox.park_message(${literal(queue)}, id::uuid) END`
 
-	return `SELECT outbox.give_back(${literal(queue)}, id::uuid, attempt, error)
-		FROM (VALUES ${rows.join(', ')}) m (id, attempt, error)`
+	return `SELECT ${messages.some(({ park }) => park) ? parking : call}
+		FROM (VALUES (${rows.join('), (')})) m (id, attempt, error, ms, park)
+		${withLockTimeout(GIVE_BACK_LOCK_TIMEOUT_MS)}`
+}
+
+/** Returns a row if the role can park a message. */
+export const CAN_PARK = `SELECT 1
+	WHERE has_function_privilege(to_regprocedure('outbox.park_message(text, uuid)')::oid, 'EXECUTE')`
+
+function holdersOf(lockKeys: number[]): string {
+	return `(SELECT pid, classid::bigint << 32 | objid::bigint AS key FROM pg_locks
+		WHERE locktype = 'advisory' AND objsubid = 1 AND granted) l JOIN pg_stat_activity a USING (pid)
+		WHERE key IN (${lockKeys.join(', ')}) AND a.datname = current_database()`
+}
+
+/** Returns a row for each of these transactions that lasts. */
+export function transactions(lockKeys: number[]): string {
+	const idleFor = "CASE WHEN state LIKE 'idle%' THEN 1000 * extract(epoch FROM now() - state_change) ELSE 0 END"
+
+	return `SELECT json_build_array(key, ${idleFor})::text FROM ${holdersOf(lockKeys)}`
+}
+
+/** Reads a row of transactions(). */
+export function transactionOf(row: object): [lockKey: number, idleForMs: number] {
+	return JSON.parse(valueOf(row)) as [number, number]
+}
+
+export function endSessions(lockKeys: number[]): string {
+	return `SELECT pg_terminate_backend(pid) FROM ${holdersOf(lockKeys)}`
 }

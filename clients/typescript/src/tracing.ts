@@ -1,12 +1,18 @@
 // Carries a W3C trace context from producers to handlers.
-import { describe } from './errors.js'
+import { describe, typeOf } from './errors.js'
 import type { OtherMessage } from './events.js'
 
 type Headers = Record<string, string>
 
 interface Span {
 	setStatus(status: { code: number; message?: string }): unknown
+	setAttribute?(name: string, value: string): unknown
 	end(): void
+}
+
+export interface Meter {
+	createCounter(name: string, options: object): { add(value: number, attributes: Record<string, string>): void }
+	createHistogram(name: string, options: object): { record(value: number, attributes: Record<string, string>): void }
 }
 
 /** The part of OpenTelemetry's API that is used. Pass the module: `import * as api from '@opentelemetry/api'`. */
@@ -24,8 +30,11 @@ export interface OpenTelemetry {
 		getTracer(name: string): { startSpan(name: string, options: object, context: unknown): Span }
 		setSpan(context: unknown, span: Span): unknown
 	}
+	metrics?: { getMeter(name: string): Meter }
 }
 
+export const SCOPE = 'pg-outbox-client'
+const SUPPRESS_TRACING = Symbol.for('OpenTelemetry SDK Context Key SUPPRESS_TRACING')
 const SPAN_KIND_CONSUMER = 4
 const SPAN_STATUS_ERROR = 2
 const TRACEPARENT = /^00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}$/
@@ -50,25 +59,43 @@ export function withTrace(api: OpenTelemetry | undefined, headers: Headers | und
 export function traceparentFor(api: OpenTelemetry | undefined, message: OtherMessage): string | undefined {
 	const traceparent = currentTrace(api).traceparent ?? message.headers.traceparent
 
-	return traceparent && TRACEPARENT.test(traceparent) ? traceparent : undefined
+	return typeof traceparent === 'string' && TRACEPARENT.test(traceparent) ? traceparent : undefined
+}
+
+/** Keeps the instrumentation of the database client from tracing the library's own statements. */
+export async function untraced<Result>(api: OpenTelemetry | undefined, work: () => Promise<Result>): Promise<Result> {
+	const root = api?.ROOT_CONTEXT as { setValue?(key: symbol, value: unknown): unknown } | undefined
+	let result!: Result
+
+	if (!api || !root?.setValue) return work()
+	await api.context.with(root.setValue(SUPPRESS_TRACING, true), async () => {
+		result = await work()
+	})
+	return result
+}
+
+/** Returns what OpenTelemetry's conventions for messaging want on both spans and measurements. */
+export function attributesOf(queue: string): Record<string, string> {
+	return {
+		'messaging.system': 'outbox',
+		'messaging.operation.name': 'process',
+		'messaging.operation.type': 'process',
+		'messaging.destination.name': queue,
+	}
 }
 
 /** Runs the work in a span whose parent is the message's producer. */
 export async function inSpan(api: OpenTelemetry, queue: string, message: OtherMessage, work: () => Promise<void>) {
 	const parent = api.propagation.extract(api.ROOT_CONTEXT, message.headers)
-	const attributes = {
-		'messaging.system': 'outbox',
-		'messaging.operation.type': 'process',
-		'messaging.destination.name': queue,
-		'messaging.message.id': message.eventId,
-	}
-	const tracer = api.trace.getTracer('pg-outbox-client')
+	const attributes = { ...attributesOf(queue), 'messaging.message.id': message.eventId }
+	const tracer = api.trace.getTracer(SCOPE)
 	const span = tracer.startSpan(`process ${queue}`, { kind: SPAN_KIND_CONSUMER, attributes }, parent)
 
 	try {
 		await api.context.with(api.trace.setSpan(parent, span), work)
 	} catch (error) {
 		span.setStatus({ code: SPAN_STATUS_ERROR, message: describe(error) })
+		span.setAttribute?.('error.type', typeOf(error))
 		throw error
 	} finally {
 		span.end()

@@ -1,24 +1,38 @@
 // The loop of a queue. One receive() feeds many handlers, and each message has a transaction of its own.
-import { ALREADY_TAKEN, codeOf, describe, SERIALIZATION_FAILURE } from './errors.js'
+import { Attempt } from './attempt.js'
+import { NoAnswer, type Deadlines } from './deadlines.js'
+import { ALREADY_TAKEN, codeOf, SERIALIZATION_FAILURE } from './errors.js'
 import type { OtherMessage } from './events.js'
+import { GiveBacks } from './give-backs.js'
 import type { QueueLog } from './log.js'
 import type { Queue } from './queue.js'
-import type { GivenBack } from './sql.js'
+import { messageOf } from './sql.js'
+import { failure, steeringOf } from './steering.js'
+import { MAX_TIMER_MS, within } from './timers.js'
+import { Watchdog } from './watchdog.js'
+
+/** Both times count from the call of `stop()`. A handler that fails after the first loses no attempt. */
+export interface StopOptions {
+	/** When the signals of the running handlers abort. The default is 10,000. */
+	abortAfterMs?: number | undefined
+	/** When their transactions are ended, even if their code still runs. By default, `stop()` waits for them. */
+	rollBackAfterMs?: number | undefined
+}
 
 /** Handles a queue until it is stopped. */
 export interface Worker {
 	/**
 	 * Stops receiving, gives back the messages that no handler has begun, and waits for the running handlers.
-	 * After `abortAfterMs`, by default 10,000, their signal aborts. A handler that then fails loses no attempt.
 	 * Close the database client only after this call has resolved.
 	 */
-	stop(options?: { abortAfterMs?: number | undefined }): Promise<void>
+	stop(options?: StopOptions): Promise<void>
 }
 
 export interface WorkerSettings {
 	concurrency: number
 	pollIntervalMs: number
 	leaseMs: number
+	timeoutMs: number | undefined
 }
 
 /** The most messages that are received ahead of the handlers. */
@@ -35,24 +49,16 @@ const ABORT_AFTER_MS = 10_000
 const LAST_GIVE_BACK_MS = 5000
 const LAST_RECEIVE_MS = 800
 
-/** Waits for the promise, but no longer than this. */
-async function within(ms: number, promise: Promise<unknown>): Promise<void> {
-	let timer: NodeJS.Timeout | undefined
-
-	await Promise.race([promise, new Promise(resolve => (timer = setTimeout(resolve, ms)))])
-	clearTimeout(timer)
-}
-
 export class QueueWorker<Tx> implements Worker {
 	/** The messages of the last receive() that no handler has begun. */
 	private waiting: OtherMessage[] = []
 	private receivedAt = 0
-	/** The messages that wait for a connection or for take(), each with the time at which it was received. */
-	private readonly beginning = new Map<OtherMessage, number>()
-	private readonly toGiveBack: GivenBack[] = []
+	/** The running attempts, each with the time at which its message was received. */
+	private readonly attempts = new Map<Attempt<Tx>, number>()
+	private readonly giveBacks: GiveBacks<Tx>
+	private readonly watchdog: Watchdog
 	/** Each lane handles one message after another, until none is waiting. */
 	private lanes = 0
-	private readonly aborts = new Set<AbortController>()
 	private handledLately = 0
 	private decayedAt = 0
 	private retryAt = 0
@@ -64,9 +70,12 @@ export class QueueWorker<Tx> implements Worker {
 
 	constructor(
 		private readonly queue: Queue<Tx>,
+		deadlines: Deadlines,
 		private readonly log: QueueLog,
 		private readonly settings: WorkerSettings,
 	) {
+		this.giveBacks = new GiveBacks(queue)
+		this.watchdog = new Watchdog(() => [...this.attempts.keys()], deadlines, log)
 		this.ended = this.run()
 	}
 
@@ -75,15 +84,20 @@ export class QueueWorker<Tx> implements Worker {
 		return this.stopping ? 0 : this.settings.concurrency
 	}
 
-	async stop({ abortAfterMs = ABORT_AFTER_MS } = {}): Promise<void> {
+	async stop({ abortAfterMs = ABORT_AFTER_MS, rollBackAfterMs }: StopOptions = {}): Promise<void> {
+		const forEachAfter = (ms: number, act: (attempt: Attempt<Tx>) => void) =>
+			within(Math.min(ms, MAX_TIMER_MS), this.idleAfterStop).then(() => [...this.attempts.keys()].forEach(act))
+
 		this.stopping = true
 		this.releaseWaiting()
+		for (const attempt of this.attempts.keys()) attempt.forbidToBegin()
 		this.wake()
 		if (this.lanes === 0) this.onIdle()
-		await within(Math.min(abortAfterMs, 2 ** 31 - 1), this.idleAfterStop)
-		for (const controller of this.aborts) controller.abort()
+		void forEachAfter(abortAfterMs, attempt => attempt.askToStop())
+		if (rollBackAfterMs !== undefined) void forEachAfter(rollBackAfterMs, attempt => attempt.forceToStop())
 		await this.idleAfterStop
-		await within(this.toGiveBack.length > 0 ? LAST_GIVE_BACK_MS : LAST_RECEIVE_MS, this.ended)
+		this.watchdog.stop()
+		await within(this.giveBacks.isEmpty ? LAST_RECEIVE_MS : LAST_GIVE_BACK_MS, this.ended)
 	}
 
 	private async run(): Promise<void> {
@@ -97,7 +111,7 @@ export class QueueWorker<Tx> implements Worker {
 			} catch (error) {
 				this.databaseFailed(error)
 			}
-			if (isLastRound) return
+			if (isLastRound) return this.giveBacks.finish(LAST_GIVE_BACK_MS).catch(error => this.databaseFailed(error))
 			// A handler that ends wakes the loop, because it may have made the next message of its aggregate due.
 			if (pauseMs > 0) await within(pauseMs, woken)
 		}
@@ -106,16 +120,11 @@ export class QueueWorker<Tx> implements Worker {
 	/** Gives back and receives what it can. It returns how long the loop may sleep. */
 	private async step(): Promise<number> {
 		if (performance.now() - this.receivedAt > MAX_WAIT_MS) this.releaseWaiting()
-		if (this.toGiveBack.length > 0) {
-			// The messages stay in the list until the call succeeds, so that they outlast a lost database.
-			const count = this.toGiveBack.length
-			await this.queue.giveBack(this.toGiveBack.slice())
-			this.toGiveBack.splice(0, count)
-		}
+		await this.giveBacks.send()
 
 		const wanted = this.wanted()
 		if (wanted === 0) return MAX_WAIT_MS / 2
-		const messages = await this.queue.receive(wanted, this.settings.leaseMs)
+		const messages = await this.receive(wanted)
 		const count = messages.length
 
 		this.log.databaseAnswered()
@@ -123,13 +132,24 @@ export class QueueWorker<Tx> implements Worker {
 		this.receivedAt = performance.now()
 		if (this.stopping) this.releaseWaiting()
 		while (this.waiting.length > 0 && this.lanes < this.settings.concurrency) void this.runLane()
-		return count > 0 ? 0 : this.settings.pollIntervalMs
+		if (count > 0) return 0
+		return Math.min(this.settings.pollIntervalMs, this.giveBacks.isEmpty ? Infinity : MAX_WAIT_MS / 2)
+	}
+
+	private async receive(count: number): Promise<OtherMessage[]> {
+		try {
+			return await this.queue.receive(count, this.settings.leaseMs)
+		} catch (error) {
+			// Not every adapter can call a statement off, so it may still lease messages.
+			if (error instanceof NoAnswer) error.onLateAnswer(rows => this.giveBackUntried(rows.map(messageOf)))
+			throw error
+		}
 	}
 
 	/** Returns how many messages to receive: one for each free lane, and as many as were handled lately. */
 	private wanted(): number {
 		const now = performance.now()
-		const [oldest = now] = this.beginning.values()
+		const [, oldest = now] = [...this.attempts].find(([attempt]) => !attempt.hasBegun) ?? []
 
 		this.handledLately /= 2 ** ((now - this.decayedAt) / HALF_LIFE_MS)
 		this.decayedAt = now
@@ -140,7 +160,11 @@ export class QueueWorker<Tx> implements Worker {
 	}
 
 	private releaseWaiting(): void {
-		for (const message of this.waiting.splice(0)) this.toGiveBack.push({ message, error: null })
+		this.giveBackUntried(this.waiting.splice(0))
+	}
+
+	private giveBackUntried(messages: OtherMessage[]): void {
+		for (const message of messages) this.giveBacks.add({ message, error: null })
 	}
 
 	private async runLane(): Promise<void> {
@@ -155,22 +179,18 @@ export class QueueWorker<Tx> implements Worker {
 	}
 
 	private async handle(message: OtherMessage): Promise<void> {
-		const controller = new AbortController()
+		const attempt = new Attempt(this.queue, message, this.watchdog, this.settings.timeoutMs)
 
-		this.aborts.add(controller)
-		this.beginning.set(message, this.receivedAt)
+		this.attempts.set(attempt, this.receivedAt)
 		try {
-			await this.queue.handle(message, controller.signal, () => {
-				if (this.stopping) throw new Error('the worker has stopped')
-				this.beginning.delete(message)
-			})
+			await attempt.run()
 			this.handledLately++
 		} catch (error) {
-			if (this.beginning.delete(message)) this.couldNotBegin(message, error)
-			else this.handlerFailed(message, error, controller.signal)
+			if (attempt.hasBegun) this.handlerFailed(attempt, error)
+			else this.couldNotBegin(message, error)
 			this.wake()
 		} finally {
-			this.aborts.delete(controller)
+			this.attempts.delete(attempt)
 		}
 	}
 
@@ -178,13 +198,14 @@ export class QueueWorker<Tx> implements Worker {
 		const code = codeOf(error)
 
 		if (code === ALREADY_TAKEN) return
-		this.toGiveBack.push({ message, error: null })
+		this.giveBackUntried([message])
 		if (code !== SERIALIZATION_FAILURE && !this.stopping) this.databaseFailed(error)
 	}
 
-	private handlerFailed(message: OtherMessage, error: unknown, signal: AbortSignal): void {
+	private handlerFailed({ message, wasAskedToStop }: Attempt<Tx>, error: unknown): void {
 		this.log.handlerFailed(message, error)
-		this.toGiveBack.push({ message, error: signal.aborted ? null : describe(error) })
+		if (wasAskedToStop && !steeringOf(error)) this.giveBackUntried([message])
+		else this.giveBacks.add(failure(message, error))
 	}
 
 	private databaseFailed(error: unknown): void {

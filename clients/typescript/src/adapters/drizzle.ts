@@ -1,6 +1,9 @@
 import { sql, type SQL } from 'drizzle-orm'
-import { callbackAdapter, type Adapter } from '../adapter.js'
+import { callbackAdapter, type Adapter, type CallbackClient } from '../adapter.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
+import { sealPostgres, type PostgresTransaction } from '../postgres-transaction.js'
+import { pgAdapter } from './pg.js'
+import { postgresAdapter } from './postgres.js'
 
 interface Transaction {
 	execute(query: SQL): PromiseLike<unknown>
@@ -10,9 +13,8 @@ interface Database<Tx> {
 	transaction<Result>(work: (tx: Tx) => Promise<Result>): Promise<Result>
 }
 
-interface Pool extends PoolEvents {
-	connect(): Promise<{ release(destroy: boolean): void }>
-}
+/** Drizzle sends all statements to the client of its session. That field is not public. */
+type DrizzleSession<Tx> = Database<Tx> & { client?: unknown }
 
 /** Drizzle numbers the parameters itself. A statement without values can have `$1` inside a literal. */
 function toQuery(statement: string, values: string[]): SQL {
@@ -29,27 +31,51 @@ async function query(tx: Transaction, statement: string, values: string[]): Prom
 	return Array.isArray(result) ? result : result.rows
 }
 
-function isPool(client: unknown): client is Pool {
-	return client instanceof Object && 'idleCount' in client && 'connect' in client
+function has(client: unknown, ...names: string[]): boolean {
+	return client instanceof Object && names.every(name => name in client)
 }
 
-/**
- * Runs Drizzle's transaction on a connection that is released here. Drizzle never releases one on which BEGIN has
- * failed, so lost connections would use up the pool.
- */
-async function onOwnConnection<Tx, Result>(session: Database<Tx>, pool: Pool, work: (tx: Tx) => Promise<Result>) {
-	const client = await pool.connect()
-	const sessionOfClient = Object.create(session, { client: { value: client } }) as Database<Tx>
-	let hasBegun = false
+function sessionOf<Tx>(dbOrTx: unknown): DrizzleSession<Tx> | undefined {
+	return (dbOrTx as { _?: { session?: DrizzleSession<Tx> } })._?.session
+}
 
-	try {
-		return await sessionOfClient.transaction(tx => {
-			hasBegun = true
-			return work(tx)
-		})
-	} finally {
-		client.release(!hasBegun)
+function plainClient<Tx extends Transaction>(db: Database<Tx>, driver: unknown): CallbackClient<Tx> {
+	return {
+		poolSize: sizeOf(driver),
+		query,
+		isOutsideTransaction: tx => !has(tx, 'rollback'),
+		inTransaction: work => db.transaction(work),
 	}
+}
+
+/** The adapter for pg runs the transaction, and its seal skips Drizzle's own BEGIN and COMMIT. */
+function onPg<Tx extends Transaction>(db: Database<Tx>, pool: unknown): Adapter<Tx> {
+	const driver = pgAdapter(pool as never)
+	const onClient = (client: unknown) => Object.create(sessionOf(db)!, { client: { value: client } }) as Database<Tx>
+
+	return {
+		...callbackAdapter(plainClient(db, pool)),
+		queryAlone: (...parameters) => driver.queryAlone(...parameters),
+		transaction: (firstStatement, work, session) =>
+			driver.transaction(firstStatement, client => onClient(client).transaction(work), session),
+	}
+}
+
+/** On postgres.js, each transaction has a session of its own. */
+function onPostgres<Tx extends Transaction>(db: Database<Tx>, sql: unknown): Adapter<Tx> {
+	const driver = postgresAdapter(sql as never)
+	const adapter = callbackAdapter<Tx>({
+		...plainClient(db, sql),
+		inTransaction: (work, session, seal) =>
+			db.transaction(tx => {
+				const own = sessionOf(tx)!
+
+				own.client = sealPostgres(own.client as PostgresTransaction, session, seal)
+				return work(tx)
+			}),
+	})
+
+	return { ...adapter, queryAlone: (...parameters) => driver.queryAlone(...parameters) }
 }
 
 /**
@@ -57,18 +83,17 @@ async function onOwnConnection<Tx, Result>(session: Database<Tx>, pool: Pool, wo
  * It listens to the `error` events of a pool and its clients, so that they don't end the process.
  */
 export function drizzleAdapter<Tx extends Transaction>(db: Database<Tx>): Adapter<Tx> {
-	const { $client, _ } = db as { $client?: unknown; _?: { session?: Database<Tx> & { client?: unknown } } }
-	const session = _?.session
+	const { $client } = db as { $client?: unknown }
+	// A Drizzle without that field gets the plain calls, and so do its other drivers.
+	const canSeal = sessionOf(db)?.client === $client
 
-	if ($client instanceof Object && 'escapeLiteral' in $client) {
+	if (has($client, 'escapeLiteral')) {
 		throw new TypeError('Drizzle needs a pg.Pool here: the transactions of a single pg.Client would get mixed up')
 	}
-	if (isPool($client)) {
-		outlastLostConnections($client)
-		// The session's field is not public, so a Drizzle without it gets the plain call.
-		if (session?.client === $client) {
-			return callbackAdapter<Tx>(work => onOwnConnection(session, $client, work), query, sizeOf($client))
-		}
+	if (has($client, 'idleCount', 'connect')) {
+		outlastLostConnections($client as PoolEvents)
+		if (canSeal) return onPg(db, $client)
 	}
-	return callbackAdapter<Tx>(work => db.transaction(work), query, sizeOf($client))
+	if (canSeal && has($client, 'largeObject', 'stats')) return onPostgres(db, $client)
+	return callbackAdapter(plainClient(db, $client))
 }

@@ -1,23 +1,78 @@
-import { CompiledQuery, type Kysely, type Transaction } from 'kysely'
+import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
+import type { DatabaseConnection, Dialect, Transaction } from 'kysely'
 import { callbackAdapter, type Adapter } from '../adapter.js'
+import { watchPool } from '../pool-watch.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
+import type { Seal } from '../seal.js'
+import type { Session } from '../session.js'
+
+function sealConnection(connection: DatabaseConnection, seal: Seal, session: Session): DatabaseConnection {
+	const admit = (query: CompiledQuery) => ({ ...query, sql: seal.admit(query.sql) })
+
+	return {
+		executeQuery: async (query, ...rest) => session.expect(connection.executeQuery(admit(query), ...rest)),
+		streamQuery: (query, ...rest) => connection.streamQuery(admit(query), ...rest),
+		cancelQuery: connection.cancelQuery?.bind(connection),
+		collectSessionInfo: connection.collectSessionInfo?.bind(connection),
+		killSession: connection.killSession?.bind(connection),
+	}
+}
+
+/** Returns a Kysely with the plugins of `db`, which runs on this connection, and sends no BEGIN or COMMIT. */
+function onConnection<DB>(db: Kysely<DB>, connection: DatabaseConnection): Kysely<DB> {
+	const executor = db.getExecutor()
+	const dialect: Dialect = {
+		createAdapter: () => executor.adapter,
+		createDriver: () => Object.assign(new DummyDriver(), { acquireConnection: () => Promise.resolve(connection) }),
+		createIntrospector: introspected => new PostgresIntrospector(introspected),
+		createQueryCompiler: () => executor,
+	}
+
+	return new Kysely<DB>({ dialect, plugins: [...executor.plugins] })
+}
+
+/** Kysely skips its ROLLBACK for some errors, so it never gets to see the handler's. */
+async function inTransaction<DB, Result>(db: Kysely<DB>, work: (tx: Transaction<DB>) => Promise<Result>) {
+	let failure: { error: unknown } | undefined
+
+	function hide(error: unknown): never {
+		failure = { error }
+		throw new Error('the transaction has failed')
+	}
+
+	try {
+		return await db.transaction().execute(tx => work(tx).catch(hide))
+	} catch (error) {
+		throw failure ? failure.error : error
+	}
+}
 
 /**
  * The adapter for Kysely.
  *
  * @param pool - the `pg.Pool` of a `PostgresDialect`, or null for another dialect. Kysely does not listen to its
- * `error` events, so a lost connection would end the process.
+ * `error` events, so a lost connection would end the process. Nor does it close a connection that is silent.
  */
 export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adapter<Transaction<DB>> {
 	if (pool) outlastLostConnections(pool)
-	return callbackAdapter<Transaction<DB>>(
-		work => db.transaction().execute(work),
-		async (tx, statement, values) => {
+	return callbackAdapter<Transaction<DB>>({
+		poolSize: sizeOf(pool),
+		mark: pool ? watchPool(pool).mark : undefined,
+		isOutsideTransaction: tx => !tx.isTransaction,
+
+		async query(tx, statement, values) {
 			// A plugin could parse a payload and rename its keys.
 			const { rows } = await tx.withoutPlugins().executeQuery<object>(CompiledQuery.raw(statement, values))
 
 			return rows
 		},
-		sizeOf(pool),
-	)
+
+		inTransaction: (work, session, seal) =>
+			inTransaction(db, async tx => {
+				if (!seal) return work(tx)
+				const connection = await tx.getExecutor().provideConnection(own => Promise.resolve(own))
+
+				return onConnection(db, sealConnection(connection, seal, session)).transaction().execute(work)
+			}),
+	})
 }

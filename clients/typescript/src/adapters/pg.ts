@@ -1,6 +1,22 @@
 import type { Pool, PoolClient, QueryResult } from 'pg'
 import { READ_COMMITTED, type Adapter } from '../adapter.js'
-import { outlastLostConnections, sizeOf } from '../pool.js'
+import { PgTransaction } from '../pg-transaction.js'
+import { destroy, isPoolOrIdle, outlastLostConnections, sizeOf, type PgClient } from '../pool.js'
+import { WatchedSession, type Session } from '../session.js'
+
+type Client = PoolClient & PgClient
+
+async function connect(pool: Pool, session: Session): Promise<Client> {
+	const client = (await pool.connect()) as Client
+
+	try {
+		session.closeWith(() => destroy(client))
+		return client
+	} catch (error) {
+		client.release()
+		throw error
+	}
+}
 
 /**
  * The adapter for node-postgres. A transaction is a client of the pool, after `BEGIN`.
@@ -10,32 +26,40 @@ export function pgAdapter(pool: Pool): Adapter<PoolClient> {
 	outlastLostConnections(pool)
 	return {
 		poolSize: sizeOf(pool),
+		isOutsideTransaction: isPoolOrIdle,
 
 		async query(client, statement, values) {
 			return (await client.query<object>(statement, values)).rows
 		},
 
-		async queryAlone(statement) {
-			// The statements of one query share a transaction and a round trip, and each has its own result.
-			const results: unknown = await pool.query(`${READ_COMMITTED}; ${statement}`)
+		async queryAlone(statement, session = new WatchedSession()) {
+			const client = await connect(pool, session)
+			let results: unknown
 
-			return (results as [QueryResult, QueryResult<object>])[1].rows
+			try {
+				// The statements of one query share a transaction and a round trip, and each has its own result.
+				results = await client.query(`${READ_COMMITTED}; ${statement}`)
+				return (results as [QueryResult, QueryResult<object>])[1].rows
+			} finally {
+				// As pool.query() does, this drops the connection after an error.
+				client.release(!results)
+			}
 		},
 
-		async transaction(firstStatement, work) {
-			const client = await pool.connect()
-			let isBroken = false
+		async transaction(firstStatement, work, session = new WatchedSession()) {
+			const client = await connect(pool, session)
+			const transaction = new PgTransaction(client, session)
 
 			try {
 				await client.query(`BEGIN; ${firstStatement}`)
-				await work(client)
-				const { command } = await client.query('COMMIT')
-				if (command !== 'COMMIT') throw new Error('the transaction was aborted by a caught SQL error')
+				await work(transaction.handle)
+				await transaction.commit()
 			} catch (error) {
-				await client.query('ROLLBACK').catch(() => (isBroken = true))
+				await transaction.rollBack().catch(() => {})
 				throw error
 			} finally {
-				client.release(isBroken)
+				transaction.leave()
+				client.release()
 			}
 		},
 	}

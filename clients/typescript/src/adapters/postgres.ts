@@ -1,6 +1,8 @@
 import type postgres from 'postgres'
-import { callbackAdapter, type Adapter } from '../adapter.js'
+import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
 import { sizeOf } from '../pool.js'
+import { sealPostgres, type PostgresTransaction } from '../postgres-transaction.js'
+import { WatchedSession } from '../session.js'
 
 /**
  * The adapter for postgres.js 4.4 or later. A transaction is what `sql.begin()` passes to its callback.
@@ -9,9 +11,32 @@ import { sizeOf } from '../pool.js'
 export function postgresAdapter<Types extends Record<string, unknown>>(
 	sql: postgres.Sql<Types>,
 ): Adapter<postgres.TransactionSql<Types>> {
-	return callbackAdapter(
-		<Result>(work: (tx: postgres.TransactionSql<Types>) => Promise<Result>) => sql.begin(work) as Promise<Result>,
-		async (tx, statement, values) => await tx.unsafe(statement, values),
-		sizeOf(sql),
-	)
+	type Tx = postgres.TransactionSql<Types>
+
+	const adapter = callbackAdapter<Tx>({
+		poolSize: sizeOf(sql),
+		query: async (tx, statement, values) => await tx.unsafe(statement, values),
+		isOutsideTransaction: tx => 'reserve' in tx,
+		inTransaction: (work, session, seal) =>
+			sql.begin(tx => work(sealPostgres(tx as unknown as PostgresTransaction, session, seal) as unknown as Tx)) as
+				ReturnType<typeof work>,
+	})
+
+	return {
+		...adapter,
+
+		// Unlike the BEGIN of sql.begin(), a statement on a reserved connection can be canceled.
+		async queryAlone(statement, session = new WatchedSession()) {
+			const reserved = await sql.reserve()
+
+			try {
+				sealPostgres(reserved as unknown as PostgresTransaction, session)
+				const results = await reserved.unsafe<object[][]>(`${READ_COMMITTED}; ${statement}`)
+
+				return results[1]!
+			} finally {
+				reserved.release()
+			}
+		},
+	}
 }

@@ -1,15 +1,132 @@
-import type { DataSource, EntityManager } from 'typeorm'
-import { callbackAdapter, type Adapter } from '../adapter.js'
+import type { DataSource, EntityManager, QueryRunner } from 'typeorm'
+import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
+import { PgTransaction } from '../pg-transaction.js'
+import { destroy, type PgClient } from '../pool.js'
+import { overriding } from '../seal.js'
+import { WatchedSession, type Session } from '../session.js'
 
 const DEFAULT_POOL_SIZE = 10
+
+/** The depth is not public. It is 1 outside all savepoints. */
+type Runner = QueryRunner & { transactionDepth: number }
+
+/** A runner's transaction. The handler and TypeORM's subscribers share that runner, but only this class can end it. */
+class RunnerTransaction {
+	private readonly transaction: PgTransaction<PgClient>
+	/** The runner's own methods, which the handler does not get. */
+	private readonly own: Pick<QueryRunner, 'commitTransaction' | 'rollbackTransaction' | 'release'>
+
+	constructor(
+		private readonly runner: Runner,
+		private readonly client: PgClient,
+		session: Session,
+	) {
+		this.transaction = new PgTransaction(client, session)
+		this.own = Object.getPrototypeOf(runner) as QueryRunner
+	}
+
+	seal(): void {
+		const { runner, own, transaction } = this
+		const isNested = () => runner.transactionDepth > 1
+
+		// At the top, only the SQL text goes to the seal, so that no subscriber hears of an end that has not come.
+		Object.assign(runner, {
+			connect: () => Promise.resolve(transaction.handle),
+			commitTransaction: () => (isNested() ? own.commitTransaction.call(runner) : runner.query('COMMIT')),
+			rollbackTransaction: () => (isNested() ? own.rollbackTransaction.call(runner) : runner.query('ROLLBACK')),
+			release: () => Promise.resolve(),
+		})
+	}
+
+	async commit(hasLaterHooks: boolean): Promise<void> {
+		const commit = async () => {
+			const result = await this.transaction.commit()
+
+			if (hasLaterHooks) this.unseal()
+			return result
+		}
+
+		await this.own.commitTransaction.call(this.endingWith(commit))
+	}
+
+	async rollBack(): Promise<void> {
+		await this.own.rollbackTransaction.call(this.endingWith(() => this.transaction.rollBack()))
+	}
+
+	leave(): void {
+		this.transaction.leave()
+	}
+
+	/** A subscriber may use the runner after the commit. */
+	private unseal(): void {
+		const { runner, own, client } = this
+
+		runner.connect = () => Promise.resolve(client)
+		runner.commitTransaction = own.commitTransaction
+		runner.rollbackTransaction = own.rollbackTransaction
+	}
+
+	/** Returns a view of the runner whose next statement is `end`, even if the handler has left a savepoint open. */
+	private endingWith(end: () => Promise<object>): Runner {
+		this.runner.transactionDepth = 1
+		return overriding(this.runner, { connect: () => Promise.resolve({ query: end }) })
+	}
+}
+
+async function inTransaction(
+	dataSource: DataSource,
+	firstStatement: string,
+	work: (manager: EntityManager) => Promise<void>,
+	session: Session,
+): Promise<void> {
+	const runner = dataSource.createQueryRunner() as Runner
+	const release = runner.release.bind(runner)
+	const client = (await runner.connect()) as PgClient
+	let transaction
+
+	try {
+		session.closeWith(() => destroy(client))
+		transaction = new RunnerTransaction(runner, client, session)
+		await runner.startTransaction()
+		await runner.query(firstStatement)
+		transaction.seal()
+		await work(runner.manager)
+		await transaction.commit(dataSource.subscribers.some(each => 'afterTransactionCommit' in each))
+	} catch (error) {
+		await transaction?.rollBack().catch(() => {})
+		throw error
+	} finally {
+		transaction?.leave()
+		await release()
+	}
+}
 
 /** The adapter for TypeORM. A transaction is the manager that `dataSource.transaction()` passes to its callback. */
 export function typeormAdapter(dataSource: DataSource): Adapter<EntityManager> {
 	const { poolSize, extra } = dataSource.options as { poolSize?: number; extra?: { max?: number } }
+	const plain = callbackAdapter<EntityManager>({
+		poolSize: extra?.max ?? poolSize ?? DEFAULT_POOL_SIZE,
+		query: (manager, statement, values) => manager.query<object[]>(statement, values),
+		isOutsideTransaction: manager => !manager.queryRunner?.isTransactionActive,
+		inTransaction: work => dataSource.transaction(work),
+	})
 
-	return callbackAdapter<EntityManager>(
-		work => dataSource.transaction(work),
-		(manager, statement, values) => manager.query<object[]>(statement, values),
-		extra?.max ?? poolSize ?? DEFAULT_POOL_SIZE,
-	)
+	// Only this driver's connections are clients of node-postgres.
+	if (dataSource.options.type !== 'postgres') return plain
+	return {
+		...plain,
+
+		async queryAlone(statement, session = new WatchedSession()) {
+			let rows: object[] = []
+
+			async function read(manager: EntityManager): Promise<void> {
+				rows = await manager.query<object[]>(statement)
+			}
+			await inTransaction(dataSource, READ_COMMITTED, read, session)
+			return rows
+		},
+
+		transaction: (firstStatement, work, session = new WatchedSession()) =>
+			inTransaction(dataSource, firstStatement, work, session),
+	}
 }

@@ -1,0 +1,111 @@
+// One attempt of a worker at a message. It ends with its transaction, whether or not the handler's code does.
+import { randomInt } from 'node:crypto'
+import { DEADLINE_MS, NoAnswer } from './deadlines.js'
+import { codeOf, IN_FAILED_TRANSACTION } from './errors.js'
+import type { OtherMessage } from './events.js'
+import type { Queue } from './queue.js'
+import { WatchedSession } from './session.js'
+import { startDeadline, within } from './timers.js'
+import type { Watchdog, Watched } from './watchdog.js'
+
+/** A ROLLBACK that takes longer waits behind a statement of the handler, or its connection is dead. */
+const ROLLBACK_MS = 1000
+
+export class Attempt<Tx> implements Watched {
+	readonly lockKey = randomInt(2 ** 32, 2 ** 48)
+	readonly session = new WatchedSession(error => this.fail(error))
+	/** The time at which take() had succeeded, and the handler was called. */
+	beganAt: number | undefined
+	isInHandler = false
+	wasAskedToStop = false
+	private mayBegin = true
+	private readonly controller = new AbortController()
+	private reject!: (error: unknown) => void
+	/** Rejects with the first reason for which the attempt has failed. */
+	private readonly failed = new Promise<never>((_, reject) => (this.reject = reject))
+	private clearTimer = () => {}
+
+	constructor(
+		private readonly queue: Queue<Tx>,
+		readonly message: OtherMessage,
+		private readonly watchdog: Watchdog,
+		readonly timeoutMs: number | undefined,
+	) {}
+
+	get hasBegun(): boolean {
+		return this.beganAt !== undefined
+	}
+
+	/** Resolves if the transaction has committed. Otherwise it is over, or the watchdog is ending it. */
+	run(): Promise<void> {
+		return this.queue.observe(this, async () => {
+			const transaction = this.queue.take(this.message, tx => this.work(tx), this.lockKey, this.session)
+
+			if (!this.hasBegun) this.clearTimer = startDeadline(DEADLINE_MS, () => this.fail(new NoAnswer()))
+			try {
+				await Promise.race([this.failed, transaction])
+			} catch (error) {
+				await this.awaitEnd(transaction, error)
+			} finally {
+				this.clearTimer()
+			}
+		})
+	}
+
+	/** Makes the adapter roll back, and tells the handler. */
+	fail(error: unknown): void {
+		this.mayBegin = false
+		this.reject(error)
+		this.controller.abort(error)
+	}
+
+	forbidToBegin(): void {
+		this.mayBegin = false
+	}
+
+	askToStop(): void {
+		this.wasAskedToStop = true
+		this.controller.abort()
+	}
+
+	forceToStop(): void {
+		this.askToStop()
+		this.fail(new Error('the worker has stopped'))
+	}
+
+	private async work(tx: Tx): Promise<void> {
+		if (!this.mayBegin) throw new Error('the worker has given the message up')
+		this.beganAt = performance.now()
+		this.startTimeout()
+		this.isInHandler = true
+		try {
+			await Promise.race([this.failed, this.queue.callHandler(this.message, tx, this.controller.signal)])
+		} catch (error) {
+			this.fail(error)
+			throw error
+		} finally {
+			this.isInHandler = false
+		}
+	}
+
+	private startTimeout(): void {
+		const { timeoutMs } = this
+
+		this.clearTimer()
+		if (timeoutMs === undefined) return
+		const onTimeout = () => this.fail(new Error(`the handler has timed out after ${timeoutMs} ms`))
+		const timer = setTimeout(onTimeout, timeoutMs)
+		this.clearTimer = () => clearTimeout(timer)
+	}
+
+	/** Throws the attempt's error, unless a COMMIT was under way and succeeds. */
+	private async awaitEnd(transaction: Promise<void>, error: unknown): Promise<void> {
+		this.fail(error)
+		const [outcome] = (await within(ROLLBACK_MS, Promise.allSettled([transaction]))) ?? []
+
+		if (outcome?.status === 'fulfilled') return
+		if (!outcome) await this.watchdog.end(this)
+		// postgres.js knows the earlier error that the handler has caught.
+		throw outcome && codeOf(error) === IN_FAILED_TRANSACTION ? outcome.reason : error
+	}
+}

@@ -1,0 +1,66 @@
+// Gives a worker's own statements a deadline, because a connection can die without a sign.
+import type { Adapter } from './adapter.js'
+import { WatchedSession } from './session.js'
+import { startDeadline } from './timers.js'
+import { untraced, type OpenTelemetry } from './tracing.js'
+
+/** It includes the wait for a connection. */
+export const DEADLINE_MS = 8000
+const PROBE_DEADLINE_MS = 2000
+const USUAL_POOL_SIZE = 10
+
+export class NoAnswer extends Error {
+	override name = 'NoAnswer'
+	readonly #answer: Promise<object[]> | undefined
+
+	constructor(answer?: Promise<object[]>) {
+		super(`the pool had no free connection, or the database did not answer, for ${DEADLINE_MS / 1000} seconds`)
+		this.#answer = answer
+	}
+
+	onLateAnswer(use: (rows: object[]) => void): void {
+		this.#answer?.then(use).catch(() => {})
+	}
+}
+
+export class Deadlines {
+	private probing: Promise<unknown> | undefined
+
+	constructor(
+		private readonly adapter: Pick<Adapter<never>, 'poolSize' | 'queryAlone'>,
+		private readonly openTelemetry: OpenTelemetry | undefined,
+	) {}
+
+	get poolSize(): number | undefined {
+		return this.adapter.poolSize
+	}
+
+	/** Rejects with NoAnswer at the deadline. */
+	async queryAlone(statement: string): Promise<object[]> {
+		if (this.probing) await this.probing
+		return this.ask(statement, DEADLINE_MS, session => this.giveUp(session))
+	}
+
+	/** Closes a silent connection. The pool's idle ones may be dead too, so they are all tried at once. */
+	giveUp(session: WatchedSession): void {
+		const probe = () => this.ask('SELECT 1', PROBE_DEADLINE_MS, silent => silent.giveUp())
+
+		if (!session.giveUp() || this.probing) return
+		const probes = Array.from({ length: this.poolSize ?? USUAL_POOL_SIZE }, probe)
+		this.probing = Promise.allSettled(probes).then(() => (this.probing = undefined))
+	}
+
+	private ask(statement: string, ms: number, onMissed: (session: WatchedSession) => void): Promise<object[]> {
+		const session = new WatchedSession()
+		const answer = untraced(this.openTelemetry, () => this.adapter.queryAlone(statement, session))
+
+		return new Promise((resolve, reject) => {
+			const clearDeadline = startDeadline(ms, () => {
+				reject(new NoAnswer(answer))
+				onMissed(session)
+			})
+
+			answer.finally(clearDeadline).then(resolve, reject)
+		})
+	}
+}

@@ -1,0 +1,81 @@
+// A handler's transaction on a client of node-postgres, which pg, Drizzle and TypeORM share.
+import { destroy, textOf, type PgClient } from './pool.js'
+import { overriding, Seal, SKIPPED } from './seal.js'
+import type { Session } from './session.js'
+
+type Callback = (error: unknown) => void
+
+function isFunction(value: unknown): value is Callback {
+	return typeof value === 'function'
+}
+
+/** The caller begins the transaction. It must call leave() before it releases the client. */
+export class PgTransaction<Client extends PgClient> {
+	/** The client as the handler gets it. It is of no use once the transaction is over. */
+	readonly handle: Client
+	private readonly seal = new Seal()
+	private hasEnded = false
+	private readonly onError = (error: unknown) => this.session.lost(error)
+
+	constructor(
+		private readonly client: Client,
+		private readonly session: Session,
+	) {
+		const query = (...parameters: unknown[]) => this.query(parameters)
+
+		this.handle = overriding(client, { query, release() {} })
+		client.on('error', this.onError)
+	}
+
+	async commit(): Promise<object> {
+		this.seal.close()
+		this.seal.checkNotRolledBack()
+		const result = await this.end('COMMIT')
+
+		if (result.command === 'ROLLBACK') throw new Error('the transaction was aborted by a caught SQL error')
+		return result
+	}
+
+	async rollBack(): Promise<object> {
+		this.seal.close()
+		return this.hasEnded ? {} : this.end('ROLLBACK')
+	}
+
+	/** Closes the connection unless the transaction has surely ended, because the pool's next user could commit it. */
+	leave(): void {
+		this.seal.close()
+		if (!this.hasEnded) destroy(this.client)
+		this.client.removeListener('error', this.onError)
+	}
+
+	private async end(statement: string): Promise<{ command?: string }> {
+		const result = await this.session.expect(this.client.query(statement) as Promise<{ command?: string }>)
+
+		this.hasEnded = true
+		return result
+	}
+
+	/** Like the client's, it takes a text, a configuration or a cursor, and returns a promise or calls back. */
+	private query([query, ...rest]: unknown[]): unknown {
+		const config = (typeof query === 'string' ? { text: query } : query) as { submit?: unknown; callback?: unknown }
+		const callback = [...rest, config.callback].find(isFunction)
+		const givesPromise = !callback && !config.submit
+		let text
+
+		try {
+			text = this.seal.admit(textOf(query))
+		} catch (error) {
+			if (config.submit) throw error
+			return callback ? process.nextTick(callback, error) : Promise.reject(error as Error)
+		}
+		if (text === SKIPPED && givesPromise) {
+			return Promise.resolve({ command: /\w+/.exec(textOf(query).toUpperCase())?.[0], rows: [], fields: [] })
+		}
+		if (text !== textOf(query)) {
+			query = config.submit ? Object.assign(config, { text }) : { ...config, text, name: undefined }
+		}
+
+		const result = this.client.query(query, ...rest)
+		return givesPromise ? this.session.expect(result as Promise<unknown>) : result
+	}
+}

@@ -1,0 +1,74 @@
+// A handler's transaction on postgres.js, which Drizzle can also run on.
+//
+// postgres.js refuses statements after the end of a transaction, but not the SQL text COMMIT. A query can also be a
+// mere fragment of another, so the seal looks at it only when it runs. That needs fields which are not public.
+import type { Seal } from './seal.js'
+import type { Session } from './session.js'
+
+interface Query {
+	text: string
+	strings: string[]
+	args: unknown[]
+	built: unknown
+	/** The queries of a batch. */
+	parts?: Query[]
+	cursorFn?: unknown
+	streaming?: boolean
+	/** Sends the query. */
+	handler: (query: Query) => void
+	reject(error: unknown): void
+	watch(): Promise<unknown>
+}
+
+type Call = (...parameters: unknown[]) => unknown
+
+export type PostgresTransaction = Call &
+	Record<'unsafe' | 'batch' | 'savepoint' | 'begin', Call> & { cancel(): Promise<unknown> }
+
+function admit(query: Query, seal: Seal): void {
+	const text = seal.admit(query.text)
+
+	if (text !== query.text) Object.assign(query, { strings: [text], args: [], built: null })
+}
+
+function sealQuery(made: unknown, seal: Seal, session: Session): unknown {
+	if (!(made instanceof Promise)) return made
+	const query = made as unknown as Query
+	const send = query.handler
+
+	function handler(): void {
+		try {
+			for (const part of query.parts ?? [query]) admit(part, seal)
+		} catch (error) {
+			return query.reject(error)
+		}
+		// A cursor or a stream waits for the handler, too.
+		if (!query.cursorFn && !query.streaming) void session.expect(query.watch())
+		send(query)
+	}
+	query.handler = Object.assign(handler, send)
+	return query
+}
+
+function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): PostgresTransaction {
+	const sealCallback = (each: unknown) =>
+		typeof each === 'function' ? (inner: PostgresTransaction) => (each as Call)(sealScope(inner, seal, session)) : each
+	const making = (make: Call): Call => (...parameters) => sealQuery(make(...parameters), seal, session)
+	const nesting = (nest: Call): Call => (...parameters) => nest(...parameters.map(sealCallback))
+
+	return Object.assign(making(tx), tx, {
+		unsafe: making(tx.unsafe),
+		batch: making(tx.batch),
+		savepoint: nesting(tx.savepoint),
+		begin: nesting(tx.begin),
+	})
+}
+
+/** Returns the transaction as the handler gets it. postgres.js closes a connection that ignores a cancel request. */
+export function sealPostgres(tx: PostgresTransaction, session: Session, seal?: Seal): PostgresTransaction {
+	session.closeWith(() => {
+		tx.cancel().catch(() => {})
+		return true
+	})
+	return seal ? sealScope(tx, seal, session) : tx
+}

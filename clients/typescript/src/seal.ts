@@ -1,0 +1,93 @@
+// Keeps what a handler sends inside the transaction of take().
+//
+// Only the library ends that transaction. So a handler's BEGIN and COMMIT are skipped, its ROLLBACK fails the attempt,
+// and its handle refuses all statements once it has returned.
+
+/** Replaces a text that only begins or ends a transaction. The server accepts it even after an error. */
+export const SKIPPED = '-- outbox ends this transaction itself'
+/** Replaces such a statement among others, so that the number of results stays the same. */
+const SKIPPED_AMONG_OTHERS = 'SET LOCAL outbox_client.skipped = on'
+/** The library's last statement. It fails if a caught SQL error has aborted the transaction, and COMMIT would not. */
+export const CHECK = 'SELECT 1 AS outbox_check'
+
+const MAY_CONTROL = /(?:^|;|\*\/|--.*\n)\s*(?:begin|start|commit|end|rollback|abort|prepare)\b/i
+const COMMENT_OR_QUOTED = new RegExp(
+	[
+		/(?<comment>--[^\n]*|\/\*.*?\*\/)/,
+		/\be'[^'\\]*(?:(?:\\.|'')[^'\\]*)*'/,
+		/'[^']*'|"[^"]*"/,
+		/(?<![\w$])(?<tag>\$(?:[a-z_]\w*)?\$).*?\k<tag>/,
+	].map(part => part.source).join('|'),
+	'gis',
+)
+const BEGIN = /^(begin(\s+(work|transaction))?|start\s+transaction)$/i
+const COMMIT = /^(commit|end)(\s+(work|transaction))?(\s+and\s+(no\s+)?chain)?$/i
+const ROLLBACK = /^((rollback|abort)(\s+(work|transaction))?(\s+and\s+(no\s+)?chain)?|prepare\s+transaction\s*_+)$/i
+
+interface Statement {
+	text: string
+	/** The text without its comments, and with underscores in place of all that is quoted. */
+	words: string
+}
+
+function statementsOf(text: string): Statement[] {
+	const blank = (found: string, comment?: string) => (comment ? ' ' : '_').repeat(found.length)
+	// The body of a function can have semicolons without being quoted.
+	const masked = text.replace(COMMENT_OR_QUOTED, blank).replace(/\bbegin\s+atomic\b.*?;\s*end\b/gis, all => blank(all))
+
+	return [...masked.matchAll(/[^;\s][^;]*/g)].map(({ 0: words, index }) => ({
+		text: text.slice(index, index + words.length),
+		words: words.trim(),
+	}))
+}
+
+export class Seal {
+	private isClosed = false
+	private hasRolledBack = false
+	/** A ROLLBACK right after a COMMIT, as in a "finally" block, undoes nothing. */
+	private hasJustCommitted = false
+
+	/** Returns the text to send in place of the handler's. It throws once the seal is closed. */
+	admit(text: string): string {
+		if (this.isClosed && text !== CHECK) {
+			throw new Error("the handler's transaction has ended: await all its queries, and don't keep its handle")
+		}
+		if (!MAY_CONTROL.test(text)) {
+			this.hasJustCommitted = false
+			return text
+		}
+
+		const statements = statementsOf(text)
+		const isControl = statements.map(({ words }) => this.noteControl(words))
+
+		if (!isControl.includes(true)) return text
+		if (statements.length === 1) return SKIPPED
+		return statements.map((statement, i) => (isControl[i] ? SKIPPED_AMONG_OTHERS : statement.text)).join(';')
+	}
+
+	close(): void {
+		this.isClosed = true
+	}
+
+	/** Throws if the transaction must not commit. */
+	checkNotRolledBack(): void {
+		if (this.hasRolledBack) throw new Error('the handler has rolled back: use a savepoint to undo a part of its work')
+	}
+
+	/** Returns whether the statement begins or ends a transaction. */
+	private noteControl(words: string): boolean {
+		if (ROLLBACK.test(words)) {
+			this.hasRolledBack ||= !this.hasJustCommitted
+			return true
+		}
+		this.hasJustCommitted = COMMIT.test(words)
+		return this.hasJustCommitted || BEGIN.test(words)
+	}
+}
+
+/** Returns a view of the object, in which these members are replaced. */
+export function overriding<Target extends object>(target: Target, members: object): Target {
+	return new Proxy(target, {
+		get: (_, name): unknown => Reflect.get(Object.hasOwn(members, name) ? members : target, name),
+	})
+}

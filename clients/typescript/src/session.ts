@@ -1,0 +1,56 @@
+// One use of a connection, as the library and an adapter share it.
+
+/** Lets an adapter help the library to get past a connection that is lost or silent. An adapter may ignore it. */
+export interface Session {
+	/**
+	 * Tells the library how to close the connection. `close` returns whether there was one.
+	 * The call throws if the library has stopped waiting, and the adapter must then send no statement.
+	 */
+	closeWith(close: () => boolean): void
+	/** Tells the library that a statement is under way. It returns its argument. */
+	expect<Answer>(answer: Promise<Answer>): Promise<Answer>
+	/** Tells the library that the connection has ended. */
+	lost(error: unknown): void
+}
+
+export class WatchedSession implements Session {
+	private close: (() => boolean) | undefined
+	private isGivenUp = false
+	private readonly unanswered = new Set<Promise<unknown>>()
+	private heardAt = 0
+
+	constructor(readonly lost: (error: unknown) => void = () => {}) {}
+
+	closeWith(close: () => boolean): void {
+		if (this.isGivenUp) throw new Error('the library has stopped waiting for this connection')
+		this.close = close
+	}
+
+	expect<Answer>(answer: Promise<Answer>): Promise<Answer> {
+		const onAnswer = () => {
+			this.unanswered.delete(answer)
+			this.heardAt = performance.now()
+		}
+
+		if (this.unanswered.size === 0) this.heardAt = performance.now()
+		this.unanswered.add(answer)
+		answer.then(onAnswer, onAnswer)
+		return answer
+	}
+
+	/** Is false for an adapter that ignores its session. */
+	get isReported(): boolean {
+		return this.close !== undefined
+	}
+
+	/** How long a statement has been waiting for the server, or 0. */
+	get silentForMs(): number {
+		return this.unanswered.size === 0 ? 0 : performance.now() - this.heardAt
+	}
+
+	/** Closes the connection, and returns whether there was one to close. */
+	giveUp(): boolean {
+		this.isGivenUp = true
+		return this.close?.() ?? false
+	}
+}

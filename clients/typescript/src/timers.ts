@@ -1,0 +1,27 @@
+// Waiting with a limit.
+
+/** Node.js fires a longer timer at once. */
+export const MAX_TIMER_MS = 2 ** 31 - 1
+const LAST_CHANCE_MS = 500
+
+/** Waits for the promise, but no longer than this. It returns undefined if the time has run out. */
+export async function within<Value>(ms: number, promise: Promise<Value>): Promise<Value | undefined> {
+	let timer: NodeJS.Timeout | undefined
+	const late = new Promise<undefined>(resolve => (timer = setTimeout(() => resolve(undefined), ms)))
+
+	try {
+		return await Promise.race([promise, late])
+	} finally {
+		clearTimeout(timer)
+	}
+}
+
+/**
+ * Calls `onMissed` after this time, unless the function that it returns is called first.
+ * The time has two parts, so that an answer which has arrived while the event loop was blocked still counts.
+ */
+export function startDeadline(ms: number, onMissed: () => void): () => void {
+	let timer = setTimeout(() => (timer = setTimeout(onMissed, LAST_CHANCE_MS)), ms - LAST_CHANCE_MS)
+
+	return () => clearTimeout(timer)
+}

@@ -1,0 +1,117 @@
+// Looks after a worker's slow attempts from another connection, and ends the sessions that cannot roll back.
+//
+// A client does not always learn that its transaction is over: a proxy can keep the socket open, and a handler can
+// catch the error. So each transaction holds an advisory lock with a random key, and the watchdog asks for those.
+import type { Deadlines } from './deadlines.js'
+import { codeOf, INSUFFICIENT_PRIVILEGE } from './errors.js'
+import type { OtherMessage } from './events.js'
+import type { QueueLog } from './log.js'
+import type { WatchedSession } from './session.js'
+import * as sql from './sql.js'
+
+export interface Watched {
+	readonly message: OtherMessage
+	readonly lockKey: number
+	readonly session: WatchedSession
+	readonly timeoutMs: number | undefined
+	readonly beganAt: number | undefined
+	readonly isInHandler: boolean
+	fail(error: Error): void
+}
+
+const INTERVAL_MS = 3000
+const SLOW_MS = 60_000
+/** A connection is dead if the client and the server have both been waiting for the other this long. */
+const SILENCE_MS = 8000
+
+function ageOf({ beganAt }: Watched): number {
+	return beganAt === undefined ? 0 : performance.now() - beganAt
+}
+
+/** `idleForMs` is undefined if the server does not have the transaction. */
+function troubleOf({ session, isInHandler }: Watched, idleForMs: number | undefined): string | undefined {
+	if (idleForMs !== undefined) {
+		return Math.min(idleForMs, session.silentForMs) > SILENCE_MS ? "the handler's connection is silent" : undefined
+	}
+	// Otherwise the transaction has committed, and the client is running the application's hooks.
+	const isOverEarly = isInHandler || session.silentForMs > 0 || !session.isReported
+
+	return isOverEarly ? "the handler's transaction has ended, by an SQL error or with its session" : undefined
+}
+
+export class Watchdog {
+	private readonly timer = setInterval(() => void this.look(), INTERVAL_MS).unref()
+	private readonly loggedAsSlow = new WeakSet<Watched>()
+	/** The lock keys of the sessions that must end. */
+	private readonly toEnd = new Set<number>()
+	private isLooking = false
+
+	constructor(
+		private readonly running: () => Watched[],
+		private readonly deadlines: Deadlines,
+		private readonly log: QueueLog,
+	) {}
+
+	stop(): void {
+		clearInterval(this.timer)
+	}
+
+	/** Closes the attempt's connection. That would not stop a running statement, so it also ends the session. */
+	async end(attempt: Watched): Promise<void> {
+		this.toEnd.add(attempt.lockKey)
+		if (attempt.beganAt === undefined) return this.deadlines.giveUp(attempt.session)
+		attempt.session.giveUp()
+		await this.endSessions().catch(error => this.log.databaseFailed(error))
+	}
+
+	private async look(): Promise<void> {
+		const running = this.running()
+
+		this.logSlow(running)
+		// With a pool of one connection, there is none to look through.
+		if (this.isLooking || running.length >= (this.deadlines.poolSize ?? Infinity)) return
+		this.isLooking = true
+		try {
+			await this.endSessions()
+			await this.failLost(running.filter(attempt => ageOf(attempt) >= INTERVAL_MS))
+		} catch (error) {
+			this.log.databaseFailed(error)
+		} finally {
+			this.isLooking = false
+		}
+	}
+
+	private logSlow(attempts: Watched[]): void {
+		for (const attempt of attempts) {
+			if (attempt.timeoutMs !== undefined || ageOf(attempt) < SLOW_MS || this.loggedAsSlow.has(attempt)) continue
+			this.loggedAsSlow.add(attempt)
+			this.log.handlerIsSlow(attempt.message)
+		}
+	}
+
+	private async failLost(attempts: Watched[]): Promise<void> {
+		if (attempts.length === 0) return
+		const rows = await this.deadlines.queryAlone(sql.transactions(attempts.map(({ lockKey }) => lockKey)))
+		const idleTimes = new Map(rows.map(sql.transactionOf))
+
+		for (const attempt of this.running().filter(each => attempts.includes(each))) {
+			const trouble = troubleOf(attempt, idleTimes.get(attempt.lockKey))
+
+			if (trouble) attempt.fail(new Error(trouble))
+		}
+	}
+
+	/** The keys stay until the call succeeds, unless it never will. */
+	private async endSessions(): Promise<void> {
+		const keys = [...this.toEnd]
+
+		if (keys.length === 0) return
+		try {
+			await this.deadlines.queryAlone(sql.endSessions(keys))
+		} catch (error) {
+			if (codeOf(error) !== INSUFFICIENT_PRIVILEGE) throw error
+			this.log.cannotEndSession(error)
+		}
+		for (const key of keys) this.toEnd.delete(key)
+	}
+}

@@ -1,0 +1,50 @@
+// Prints the library's log, spans and measurements, as the suite expects them.
+import { metrics, SpanStatusCode, type Meter } from '@opentelemetry/api'
+import { NodeTracerProvider, type SpanProcessor } from '@opentelemetry/sdk-trace-node'
+import type { LogEntry, OutboxOptions } from 'pg-outbox-client'
+
+export function print(line: object): void {
+	process.stdout.write(`${JSON.stringify(line)}\n`)
+}
+
+function messageOf(error: unknown): string | undefined {
+	try {
+		return error instanceof Error ? error.message : undefined
+	} catch {
+		return undefined
+	}
+}
+
+function onLog({ level, message, error, ...fields }: LogEntry): void {
+	print({ log: level === 'warn' ? 'warning' : level, text: message, ...fields, error: messageOf(error) })
+}
+
+/** Release 1.6.0 knows only `logger`. */
+export const logging: OutboxOptions = {
+	onLog,
+	logger: {
+		error: message => onLog({ level: 'error', message }),
+		warn: message => onLog({ level: 'warn', message }),
+	},
+}
+
+export function printTelemetry(): void {
+	const printer: SpanProcessor = {
+		onStart() {},
+		onEnd(span) {
+			const failed = span.status.code === SpanStatusCode.ERROR
+
+			print({ span: span.name, trace: span.spanContext().traceId, failed, attributes: span.attributes })
+		},
+		forceFlush: () => Promise.resolve(),
+		shutdown: () => Promise.resolve(),
+	}
+	const printing = (metric: string) => (value: number, attributes?: object) => print({ metric, value, attributes })
+	const meter: Partial<Meter> = {
+		createCounter: name => ({ add: printing(name) }),
+		createHistogram: name => ({ record: printing(name) }),
+	}
+
+	new NodeTracerProvider({ spanProcessors: [printer] }).register()
+	metrics.setGlobalMeterProvider({ getMeter: () => meter as Meter })
+}
