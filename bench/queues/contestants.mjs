@@ -2,6 +2,8 @@
 // own way, and then calls handle(db, payload) for each, in a transaction that makes the effect happen once.
 import { Logger, run, runMigrations } from 'graphile-worker'
 import { PgBoss } from 'pg-boss'
+import { Outbox } from 'pg-outbox-client-released'
+import { pgAdapter } from 'pg-outbox-client-released/pg'
 import { openOutbox } from './common.mjs'
 
 const EVENTS = 'SELECT n, event_id, aggregate, payload FROM events ORDER BY n'
@@ -27,8 +29,12 @@ async function inbox({ pool, concurrency, handle }) {
 }
 
 // The caller has let a subscription fill the queue.
-function queue({ pool, concurrency, handle }, name) {
-	openOutbox(pool).work(name, { placed: (message, db) => handle(db, message.payload) }, { concurrency })
+function queue({ pool, concurrency, handle }, name, library) {
+	openOutbox(pool, library).work(name, { placed: (message, db) => handle(db, message.payload) }, { concurrency })
+}
+
+function released(setup, name) {
+	queue(setup, name, { Outbox, pgAdapter })
 }
 
 // It completes a job outside the handler's transaction, so it needs the inbox. Each fetch locks all free named queues,
@@ -102,4 +108,4 @@ async function boss({ pool, concurrency, handle }, batch) {
 	})
 }
 
-export const contestants = { inbox, queue, graphile, boss }
+export const contestants = { inbox, queue, released, graphile, boss }

@@ -1,5 +1,6 @@
 // node turn.mjs POSTMASTER CONCURRENCY EVENTS SECONDS CONTESTANT [SETTING...]: lets one of contestants.mjs warm up, and
-// measures it for so many seconds, or until most of the events are handled. It prints the rate and the CPU times.
+// measures it for so many seconds, or until most of the events are handled. It prints the rate, the CPU times,
+// and the round trips without the handler's own.
 import { readFileSync } from 'node:fs'
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -9,6 +10,7 @@ import { contestants } from './contestants.mjs'
 const [postmaster, concurrency, events, seconds] = process.argv.slice(2, 6).map(Number)
 const [contestant, ...settings] = process.argv.slice(6)
 let handled = 0
+let trips = 0
 
 async function handle(db, payload) {
 	await applyEffect(db, payload)
@@ -36,11 +38,13 @@ function readServerCpu() {
 
 function sample() {
 	const { user, system } = process.cpuUsage()
-	return { handled, ms: performance.now(), nodeCpu: user + system, serverCpu: readServerCpu() }
+	return { handled, trips, ms: performance.now(), nodeCpu: user + system, serverCpu: readServerCpu() }
 }
 
 async function main() {
-	contestants[contestant]({ pool: openPool(concurrency), concurrency, handle }, ...settings)
+	const pool = openPool(concurrency).on('connect', db => db.connection.on('readyForQuery', () => trips++))
+
+	contestants[contestant]({ pool, concurrency, handle }, ...settings)
 	await waitUntilHandled(1, 60)
 	await waitUntilHandled(events / 5, 1)
 	const before = sample()
@@ -55,6 +59,7 @@ async function main() {
 		`per_s=${Math.round((1000 * count) / (after.ms - before.ms))}`,
 		`server_us=${Math.round(serverCpu / count)}`,
 		`node_us=${Math.round((after.nodeCpu - before.nodeCpu) / count)}`,
+		`trips=${((after.trips - before.trips) / count - 1).toFixed(2)}`,
 	].join(' '))
 	process.exit()
 }

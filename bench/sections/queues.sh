@@ -17,12 +17,23 @@ fill_queue() {
 
 # ------------------------------------------------------ from a filled table
 
+# It is compiled inside this tree's library, whose packages it needs.
+install_released_library() {
+	local commit folder=$LIBRARY/released
+	read -r release commit <"$ROOT/sql/update/RELEASED"
+	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
+	mkdir "$folder"
+	git -C "$ROOT" archive "$commit:clients/typescript" | tar -C "$folder" --no-same-owner -xf -
+	quietly "$LIBRARY/node_modules/.bin/tsc" --project "$folder" --noCheck
+	mv "$folder" "$QUEUES/node_modules/pg-outbox-client-released"
+}
+
 # turn SECONDS CONTESTANT [SETTING...]: leaves the result of turn.mjs in $line.
 turn() {
 	local contestant=("${@:2}")
 	sql -c 'SET client_min_messages = warning' -c 'DROP SCHEMA IF EXISTS graphile_worker, pgboss CASCADE'
 	begin_run
-	if [ "$2" = queue ]; then
+	if [ "$2" = queue ] || [ "$2" = released ]; then
 		fill_queue "$events"
 		contestant+=("$durable")
 	fi
@@ -63,6 +74,7 @@ from_table() {
 	record "$1" "$(value_of per_s "$line")"
 	record "$1_server" "$(value_of server_us "$line")"
 	record "$1_node" "$(value_of node_us "$line")"
+	record "$1_trips" "$(value_of trips "$line")"
 }
 
 measure_rates() {
@@ -72,8 +84,8 @@ measure_rates() {
 	create_effects
 	send_events "$events" "$AGGREGATES"
 	tune_peers
-	each_round in_turns 'from_table inbox' 'from_table queue' "from_table graphile ${settings[graphile]}" \
-		"from_table boss ${settings[boss]}"
+	each_round in_turns 'from_table inbox' 'from_table queue' 'from_table released' \
+		"from_table graphile ${settings[graphile]}" "from_table boss ${settings[boss]}"
 	forget_events
 	send_events "$sent" $((AGGREGATES / 2))
 	each_round in_turns "from_nats slow_direct 10 $(pick 50 150 500) direct 25" \
@@ -184,15 +196,17 @@ run_queues() {
 	failing=$(pick 1000 10000 10000)
 	stored_for_health=$(pick 10000 1000000 1000000)
 	install_handlers
+	install_released_library
 	measure_rates
 	measure_buffers
 	measure_health
-	for name in inbox graphile boss; do
+	for name in released inbox graphile boss; do
 		record_ratios "ratio_$name" queue "$name"
 	done
 	for name in slow_direct fast_direct fast_batches; do
 		record_ratios "ratio_$name" "${name%_*}_queue" "$name"
 	done
+	record_ratios ratio_trips queue_trips released_trips
 	record_ratios ratio_health health_filled health_empty
 }
 
@@ -212,10 +226,19 @@ report_from_table() {
 	TEXT
 	table_head '' messages/s "PostgreSQL's CPU, us a message" "Node's CPU, us a message" 'queue / this'
 	contestant_row queue queue
+	contestant_row "the same with the library of $release" released
 	contestant_row "no queue: the same transactions with only \`inbox_accept()\`" inbox
 	contestant_row "graphile-worker $(version_of graphile-worker) and the inbox, with ${settings[graphile]% *} named \
 queues and batches of ${settings[graphile]#* }" graphile
 	contestant_row "pg-boss $(version_of pg-boss), with strict order and batches of ${settings[boss]}" boss
+	cat <<-TEXT
+
+		Without the handler's own, a message takes $(median queue_trips 1) round trips.
+		With the library of $release, it takes $(median released_trips 1).
+	TEXT
+	target "rate / the library of $release" ratio_released at_least 0.9
+	# The batches of receive() differ a little from run to run. One more statement would be 1.4.
+	target "round trips / the library of $release" ratio_trips at_most 1.02
 	target 'rate / the same transactions with only inbox_accept()' ratio_inbox at_least 0.6
 	target 'rate / graphile-worker' ratio_graphile at_least 1
 	target 'rate / pg-boss' ratio_boss at_least 1.4

@@ -10,7 +10,7 @@ const SKIPPED_AMONG_OTHERS = 'SET LOCAL outbox_client.skipped = on'
 /** The library's last statement. It fails if a caught SQL error has aborted the transaction, and COMMIT would not. */
 export const CHECK = 'SELECT 1 AS outbox_check'
 
-const MAY_CONTROL = /(?:^|;|\*\/|--.*\n)\s*(?:begin|start|commit|end|rollback|abort|prepare)\b/i
+const MAY_CONTROL = /(?:^|[;\n]|\*\/)[^\S\n]*(?:begin|start|commit|end|rollback|abort|prepare)\b/i
 const COMMENT_OR_QUOTED = new RegExp(
 	[
 		/(?<comment>--[^\n]*|\/\*.*?\*\/)/,

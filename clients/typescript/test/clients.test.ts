@@ -1,12 +1,13 @@
-// One suite on each real client, in both editions, as a role that has only the grants of the manual.
+// What the common suite of the libraries leaves out, on each real client, as a role with the grants of the manual.
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { describe, it, type TestContext } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Message } from 'pg-outbox-client'
 import { clients } from './clients.ts'
-import { changeUrl, editions, Fixture, many, until, type Connect, type Edition } from './fixture.ts'
+import { changeUrl, editions, extensionUrl, Fixture, until, type Connect } from './fixture.ts'
 import { Link } from './link.ts'
+import { peculiarities } from './peculiarities.ts'
 
 const AWKWARD = `it's \\ "$1" ? :name é 😀`
 const PAYLOADS = [
@@ -32,12 +33,13 @@ function producing(begin: (t: TestContext) => Promise<Fixture>) {
 		})
 		await assert.rejects(rolledBack, /no order/)
 		assert.deepEqual(await f.enqueued('event_id, aggregate_id'), [[id, 'a']])
+		assert.deepEqual(f.log, [])
 	})
 
 	it('enqueues each value as the application gave it', async t => {
 		const f = await begin(t)
 		const time = new Date('2024-01-02T03:04:05.678Z')
-		const options = { eventId: randomUUID(), headers: { my_key: 'x' }, aggregateVersion: 2 ** 40, priority: 0 }
+		const options = { eventId: randomUUID(), headers: { my_key: 'x' }, aggregateVersion: 2 ** 40, priority: 7 }
 		const more = { subject: 'outbox.x', dataschema: 'urn:x', occurredAt: time, notBefore: time }
 		const event = { ...f.event('a/placed'), ...options, ...more, aggregateId: 2n ** 62n }
 
@@ -50,9 +52,9 @@ function producing(begin: (t: TestContext) => Promise<Fixture>) {
 			await f.outbox.enqueue(tx, event)
 			await f.outbox.enqueue(tx, { ...event, onConflict: 'return' })
 		})
-		const columns = 'headers, aggregate_version, subject, occurred_at, not_before, dataschema, aggregate_id'
+		const columns = 'headers, aggregate_version, subject, occurred_at, not_before, dataschema, aggregate_id, priority'
 		assert.deepEqual(await f.sql(`SELECT ${columns} FROM outbox.events WHERE event_id = $1`, options.eventId), [
-			[{ my_key: 'x' }, String(2 ** 40), 'outbox.x', time, time, 'urn:x', String(2n ** 62n)],
+			[{ my_key: 'x' }, String(2 ** 40), 'outbox.x', time, time, 'urn:x', String(2n ** 62n), 7],
 		])
 	})
 }
@@ -89,15 +91,6 @@ function draining(begin: (t: TestContext) => Promise<Fixture>) {
 		assert.deepEqual(await f.stored('last_error'), [`Error: ${AWKWARD} \ufffd \ufffd`])
 	})
 
-	it('counts a swallowed SQL error as a failure', async t => {
-		const f = await begin(t)
-
-		await f.put('a/placed')
-		const placed = (_: Message, tx: unknown) => f.client.adapter.query(tx, 'SELECT 1 / 0', []).catch(() => {})
-		await assert.rejects(f.outbox.drain(f.queue, { placed }))
-		assert.match(String(await f.stored('last_error')), /aborted|division by zero/)
-	})
-
 	it("drains inside a test's transaction", async t => {
 		const f = await begin(t)
 		const rolledBack = f.client.transaction(async transaction => {
@@ -116,24 +109,8 @@ function draining(begin: (t: TestContext) => Promise<Fixture>) {
 	})
 }
 
-function working(edition: Edition, connect: Connect) {
-	const begin = (t: TestContext, url = edition.url) => Fixture.begin(t, edition.url, connect, { url })
-
-	it('logs and retries a failure, and keeps the order of its aggregate', async t => {
-		const f = await begin(t)
-
-		await f.put('a/placed', 'a/paid')
-		f.work({
-			async placed(message, tx) {
-				await f.record(message, tx)
-				if (message.attempt === 1) throw new Error('no stock')
-			},
-			paid: f.record,
-		})
-		await until(f.effects, ['a/placed#2', 'a/paid'])
-		assert.equal(f.log.length, 1)
-		assert.match(f.log[0]!, /attempt 1 of event .* failed: Error: no stock\n +at /)
-	})
+function working(url: string, connect: Connect) {
+	const begin = (t: TestContext, ownUrl = url) => Fixture.begin(t, url, connect, { url: ownUrl })
 
 	it('goes on in silence if the message was taken away', async t => {
 		const f = await begin(t)
@@ -150,63 +127,51 @@ function working(edition: Edition, connect: Connect) {
 		assert.deepEqual(f.log, [])
 	})
 
-	it('works through PgBouncer', async t => {
-		const f = await begin(t, edition.pooledUrl)
+	it('receives at READ COMMITTED, whatever the role says', async t => {
+		const f = await begin(t, changeUrl(url, { username: 'app_serializable' }))
+		const [row] = await f.client.adapter.queryAlone(`SELECT current_setting('transaction_isolation')`)
 
-		await f.put('a/placed', 'a/paid')
-		f.work({ placed: f.record, paid: f.record })
-		await until(f.effects, ['a/placed', 'a/paid'])
-		assert.deepEqual(f.log, [])
+		assert.deepEqual(Object.values(row!), ['read committed'])
 	})
 
-	for (const level of ['repeatable read', 'serializable']) {
-		it(`receives at READ COMMITTED, and handles at ${level}`, async t => {
-			const f = await begin(t, changeUrl(edition.url, { username: `app_${level.replace(' ', '_')}` }))
-			const show = `SELECT current_setting('transaction_isolation')`
-			const levelOf = (rows: object[]): unknown => Object.values(rows[0]!)[0]
-			const levels = new Set()
+	it('commits a handler whose repository sends BEGIN and COMMIT around its last write', async t => {
+		const f = await begin(t)
 
-			await f.put(...many(8))
-			f.work({
-				async placed(message, tx) {
-					levels.add(levelOf(await f.client.adapter.query(tx, show, [])))
-					await f.record(message, tx)
-				},
-			})
-			await until(() => f.stored('id'), [])
-			assert.equal((await f.effects()).length, 8)
-			assert.deepEqual([...levels], [level])
-			assert.equal(levelOf(await f.client.adapter.queryAlone(show)), 'read committed')
-		})
+		async function placed(message: Message, tx: unknown) {
+			await f.send(tx, 'BEGIN')
+			await f.record(message, tx)
+			await f.send(tx, 'COMMIT').finally(() => f.send(tx, 'ROLLBACK'))
+			if (message.aggregateId === 'b') throw new Error('no stock')
+		}
+		await f.put('a/placed', 'b/placed')
+		await assert.rejects(f.outbox.drain(f.queue, { placed }), /no stock/)
+		assert.deepEqual(await f.effects(), ['a/placed'])
+		assert.deepEqual(await f.stored('(message).aggregate_id'), ['b'])
+	})
+}
+
+/** The ROLLBACK waits behind the statement that has timed out, and node-postgres then drops it. */
+async function outlastQueryTimeout(t: TestContext, connect: Connect) {
+	const url = changeUrl(extensionUrl, { search: 'query_timeout=300' })
+	const f = await Fixture.begin(t, extensionUrl, connect, { url })
+	const lock = `SELECT pg_advisory_xact_lock(hashtext('${f.queue}'))::text`
+	const unlock = await f.hold(lock)
+
+	async function placed(_: Message, tx: unknown) {
+		await f.client.write(tx, `${f.queue} first`)
+		await f.send(tx, lock)
+		await f.client.write(tx, `${f.queue} second`)
 	}
-
-	it('outlasts a lost database, and logs it once', async t => {
-		const link = new Link(edition.url)
-		const f = await begin(t, await link.listen())
-		let begun = 0
-
-		await f.put('a/placed')
-		f.work({
-			async placed(message, tx) {
-				begun++
-				await f.gate
-				await f.record(message, tx)
-			},
-		})
-		await until(() => begun, 1)
-		link.cut()
-		await until(() => link.failures >= 3 && f.log.length > 0, true)
-		f.openGate()
-		link.mend()
-		await until(f.effects, ['a/placed#2'])
-		assert.equal(f.log.filter(line => line.includes('cannot be reached')).length, 1)
-		assert.equal(f.log.filter(line => line.includes('receives again')).length, 1)
-	})
+	await f.put('a/placed')
+	f.work({ placed }, { leaseMs: 1000 })
+	await until(() => f.log.some(line => line.includes('attempt')), true).finally(unlock)
+	await until(() => f.stored('id'), [])
+	assert.deepEqual(await f.effects(), ['first', 'second'])
 }
 
 describe('the clients', { concurrency: true }, () => {
 	for (const edition of editions) {
-		for (const [name, connect] of Object.entries(clients)) {
+		for (const [name, connect] of Object.entries(edition.name === 'kit' ? { pg: clients.pg } : clients)) {
 			describe(`${name} with the ${edition.name}`, { concurrency: 1 }, () => {
 				const begin = (t: TestContext) => Fixture.begin(t, edition.url, connect)
 
@@ -215,13 +180,16 @@ describe('the clients', { concurrency: true }, () => {
 				})
 				producing(begin)
 				draining(begin)
-				working(edition, connect)
+				working(edition.url, connect)
+				if (edition.name !== 'kit' && !name.includes('postgres')) {
+					it('commits no half of the work after a query_timeout', t => outlastQueryTimeout(t, connect))
+				}
 			})
 		}
 	}
 
 	it("lets a handler take longer than Prisma's default timeout", async t => {
-		const f = await Fixture.begin(t, editions[0]!.url, url => clients.prisma(url))
+		const f = await Fixture.begin(t, extensionUrl, url => clients.prisma(url))
 
 		await f.put('a/placed')
 		await f.outbox.drain(f.queue, { placed: (message, tx) => sleep(5500).then(() => f.record(message, tx)) })
@@ -229,8 +197,8 @@ describe('the clients', { concurrency: true }, () => {
 	})
 
 	it("keeps Drizzle's pool whole if connections are lost at BEGIN", async t => {
-		const link = new Link(editions[0]!.url)
-		const f = await Fixture.begin(t, editions[0]!.url, url => clients.drizzle_pg(url), { url: await link.listen() })
+		const link = new Link(extensionUrl)
+		const f = await Fixture.begin(t, extensionUrl, url => clients.drizzle_pg(url), { url: await link.listen() })
 
 		link.cutsAtBegin = true
 		// The pool has ten connections.
@@ -239,3 +207,5 @@ describe('the clients', { concurrency: true }, () => {
 		assert.equal(await f.outbox.drain(f.queue, {}), 0)
 	})
 })
+
+describe('what is peculiar to a client', peculiarities)

@@ -5,54 +5,20 @@ import { drizzle as drizzleOnPg } from 'drizzle-orm/node-postgres'
 import { drizzle as drizzleOnPostgres } from 'drizzle-orm/postgres-js'
 import { CamelCasePlugin, Kysely, ParseJSONResultsPlugin, PostgresDialect } from 'kysely'
 import pg from 'pg'
-import type { Adapter } from 'pg-outbox-client'
 import { drizzleAdapter } from 'pg-outbox-client/drizzle'
 import { kyselyAdapter } from 'pg-outbox-client/kysely'
-import { pgAdapter } from 'pg-outbox-client/pg'
 import { postgresAdapter } from 'pg-outbox-client/postgres'
 import { prismaAdapter } from 'pg-outbox-client/prisma'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
 import postgres from 'postgres'
 import { DataSource } from 'typeorm'
 import { PrismaClient } from '../build/prisma/client.ts'
-
-export interface Client<Tx = unknown> {
-	adapter: Adapter<Tx>
-	/** Runs a transaction as an application would. */
-	transaction(work: (tx: Tx) => Promise<unknown>): Promise<unknown>
-	/** Inserts a row into the table "effects". */
-	write(tx: Tx, name: string): Promise<unknown>
-	close(): Promise<unknown>
-}
+import { client, onPg, type Client } from './client.ts'
 
 export const effects = pgTable('effects', { name: text() })
 
-/** Checks a client's functions against the type of its adapter, and then hides that type from the suite. */
-export function client<Tx>(adapter: Adapter<Tx>, rest: Omit<Client<NoInfer<Tx>>, 'adapter'>): Client {
-	return { adapter, ...rest }
-}
-
-export function onPool(pool: pg.Pool): Client {
-	return client(pgAdapter(pool), {
-		async transaction(work) {
-			const tx = await pool.connect()
-
-			try {
-				await tx.query('BEGIN')
-				await work(tx)
-				await tx.query('COMMIT')
-			} finally {
-				await tx.query('ROLLBACK')
-				tx.release()
-			}
-		},
-		write: (tx, name) => tx.query('INSERT INTO effects (name) VALUES ($1)', [name]),
-		close: () => pool.end(),
-	})
-}
-
 export const clients = {
-	pg: url => onPool(new pg.Pool({ connectionString: url })),
+	pg: onPg,
 
 	postgres(url) {
 		const sql = postgres(url, { transform: postgres.pascal, prepare: false, onnotice() {} })

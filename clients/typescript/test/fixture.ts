@@ -7,13 +7,12 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { Outbox } from 'pg-outbox-client'
 import type { Handlers, Message, OutboxOptions, WorkOptions, Worker } from 'pg-outbox-client'
-import type { Client } from './clients.ts'
+import type { Client } from './client.ts'
 
 export interface Edition {
 	name: string
-	/** The URL of the role "app", directly and through PgBouncer. */
+	/** The URL of the role "app". */
 	url: string
-	pooledUrl: string
 }
 
 export type Connect = (url: string) => Client | Promise<Client>
@@ -22,6 +21,7 @@ type Events = Record<string, unknown>
 const PATIENCE_MS = 60_000
 
 export const editions = JSON.parse(process.env.OUTBOX_TEST_EDITIONS!) as Edition[]
+export const extensionUrl = editions[0]!.url
 
 export function changeUrl(url: string, changes: Partial<URL>): string {
 	return Object.assign(new URL(url), changes).href
@@ -87,6 +87,14 @@ export class Fixture {
 		return rows.map(row => (row.length === 1 ? row[0] : row))
 	}
 
+	/** Runs the statement in a transaction, and returns the function that ends it. */
+	async hold(statement: string): Promise<() => void> {
+		const holder = await this.admin.connect()
+
+		await holder.query(`BEGIN; ${statement}`)
+		return () => holder.release(true)
+	}
+
 	subscribe(role = 'app') {
 		return this.sql(`SELECT outbox.subscribe_queue('OUTBOX', $1, $2, subject => 'none.>')`, this.queue, role)
 	}
@@ -120,6 +128,11 @@ export class Fixture {
 	/** A handler whose effect is the message's name, with "#ATTEMPT" after the first attempt. */
 	readonly record = ({ aggregateId, eventType, attempt }: Message, tx: unknown) =>
 		this.client.write(tx, `${this.queue} ${aggregateId}/${eventType}${attempt > 1 ? `#${attempt}` : ''}`)
+
+	/** Runs SQL text through a handler's transaction. */
+	send(tx: unknown, statement: string) {
+		return this.client.adapter.query(tx, statement, [])
+	}
 
 	readonly effects = () =>
 		this.sql(`SELECT split_part(name, ' ', 2) FROM effects WHERE name LIKE $1 || ' %' ORDER BY n`, this.queue)

@@ -6,6 +6,8 @@ export class Link {
 	/** The connections that were refused, and those that were cut at their BEGIN. */
 	failures = 0
 	cutsAtBegin = false
+	/** The next connection that sends this text is lost in silence, and its session stays. */
+	losesAt: string | undefined
 	private isUp = true
 	private readonly sockets = new Set<Socket>()
 	private readonly server = createServer({ noDelay: true }, socket => this.accept(socket))
@@ -41,12 +43,18 @@ export class Link {
 	private accept(client: Socket): void {
 		if (!this.isUp) return this.fail(client)
 		const server = connect({ host: this.target.hostname, port: Number(this.target.port), noDelay: true })
+		let isLost = false
 
 		client.on('data', data => this.cutsAtBegin && /begin/i.test(data.toString()) && this.fail(client))
+		client.on('data', data => {
+			if (!this.losesAt || !data.includes(this.losesAt)) return
+			this.losesAt = undefined
+			isLost = true
+		})
 		for (const [from, to] of [[client, server], [server, client]] as const) {
 			this.sockets.add(from)
-			from.on('error', () => {}).on('close', () => to.destroy())
-			from.pipe(to)
+			from.on('error', () => {}).on('close', () => isLost || to.destroy())
+			from.on('data', data => isLost || to.write(data))
 		}
 	}
 }

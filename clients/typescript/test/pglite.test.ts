@@ -24,7 +24,8 @@ after(() => db.close())
 describe('PGlite', () => {
 	for (const [name, adapter] of Object.entries(adapters)) {
 		it(`handles and enqueues through the ${name} adapter`, async t => {
-			const outbox = new Outbox(adapter)
+			const warnings: string[] = []
+			const outbox = new Outbox(adapter, { onLog: ({ message }) => warnings.push(message) })
 			const event = { aggregateType: name, eventType: 'placed', payload: [{ snake_case: 1 }] }
 			const payloads = `SELECT payload FROM outbox.events WHERE aggregate_type = $1`
 
@@ -37,6 +38,7 @@ describe('PGlite', () => {
 			})
 			t.after(() => worker.stop())
 			await until(async () => (await db.query(payloads, [name])).rows, Array(2).fill({ payload: event.payload }))
+			assert.deepEqual(warnings, [])
 		})
 	}
 })

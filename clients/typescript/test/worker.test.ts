@@ -1,13 +1,13 @@
-// What a worker does alike on each client, shown with node-postgres in both editions.
+// What a worker does alike on each client, shown with node-postgres. The libraries' common suite has the rest.
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
 import { describe, it, type TestContext } from 'node:test'
 import * as openTelemetry from '@opentelemetry/api'
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node'
 import pg from 'pg'
-import { Outbox, type Message, type OtherMessage, type OutboxOptions } from 'pg-outbox-client'
-import { clients, onPool } from './clients.ts'
-import { changeUrl, editions, Fixture, many, until } from './fixture.ts'
+import { Outbox, Park, RetryAfter, type Message, type OtherMessage, type OutboxOptions } from 'pg-outbox-client'
+import { onPg, onPool } from './client.ts'
+import { changeUrl, extensionUrl, Fixture, many, until } from './fixture.ts'
+import { Link } from './link.ts'
 
 type Begin = (t: TestContext, options?: OutboxOptions & { url?: string }) => Promise<Fixture>
 
@@ -107,21 +107,34 @@ function scheduling(begin: Begin, url: string) {
 		assert.deepEqual(f.log, [])
 	})
 
-	it('aborts the signal when a stop has run out of time, and counts no attempt', async t => {
+	it('can end a hanging handler at a stop, and counts no attempt', async t => {
 		const f = await begin(t)
-		let begun = false
 
 		await f.put('a/placed')
-		const worker = f.work({
-			async placed(_message, _tx, signal) {
-				begun = true
-				await once(signal, 'abort')
-				signal.throwIfAborted()
-			},
-		})
-		await until(() => begun, true)
-		await worker.stop({ abortAfterMs: 0 })
+		const worker = f.work({ placed: (_, tx) => f.send(tx, `SELECT pg_sleep(3600), '${f.queue}'`) })
+		const sleeping = () => f.sql(`SELECT 1 FROM pg_stat_activity WHERE query ~ $1`, `^SELECT pg_sleep.*${f.queue}`)
+		await until(sleeping, [1])
+		await worker.stop({ rollBackAfterMs: 0 })
 		await until(() => f.stored('attempts, leased'), [[0, false]])
+		await until(sleeping, [])
+	})
+
+	it('records a failure that comes while another is being given back', async t => {
+		const f = await begin(t)
+		const { adapter } = f.client
+		const queryAlone = adapter.queryAlone.bind(adapter)
+		const paid = () => f.gate.then(() => assert.fail('the second'))
+
+		adapter.queryAlone = async statement => {
+			if (statement.includes('give_back')) {
+				f.openGate()
+				await until(() => f.log.length >= 2, true)
+			}
+			return queryAlone(statement)
+		}
+		await f.put('a/placed', 'b/paid')
+		f.work({ placed: () => assert.fail('the first'), paid }, { leaseMs: 600_000 })
+		await until(() => f.stored('last_error IS NOT NULL'), [true, true])
 	})
 
 	it('stops an idle worker without waiting for its next poll', async t => {
@@ -224,6 +237,65 @@ function refusing(begin: Begin, url: string) {
 	})
 }
 
+function steering(begin: Begin) {
+	it('finds RetryAfter and Park among the causes, and outlasts any wait', async t => {
+		const f = await begin(t)
+		const errors: Record<string, Error> = {
+			wrapped: new Error('billing failed', { cause: new Park('no such customer') }),
+			endless: new RetryAfter(Infinity),
+			unknown: new RetryAfter(NaN),
+		}
+
+		await f.put('wrapped/placed', 'endless/placed', 'unknown/placed')
+		f.work({ placed: ({ aggregateId, attempt }) => attempt === 1 && Promise.reject(errors[aggregateId]!) })
+		await until(() => f.stored("parked, due_at > now() + '359 days'"), [[true, null], [false, true]])
+	})
+}
+
+function outlasting() {
+	it('logs a lost database once', async t => {
+		const link = new Link(extensionUrl)
+		const f = await Fixture.begin(t, extensionUrl, onPg, { url: await link.listen() })
+
+		link.cut()
+		f.work({ placed: f.record })
+		await until(() => link.failures >= 3, true)
+		link.mend()
+		await f.put('a/placed')
+		await until(f.effects, ['a/placed'])
+		assert.deepEqual(f.log.map(line => /cannot be reached|receives again/.exec(line)?.[0]), [
+			'cannot be reached',
+			'receives again',
+		])
+	})
+
+	for (const [what, text] of [['COMMIT', 'COMMIT\0'], ["the handler's statement", 'INSERT']] as const) {
+		it(`ends a session that has never got ${what}`, async t => {
+			const link = new Link(extensionUrl)
+			const f = await Fixture.begin(t, extensionUrl, onPg, { url: await link.listen() })
+
+			link.losesAt = text
+			await f.put('a/placed')
+			f.work({ placed: f.record })
+			await until(f.effects, ['a/placed#2'])
+			assert.match(f.log.join(), /connection is silent/)
+		})
+	}
+
+	it('gives back what a receive() returns after its deadline', async t => {
+		const f = await Fixture.begin(t, extensionUrl, onPg)
+		const { adapter } = f.client
+		const queryAlone = adapter.queryAlone.bind(adapter)
+
+		adapter.queryAlone = statement => queryAlone(statement).finally(() => f.gate)
+		await f.put('a/placed')
+		f.work({ placed: f.record }, { leaseMs: 600_000 })
+		await until(() => /did not answer/.test(f.log.join()), true)
+		f.openGate()
+		await until(f.effects, ['a/placed'])
+	})
+}
+
 function tracing(begin: Begin) {
 	/** Handles a message with an event that SQL enqueues, and returns that event's trace. */
 	async function traceAfter(f: Fixture, outbox: Outbox, headers: Record<string, string>) {
@@ -253,13 +325,18 @@ function tracing(begin: Begin) {
 		assert.equal(trace, `00-${producer.traceId}-${span.spanContext().spanId}-01`)
 	})
 
-	it('marks the span of a failed handler', async t => {
+	it("keeps a client's instrumentation from tracing polls, but not from tracing handlers", async t => {
 		const f = await begin(t, { openTelemetry })
+		const { adapter } = f.client
+		const queryAlone = adapter.queryAlone.bind(adapter)
+		const trace = (name: string) => openTelemetry.trace.getTracer('pg').startSpan(`${f.queue} ${name}`).end()
+		const names = () => spans.getFinishedSpans().map(({ name }) => name).filter(name => name.startsWith(f.queue))
 
+		adapter.queryAlone = statement => queryAlone(statement).finally(() => trace('poll'))
 		await f.put('a/placed')
-		await assert.rejects(f.outbox.drain(f.queue, { placed: () => assert.fail('no stock') }))
-		const span = spans.getFinishedSpans().find(({ name }) => name === `process ${f.queue}`)
-		assert.equal(span?.status.code, openTelemetry.SpanStatusCode.ERROR)
+		f.work({ placed: () => trace('handler') })
+		await until(() => f.stored('id'), [])
+		assert.deepEqual(names(), [`${f.queue} handler`])
 	})
 
 	it('passes a valid trace on without OpenTelemetry, and fails no message for an invalid one', async t => {
@@ -275,18 +352,18 @@ function tracing(begin: Begin) {
 }
 
 describe('a worker', { concurrency: true }, () => {
-	for (const { name, url } of editions) {
-		describe(`with the ${name}`, { concurrency: 1 }, () => {
-			const begin: Begin = (t, options) => Fixture.begin(t, url, clients.pg, options)
+	describe('on a sound network', { concurrency: 1 }, () => {
+		const begin: Begin = (t, options) => Fixture.begin(t, extensionUrl, onPg, options)
 
-			scheduling(begin, url)
-			refusing(begin, url)
-			tracing(begin)
-		})
-	}
+		scheduling(begin, extensionUrl)
+		refusing(begin, extensionUrl)
+		steering(begin)
+		tracing(begin)
+	})
+	outlasting()
 
 	it("records an error that the database's encoding cannot hold", async t => {
-		const f = await Fixture.begin(t, changeUrl(editions[0]!.url, { pathname: 'latin' }), clients.pg)
+		const f = await Fixture.begin(t, changeUrl(extensionUrl, { pathname: 'latin' }), onPg)
 
 		await f.put('a/placed')
 		await assert.rejects(f.outbox.drain(f.queue, { placed: () => Promise.reject(new Error('5 €')) }))

@@ -1,7 +1,7 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
 # The page's code for NestJS and PGlite runs in test/nestjs.
-# All this is one file, because it needs a large installation of npm packages.
+# Its API is compared with that of the last release. test/t/libraries/typescript.pl tests what all libraries promise.
 
 use strict;
 use warnings;
@@ -9,21 +9,19 @@ use warnings;
 use IPC::Run;
 use JSON::PP;
 use OutboxDocs;
-use OutboxExamples qw(find_pooler start_pooler);
 use OutboxNode;
 use OutboxSource;
 use OutboxTest;
+use OutboxTypescript;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 needs_npm();
-plan skip_all => 'no Node.js 22.17 or newer' if !$ENV{NEWER_NODE_BIN};
-plan skip_all => 'no PgBouncer (Debian: pgbouncer)' if !find_pooler();
 
-local $ENV{PATH} = "$ENV{NEWER_NODE_BIN}:$ENV{PATH}";
-my $library = npm_folder('clients/typescript');
+my $library = typescript_library();
 my $tsc = "$library/node_modules/.bin/tsc";
 
+local $ENV{PATH} = "$ENV{NEWER_NODE_BIN}:$ENV{PATH}";
 local $ENV{HOME} = PostgreSQL::Test::Utils::tempdir('home');
 local $ENV{npm_config_update_notifier} = 'false';
 
@@ -47,10 +45,6 @@ sub run_in { my @arguments = @_; return start_in(@arguments)->() }
 sub url_of { my ($port, $db) = @_; return "postgres://app:of%20the%20examples\@127.0.0.1:$port/$db" }
 
 # -------------------------------------------------------------------- servers
-
-my @building = (
-	start_in($library, 'npm packs the library', qw(npm pack --silent)),
-	start_in($library, 'Prisma generates its client', qw(npm run --silent generate)));
 
 my $settings = "listen_addresses = '127.0.0.1'\nmax_connections = 200";
 my %nats = map { $_ => OutboxNats->start } qw(extension kit);
@@ -76,30 +70,29 @@ foreach my $name (qw(extension kit))
 {
 	$node{$name}->safe_psql('shop', q{
 		SELECT outbox.grant_producer('app'), outbox.grant_consumer('app');
-		CREATE TABLE effects (n serial PRIMARY KEY, name text);
+		CREATE TABLE effects (
+			n bigserial PRIMARY KEY, name text, queue text, aggregate text, event uuid, attempt integer);
 		GRANT ALL ON effects, effects_n_seq TO app;
-		CREATE ROLE app_repeatable_read LOGIN IN ROLE app;
 		CREATE ROLE app_serializable LOGIN IN ROLE app;
-		ALTER ROLE app_repeatable_read SET default_transaction_isolation = 'repeatable read';
 		ALTER ROLE app_serializable SET default_transaction_isolation = 'serializable';
 		CREATE DATABASE bare;
 		CREATE DATABASE old});
 	# Like an earlier release, this schema has no receive().
 	$node{$name}->safe_psql('old', 'CREATE SCHEMA outbox AUTHORIZATION app');
-	push @editions, { name => $name, url => url_of($node{$name}->port, 'shop'),
-		pooledUrl => url_of(start_pooler($node{$name}, 'shop', 'app'), 'shop') };
+	push @editions, { name => $name, url => url_of($node{$name}->port, 'shop') };
 }
-$_->() or BAIL_OUT('the library cannot be built') foreach @building;
 
 # ------------------------------------------------------------------ the suite
 
-my $linting = start_in($library, 'tsc and ESLint find nothing', qw(npm run --silent lint));
+my $linting = start_in($library, "tsc and ESLint find nothing, and the last release's tests still compile",
+	qw(npm run --silent lint));
+run_in($library, 'the API has all that the last release had', qw(node --experimental-strip-types test/api.ts released));
 
 local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
-  foreach qw(clients worker pglite casts);
+  foreach qw(clients worker compatible pglite casts);
 
 my @adapters = map { m{(\w+)\.ts$} } glob("$library/src/adapters/*.ts");
 run_in($library, 'CommonJS can load each adapter', qw(node --input-type=commonjs --eval),

@@ -10,7 +10,7 @@ interface Transaction {
 }
 
 interface Client<Tx> {
-	$transaction<Result>(work: (tx: Tx) => Promise<Result>, options?: Omit<PrismaOptions, 'pool'>): Promise<Result>
+	$transaction<Result>(work: (tx: Tx) => Promise<Result>, options?: PrismaOptions): Promise<Result>
 }
 
 /** What Prisma passes to an extension of its queries. */

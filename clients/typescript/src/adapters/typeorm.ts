@@ -14,7 +14,7 @@ type Runner = QueryRunner & { transactionDepth: number }
 class RunnerTransaction {
 	private readonly transaction: PgTransaction<PgClient>
 	/** The runner's own methods, which the handler does not get. */
-	private readonly own: Pick<QueryRunner, 'commitTransaction' | 'rollbackTransaction' | 'release'>
+	private readonly own: Pick<QueryRunner, 'commitTransaction' | 'rollbackTransaction'>
 
 	constructor(
 		private readonly runner: Runner,
@@ -85,7 +85,12 @@ async function inTransaction(
 	let transaction
 
 	try {
-		session.closeWith(() => destroy(client))
+		session.closeWith(() => {
+			destroy(client)
+			// A subscriber that hangs would keep this function from its end.
+			void release()
+			return true
+		})
 		transaction = new RunnerTransaction(runner, client, session)
 		await runner.startTransaction()
 		await runner.query(firstStatement)

@@ -1,0 +1,150 @@
+// The parts of the seal that one client needs, or that rest on its fields which are not public.
+// clients.test.ts runs these tests one after another, because it has loaded the clients.
+import assert from 'node:assert/strict'
+import { it, type TestContext } from 'node:test'
+import type { Transaction } from 'kysely'
+import pg from 'pg'
+import type { Message } from 'pg-outbox-client'
+import { typeormAdapter } from 'pg-outbox-client/typeorm'
+import type { TransactionSql } from 'postgres'
+import { DataSource, type EntityManager, type EntitySubscriberInterface } from 'typeorm'
+import type { PrismaClient } from '../build/prisma/client.ts'
+import { client } from './client.ts'
+import { clients } from './clients.ts'
+import { extensionUrl, Fixture, until, type Connect } from './fixture.ts'
+
+type Work<Tx> = (f: Fixture, tx: Tx, message: Message) => unknown
+
+/** Drains one message, whose handler writes and then does the work. It returns the effects and the error. */
+async function outcomeOf<Tx>(t: TestContext, connect: Connect, work: Work<Tx>) {
+	const f = await Fixture.begin(t, extensionUrl, connect)
+
+	async function placed(message: Message, tx: unknown) {
+		await f.record(message, tx)
+		await work(f, tx as Tx, message)
+	}
+	await f.put('a/placed')
+	const error = await f.outbox.drain(f.queue, { placed }).then(() => undefined, (thrown: Error) => thrown.message)
+	return { effects: await f.effects(), error }
+}
+
+/** Checks that the work commits nothing if the handler fails afterwards. */
+async function staysSealed<Tx>(t: TestContext, connect: Connect, work: Work<Tx>) {
+	async function workAndFail(...parameters: Parameters<Work<Tx>>) {
+		await work(...parameters)
+		throw new Error('no stock')
+	}
+
+	assert.deepEqual(await outcomeOf(t, connect, workAndFail), { effects: [], error: 'no stock' })
+}
+
+function ofPg() {
+	it('pg: seals each form of query(), and ignores release()', t =>
+		staysSealed<pg.PoolClient>(t, clients.pg, async (_, tx) => {
+			assert.equal((await tx.query({ name: 'commit', text: 'commit' })).command, 'COMMIT')
+			await new Promise(resolve => tx.query('COMMIT AND CHAIN', resolve))
+			await new Promise(resolve => tx.query(new pg.Query('END')).on('end', resolve))
+			tx.release()
+		}))
+
+	it('pg: finds a COMMIT among other statements, and changes nothing else', t =>
+		staysSealed<pg.PoolClient>(t, clients.pg, async (_, tx) => {
+			const results: unknown = await tx.query(`BEGIN;
+				CREATE FUNCTION pg_temp.f() RETURNS text BEGIN ATOMIC SELECT CASE WHEN true THEN 'f' END; END;
+				SELECT pg_temp.f() || E'\\'; END;' || $a$ $$; END; $a$ || '\\' AS "a; END"; -- it's done
+				COMMIT`)
+
+			assert.deepEqual((results as pg.QueryResult<object>[]).map(({ rows }) => rows), [
+				[],
+				[],
+				[{ 'a; END': "f'; END; $$; END; \\" }],
+				[],
+			])
+		}))
+}
+
+function ofPostgres() {
+	it('postgres.js: seals templates, batches and savepoints, and leaves fragments alone', t =>
+		staysSealed<TransactionSql>(t, clients.postgres, async (_, tx) => {
+			assert.deepEqual([...(await tx`SELECT CASE WHEN true THEN 1 ${tx`END`}`.values())], [[1]])
+			await tx`COMMIT`
+			await tx.batch([tx`SELECT 1`, tx`COMMIT`])
+			await tx.savepoint(inner => inner`COMMIT`)
+		}))
+}
+
+function ofKysely() {
+	it("Kysely: the handler's transaction has the application's plugins", t =>
+		staysSealed<Transaction<object>>(t, clients.kysely, (_, tx) => {
+			assert.equal(tx.selectNoFrom(({ lit }) => lit(1).as('camelCase')).compile().sql, 'select 1 as "camel_case"')
+		}))
+}
+
+function ofPrisma() {
+	it('Prisma: seals templates and nested transactions', t =>
+		staysSealed<PrismaClient>(t, clients.prisma, async (_, tx) => {
+			await tx.$executeRaw`COMMIT`
+			await tx.$transaction(inner => inner.$queryRawUnsafe('COMMIT'))
+		}))
+
+	it('Prisma: rolls back only after the last statement of a running operation', async t => {
+		const lock = "SELECT 1 FROM pg_locks WHERE relation = 'effects'::regclass AND NOT granted"
+		const f = await Fixture.begin(t, extensionUrl, clients.prisma)
+		let upserted: Promise<unknown> | undefined
+
+		async function placed(_: Message, tx: unknown) {
+			const upsert = { where: { n: -1 }, create: { name: `${f.queue} late` }, update: {} }
+			const unlock = await f.hold('LOCK effects')
+
+			// This is a SELECT and then an INSERT.
+			upserted = (tx as PrismaClient).effect.upsert(upsert).catch(() => {})
+			await until(() => f.sql(lock), [1]).finally(() => setImmediate(unlock))
+			throw new Error('no stock')
+		}
+		await f.put('a/placed')
+		await assert.rejects(f.outbox.drain(f.queue, { placed }), /no stock/)
+		await upserted
+		assert.deepEqual(await f.effects(), [])
+	})
+}
+
+function ofTypeorm() {
+	const insert = (manager: EntityManager, name: string) => manager.query('INSERT INTO effects (name) VALUES ($1)', [name])
+
+	/** Its subscriber writes before and after the commit of a runner that has a queue's name in its data. */
+	async function withSubscriber(url: string) {
+		const db = await new DataSource({ type: 'postgres', url }).initialize()
+		const hook = (when: string): EntitySubscriberInterface['afterTransactionCommit'] => ({ queryRunner, manager }) =>
+			queryRunner.data.queue ? insert(manager, `${queryRunner.data.queue} ${when}`) : undefined
+
+		db.subscribers.push({ beforeTransactionCommit: hook('before'), afterTransactionCommit: hook('after') })
+		return client(typeormAdapter(db), { transaction: work => db.transaction(work), write: insert, close: () => db.destroy() })
+	}
+
+	async function commitAndRelease(f: Fixture, { queryRunner }: EntityManager) {
+		queryRunner!.data.queue = f.queue
+		await queryRunner!.commitTransaction()
+		await queryRunner!.release()
+	}
+
+	it('TypeORM: subscribers hear only of the real commit, and can write before and after it', async t => {
+		const outcome = await outcomeOf(t, withSubscriber, commitAndRelease)
+
+		assert.deepEqual(outcome, { effects: ['a/placed', 'before', 'after'], error: undefined })
+		await staysSealed(t, withSubscriber, commitAndRelease)
+	})
+
+	it('TypeORM: commits although the handler has left a savepoint open', async t => {
+		const outcome = await outcomeOf<EntityManager>(t, clients.typeorm, (_, tx) => tx.queryRunner!.startTransaction())
+
+		assert.deepEqual(outcome, { effects: ['a/placed'], error: undefined })
+	})
+}
+
+export function peculiarities(): void {
+	ofPg()
+	ofPostgres()
+	ofKysely()
+	ofPrisma()
+	ofTypeorm()
+}
