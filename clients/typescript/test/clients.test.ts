@@ -200,11 +200,12 @@ describe('the clients', { concurrency: true }, () => {
 		const link = new Link(extensionUrl)
 		const f = await Fixture.begin(t, extensionUrl, url => clients.drizzle_pg(url), { url: await link.listen() })
 
+		await f.put('a/placed')
 		link.cutsAtBegin = true
 		// The pool has ten connections.
 		for (let i = 0; i < 11; i++) await assert.rejects(f.outbox.drain(f.queue, {}))
 		link.cutsAtBegin = false
-		assert.equal(await f.outbox.drain(f.queue, {}), 0)
+		assert.equal(await f.outbox.drain(f.queue, { placed() {} }), 1)
 	})
 })
 
