@@ -17,11 +17,9 @@ class PoolWatch {
 	private readonly beginning = new Map<PgClient, number>()
 	private lastMark = 0
 
-	constructor(pool: PoolEvents) {
-		const events = pool as unknown as { on(event: string, listener: (...parameters: PgClient[]) => void): unknown }
-
-		events.on('acquire', client => this.observe(client))
-		events.on('release', (_error, client) => this.marks.delete(client))
+	constructor(pool: { on(event: string, listener: (...parameters: PgClient[]) => void): unknown }) {
+		pool.on('acquire', client => this.observe(client))
+		pool.on('release', (_error, client) => this.marks.delete(client))
 	}
 
 	/** Returns the statement with a new mark, and lets the session close the connection that sends it. */

@@ -22,7 +22,7 @@ interface Query {
 
 type Call = (...parameters: unknown[]) => unknown
 
-export type PostgresTransaction = Call &
+type PostgresTransaction = Call &
 	Record<'unsafe' | 'batch' | 'savepoint' | 'begin', Call> & { cancel(): Promise<unknown> }
 
 function admit(query: Query, seal: Seal): void {
@@ -51,8 +51,8 @@ function sealQuery(made: unknown, seal: Seal, session: Session): unknown {
 }
 
 function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): PostgresTransaction {
-	const sealCallback = (each: unknown) =>
-		typeof each === 'function' ? (inner: PostgresTransaction) => (each as Call)(sealScope(inner, seal, session)) : each
+	const sealed = (work: Call) => (inner: PostgresTransaction) => work(sealScope(inner, seal, session))
+	const sealCallback = (each: unknown) => (typeof each === 'function' ? sealed(each as Call) : each)
 	const making = (make: Call): Call => (...parameters) => sealQuery(make(...parameters), seal, session)
 	const nesting = (nest: Call): Call => (...parameters) => nest(...parameters.map(sealCallback))
 
@@ -65,10 +65,12 @@ function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): Postg
 }
 
 /** Returns the transaction as the handler gets it. postgres.js closes a connection that ignores a cancel request. */
-export function sealPostgres(tx: PostgresTransaction, session: Session, seal?: Seal): PostgresTransaction {
+export function sealPostgres<Tx>(given: Tx, session: Session, seal?: Seal): Tx {
+	const tx = given as PostgresTransaction
+
 	session.closeWith(() => {
 		tx.cancel().catch(() => {})
 		return true
 	})
-	return seal ? sealScope(tx, seal, session) : tx
+	return seal ? (sealScope(tx, seal, session) as Tx) : given
 }

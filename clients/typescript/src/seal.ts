@@ -71,7 +71,7 @@ export class Seal {
 
 	/** Throws if the transaction must not commit. */
 	checkNotRolledBack(): void {
-		if (this.hasRolledBack) throw new Error('the handler has rolled back: use a savepoint to undo a part of its work')
+		if (this.hasRolledBack) throw new Error('the handler has rolled back: to undo a part, use a savepoint')
 	}
 
 	/** Returns whether the statement begins or ends a transaction. */

@@ -118,7 +118,8 @@ export function giveBack(queue: string, messages: GivenBack[]): string {
 		[literal(message.eventId), message.attempt, literal(error), retryAfterMs ?? 'NULL', park].join(', '),
 	)
 	const call = `outbox.give_back(${literal(queue)}, id::uuid, attempt, error, ms::float8 * interval '1 ms')`
-	const parking = `CASE WHEN NOT ${call} THEN false WHEN park THEN outbox.park_message(${literal(queue)}, id::uuid) END`
+	const parking = `CASE WHEN NOT ${call} THEN false
+		WHEN park THEN outbox.park_message(${literal(queue)}, id::uuid) END`
 
 	return `SELECT ${messages.some(({ park }) => park) ? parking : call}
 		FROM (VALUES (${rows.join('), (')})) m (id, attempt, error, ms, park)

@@ -14,7 +14,7 @@ function steer(error: Error, steering: Steering): void {
 	Object.defineProperty(error, STEERING, { value: steering })
 }
 
-/** Throw it to choose the wait before the next attempt. This attempt counts, so the last one still parks the message. */
+/** Throw it to choose the wait before the next attempt. This attempt counts, so the last one parks the message. */
 export class RetryAfter extends Error {
 	override name = 'RetryAfter'
 

@@ -13,7 +13,7 @@ export function isStructured({ payload, eventType, headers }: OtherMessage): boo
 
 /** Returns the message as it would be for a binary CloudEvent: with its data as the payload, and with its headers. */
 export function unwrap(message: OtherMessage): OtherMessage {
-	const { data, data_base64: bytes, ...attributes } = message.payload as Envelope
+	const { data, data_base64: base64, ...attributes } = message.payload as Envelope
 	const headers = { ...message.headers }
 
 	for (const [name, value] of Object.entries(attributes)) {
@@ -23,5 +23,7 @@ export function unwrap(message: OtherMessage): OtherMessage {
 		if (value !== null) headers[`ce-${name}`] ??= text.replace(/[^!#$&-~]/gu, encodeURIComponent)
 	}
 	if (data !== undefined) return { ...message, headers, payload: data }
-	return { ...message, headers, payload: undefined, data: Buffer.from(typeof bytes === 'string' ? bytes : '', 'base64') }
+
+	const bytes = Buffer.from(typeof base64 === 'string' ? base64 : '', 'base64')
+	return { ...message, headers, payload: undefined, data: bytes }
 }

@@ -10,7 +10,8 @@ const CHANGED: Record<string, string> = {
 	'Adapter: queryAlone(statement: string): Promise<object[]>;':
 		'Adapter: queryAlone(statement: string, session?: Session): Promise<object[]>;',
 	'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>): Promise<void>;':
-		'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): Promise<void>;',
+		'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): ' +
+		'Promise<void>;',
 	'Worker_2: stop(options?: { abortAfterMs?: number | undefined; }): Promise<void>;':
 		'Worker_2: stop(options?: StopOptions): Promise<void>;',
 }

@@ -52,7 +52,8 @@ function producing(begin: (t: TestContext) => Promise<Fixture>) {
 			await f.outbox.enqueue(tx, event)
 			await f.outbox.enqueue(tx, { ...event, onConflict: 'return' })
 		})
-		const columns = 'headers, aggregate_version, subject, occurred_at, not_before, dataschema, aggregate_id, priority'
+		const columns =
+			'headers, aggregate_version, subject, occurred_at, not_before, dataschema, aggregate_id, priority'
 		assert.deepEqual(await f.sql(`SELECT ${columns} FROM outbox.events WHERE event_id = $1`, options.eventId), [
 			[{ my_key: 'x' }, String(2 ** 40), 'outbox.x', time, time, 'urn:x', String(2n ** 62n), 7],
 		])

@@ -20,7 +20,7 @@ export const effects = pgTable('effects', { name: text() })
 export const clients = {
 	pg: onPg,
 
-	postgres(url) {
+	postgres: url => {
 		const sql = postgres(url, { transform: postgres.pascal, prepare: false, onnotice() {} })
 
 		return client(postgresAdapter(sql), {
@@ -30,7 +30,7 @@ export const clients = {
 		})
 	},
 
-	kysely(url) {
+	kysely: url => {
 		const pool = new pg.Pool({ connectionString: url })
 		const db = new Kysely<{ effects: { name: string } }>({
 			dialect: new PostgresDialect({ pool }),
@@ -44,7 +44,7 @@ export const clients = {
 		})
 	},
 
-	drizzle_pg(url) {
+	drizzle_pg: url => {
 		const db = drizzleOnPg(url, { schema: { effects }, casing: 'snake_case' })
 
 		return client(drizzleAdapter(db), {
@@ -54,7 +54,7 @@ export const clients = {
 		})
 	},
 
-	drizzle_postgres(url) {
+	drizzle_postgres: url => {
 		const db = drizzleOnPostgres(postgres(url, { transform: postgres.camel, prepare: false, onnotice() {} }))
 
 		return client(drizzleAdapter(db), {
@@ -64,7 +64,7 @@ export const clients = {
 		})
 	},
 
-	async typeorm(url) {
+	typeorm: async url => {
 		const db = await new DataSource({ type: 'postgres', url }).initialize()
 
 		return client(typeormAdapter(db), {
@@ -74,7 +74,7 @@ export const clients = {
 		})
 	},
 
-	prisma(url) {
+	prisma: url => {
 		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })
 
 		return client(prismaAdapter(db), {

@@ -107,14 +107,15 @@ describe('a program for 1.6.0', () => {
 	})
 
 	it('gives its logger the whole text, as the only argument', async t => {
-		const error = t.mock.fn()
+		const error = t.mock.fn<(...parameters: unknown[]) => void>()
 		const f = await Fixture.begin(t, extensionUrl, onPg, { logger: { error, warn: error } })
 
 		await f.put('a/placed')
 		f.work({ placed: ({ attempt }) => attempt === 1 && Promise.reject(new Error('no stock')) })
 		await until(() => f.stored('id'), [])
 		const [text, ...others] = error.mock.calls.flatMap(call => call.arguments)
-		assert.match(String(text), /^outbox queue "\w+": attempt 1 of event \S+ of type "placed" .*"a" failed: .*no stock\n +at /)
+		assert.match(String(text), /^outbox queue "\w+": attempt 1 of event \S+ of type "placed" for "\w+" "a" /)
+		assert.match(String(text), /failed: Error: no stock\n +at /)
 		assert.deepEqual(others, [])
 	})
 

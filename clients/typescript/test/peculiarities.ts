@@ -76,7 +76,9 @@ function ofPostgres() {
 function ofKysely() {
 	it("Kysely: the handler's transaction has the application's plugins", t =>
 		staysSealed<Transaction<object>>(t, clients.kysely, (_, tx) => {
-			assert.equal(tx.selectNoFrom(({ lit }) => lit(1).as('camelCase')).compile().sql, 'select 1 as "camel_case"')
+			const { sql } = tx.selectNoFrom(builder => builder.lit(1).as('camelCase')).compile()
+
+			assert.equal(sql, 'select 1 as "camel_case"')
 		}))
 }
 
@@ -109,16 +111,16 @@ function ofPrisma() {
 }
 
 function ofTypeorm() {
-	const insert = (manager: EntityManager, name: string) => manager.query('INSERT INTO effects (name) VALUES ($1)', [name])
+	const write = (tx: EntityManager, name: string) => tx.query('INSERT INTO effects (name) VALUES ($1)', [name])
 
 	/** Its subscriber writes before and after the commit of a runner that has a queue's name in its data. */
 	async function withSubscriber(url: string) {
 		const db = await new DataSource({ type: 'postgres', url }).initialize()
 		const hook = (when: string): EntitySubscriberInterface['afterTransactionCommit'] => ({ queryRunner, manager }) =>
-			queryRunner.data.queue ? insert(manager, `${queryRunner.data.queue} ${when}`) : undefined
+			queryRunner.data.queue ? write(manager, `${queryRunner.data.queue} ${when}`) : undefined
 
 		db.subscribers.push({ beforeTransactionCommit: hook('before'), afterTransactionCommit: hook('after') })
-		return client(typeormAdapter(db), { transaction: work => db.transaction(work), write: insert, close: () => db.destroy() })
+		return client(typeormAdapter(db), { transaction: work => db.transaction(work), write, close: () => db.destroy() })
 	}
 
 	async function commitAndRelease(f: Fixture, { queryRunner }: EntityManager) {

@@ -138,6 +138,12 @@ symlink("$library/node_modules/$_", "$project/node_modules/$_") or die "symlink:
 my @blocks = blocks('docs/typescript.md');
 my ($migration) = grep { $_->{language} eq 'sql' } @blocks;
 my ($program) = grep { $_->{language} eq 'ts' } @blocks;
+my %installer_of = (extension => 'NONE', kit => 'owner');
+
+like(page_text('docs/typescript.md'), qr/migration as the role that installed/,
+	'the page names the role of its migration');
+like(page_text('docs/typescript.md'), qr/Don't pass a Prisma client whose extension opens a transaction/,
+	"... and warns of the extension for Prisma that takes a handler's writes out of its transaction");
 
 append_to_file("$project/app.$_", $program->{text}) foreach qw(mts cts);
 run_in($project, "the page's program compiles with only pg installed",
@@ -147,7 +153,7 @@ foreach my $name (qw(extension kit))
 {
 	my $invoices = 0;
 
-	$node{$name}->safe_psql('postgres', $migration->{text});
+	$node{$name}->safe_psql('postgres', "SET ROLE $installer_of{$name}; $migration->{text}");
 	local $ENV{DATABASE_URL} = url_of($node{$name}->port, 'postgres');
 	foreach my $file (qw(app.mjs app.cjs))
 	{

@@ -1,7 +1,7 @@
 import { sql, type SQL } from 'drizzle-orm'
 import { callbackAdapter, type Adapter, type CallbackClient } from '../adapter.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
-import { sealPostgres, type PostgresTransaction } from '../postgres-transaction.js'
+import { sealPostgres } from '../postgres-transaction.js'
 import { pgAdapter } from './pg.js'
 import { postgresAdapter } from './postgres.js'
 
@@ -70,7 +70,7 @@ function onPostgres<Tx extends Transaction>(db: Database<Tx>, sql: unknown): Ada
 			db.transaction(tx => {
 				const own = sessionOf(tx)!
 
-				own.client = sealPostgres(own.client as PostgresTransaction, session, seal)
+				own.client = sealPostgres(own.client, session, seal)
 				return work(tx)
 			}),
 	})

@@ -1,7 +1,7 @@
 import type postgres from 'postgres'
 import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
 import { sizeOf } from '../pool.js'
-import { sealPostgres, type PostgresTransaction } from '../postgres-transaction.js'
+import { sealPostgres } from '../postgres-transaction.js'
 import { WatchedSession } from '../session.js'
 
 /**
@@ -18,8 +18,7 @@ export function postgresAdapter<Types extends Record<string, unknown>>(
 		query: async (tx, statement, values) => await tx.unsafe(statement, values),
 		isOutsideTransaction: tx => 'reserve' in tx,
 		inTransaction: (work, session, seal) =>
-			sql.begin(tx => work(sealPostgres(tx as unknown as PostgresTransaction, session, seal) as unknown as Tx)) as
-				ReturnType<typeof work>,
+			sql.begin(tx => work(sealPostgres(tx, session, seal))) as ReturnType<typeof work>,
 	})
 
 	return {
@@ -30,7 +29,7 @@ export function postgresAdapter<Types extends Record<string, unknown>>(
 			const reserved = await sql.reserve()
 
 			try {
-				sealPostgres(reserved as unknown as PostgresTransaction, session)
+				sealPostgres(reserved, session)
 				const results = await reserved.unsafe<object[][]>(`${READ_COMMITTED}; ${statement}`)
 
 				return results[1]!
