@@ -49,7 +49,7 @@ export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 				await work(tx).finally(() => seal.close())
 				seal.checkNotRolledBack()
 				void session.expect(committed)
-				await client.query(tx, CHECK, [])
+				if (!seal.isSurelySound) await client.query(tx, CHECK, [])
 			}
 			const committed = begin(firstStatement, workAndCheck, session, seal)
 

@@ -23,7 +23,7 @@ interface Query {
 type Call = (...parameters: unknown[]) => unknown
 
 type PostgresTransaction = Call &
-	Record<'unsafe' | 'batch' | 'savepoint' | 'begin', Call> & { cancel(): Promise<unknown> }
+	Record<'unsafe' | 'batch' | 'savepoint' | 'begin' | 'rollback', Call> & { cancel(): Promise<unknown> }
 
 function admit(query: Query, seal: Seal): void {
 	const text = seal.admit(query.text)
@@ -43,7 +43,7 @@ function sealQuery(made: unknown, seal: Seal, session: Session): unknown {
 			return query.reject(error)
 		}
 		// A cursor or a stream waits for the handler, too.
-		if (!query.cursorFn && !query.streaming) void session.expect(query.watch())
+		seal.noteSent(query.cursorFn || query.streaming ? undefined : session.expect(query.watch()))
 		send(query)
 	}
 	query.handler = Object.assign(handler, send)
@@ -61,6 +61,11 @@ function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): Postg
 		batch: making(tx.batch),
 		savepoint: nesting(tx.savepoint),
 		begin: nesting(tx.begin),
+		// After this call, sql.begin() would resolve without a commit. So it must be followed by the check.
+		rollback() {
+			seal.noteSent()
+			return tx.rollback()
+		},
 	})
 }
 

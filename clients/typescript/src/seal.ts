@@ -46,6 +46,8 @@ export class Seal {
 	private hasRolledBack = false
 	/** A ROLLBACK right after a COMMIT, as in a "finally" block, undoes nothing. */
 	private hasJustCommitted = false
+	private sent = 0
+	private succeeded = 0
 
 	/** Returns the text to send in place of the handler's. It throws once the seal is closed. */
 	admit(text: string): string {
@@ -63,6 +65,17 @@ export class Seal {
 		if (!isControl.includes(true)) return text
 		if (statements.length === 1) return SKIPPED
 		return statements.map((statement, i) => (isControl[i] ? SKIPPED_AMONG_OTHERS : statement.text)).join(';')
+	}
+
+	/** Notes a statement that was sent. Without an answer to wait for, it counts as one that may have failed. */
+	noteSent(answer?: Promise<unknown>): void {
+		this.sent++
+		answer?.then(() => this.succeeded++, () => {})
+	}
+
+	/** Is true if the client notes its statements, and all have succeeded. CHECK would then only cost a round trip. */
+	get isSurelySound(): boolean {
+		return this.sent > 0 && this.succeeded === this.sent
 	}
 
 	close(): void {

@@ -94,22 +94,20 @@ export function messageOf(row: object): OtherMessage {
 }
 
 /**
- * The server evaluates the calls from left to right, so the handler gets the session's own lock_timeout back.
- * The trace goes to all events of the transaction, including those of captured tables.
+ * The server evaluates an array from left to right, and its first element gives the handler its own lock_timeout back.
  * The advisory lock shows other sessions whether the transaction lasts, and who runs it, even behind a pooler.
+ * The trace goes to all events of the transaction, including those of captured tables.
  */
 export function take(queue: string, eventId: string, traceparent?: string, lockKey?: number): string {
-	// Prisma cannot read a result of type void.
 	const calls = [
-		lockKey && `pg_try_advisory_xact_lock(${lockKey})`,
-		"set_config('outbox_client.lock_timeout', current_setting('lock_timeout'), true)",
+		"current_setting('lock_timeout')",
 		`set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true)`,
+		lockKey && `pg_try_advisory_xact_lock(${lockKey})::text`,
 		`outbox.take(${literal(queue)}, ${literal(eventId)})::text`,
-		"set_config('lock_timeout', current_setting('outbox_client.lock_timeout'), true)",
 		traceparent && `set_config('outbox.traceparent', ${literal(traceparent)}, true)`,
 	]
 
-	return `SELECT ${calls.filter(Boolean).join(', ')}`
+	return `SELECT set_config('lock_timeout', (ARRAY[${calls.filter(Boolean).join(', ')}])[1], true)`
 }
 
 /** It names park_message() only if a message needs it, because outbox 1.6.0 lacks that function. */

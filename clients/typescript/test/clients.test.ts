@@ -92,6 +92,15 @@ function draining(begin: (t: TestContext) => Promise<Fixture>) {
 		assert.deepEqual(await f.stored('last_error'), [`Error: ${AWKWARD} \ufffd \ufffd`])
 	})
 
+	it('counts a swallowed SQL error as a failure', async t => {
+		const f = await begin(t)
+
+		await f.put('a/placed')
+		const placed = (_: Message, tx: unknown) => f.client.adapter.query(tx, 'SELECT 1 / 0', []).catch(() => {})
+		await assert.rejects(f.outbox.drain(f.queue, { placed }))
+		assert.match(String(await f.stored('last_error')), /aborted|division by zero/)
+	})
+
 	it("drains inside a test's transaction", async t => {
 		const f = await begin(t)
 		const rolledBack = f.client.transaction(async transaction => {

@@ -71,6 +71,13 @@ function ofPostgres() {
 			await tx.batch([tx`SELECT 1`, tx`COMMIT`])
 			await tx.savepoint(inner => inner`COMMIT`)
 		}))
+
+	it('postgres.js: fails a handler that calls rollback() and returns', async t => {
+		const { effects, error } = await outcomeOf<TransactionSql>(t, clients.postgres, (_, tx) => tx.rollback())
+
+		assert.deepEqual(effects, [])
+		assert.match(String(error), /rolled back/)
+	})
 }
 
 function ofKysely() {

@@ -10,8 +10,16 @@ function sealConnection(connection: DatabaseConnection, seal: Seal, session: Ses
 	const admit = (query: CompiledQuery) => ({ ...query, sql: seal.admit(query.sql) })
 
 	return {
-		executeQuery: async (query, ...rest) => session.expect(connection.executeQuery(admit(query), ...rest)),
-		streamQuery: (query, ...rest) => connection.streamQuery(admit(query), ...rest),
+		async executeQuery<Row>(...[query, ...rest]: Parameters<DatabaseConnection['executeQuery']>) {
+			const answer = connection.executeQuery<Row>(admit(query), ...rest)
+
+			seal.noteSent(answer)
+			return session.expect(answer)
+		},
+		streamQuery(query, ...rest) {
+			seal.noteSent()
+			return connection.streamQuery(admit(query), ...rest)
+		},
 		cancelQuery: connection.cancelQuery?.bind(connection),
 		collectSessionInfo: connection.collectSessionInfo?.bind(connection),
 		killSession: connection.killSession?.bind(connection),

@@ -67,6 +67,7 @@ class Operations {
 		const answer = Promise.resolve(query(this.admit(operation, args)))
 
 		this.running.add(answer)
+		this.seal.noteSent(answer)
 		try {
 			return await this.session.expect(answer)
 		} catch (error) {
