@@ -127,7 +127,11 @@ function ofTypeorm() {
 			queryRunner.data.queue ? write(manager, `${queryRunner.data.queue} ${when}`) : undefined
 
 		db.subscribers.push({ beforeTransactionCommit: hook('before'), afterTransactionCommit: hook('after') })
-		return client(typeormAdapter(db), { transaction: work => db.transaction(work), write, close: () => db.destroy() })
+		return client(typeormAdapter(db), {
+			transaction: work => db.transaction(work),
+			write,
+			close: () => db.destroy(),
+		})
 	}
 
 	async function commitAndRelease(f: Fixture, { queryRunner }: EntityManager) {
