@@ -2,7 +2,8 @@ import type postgres from 'postgres'
 import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
 import { sizeOf } from '../pool.js'
 import { sealPostgres } from '../postgres-transaction.js'
-import { WatchedSession } from '../session.js'
+import type { Seal } from '../seal.js'
+import { WatchedSession, type Session } from '../session.js'
 
 /**
  * The adapter for postgres.js 4.4 or later. A transaction is what `sql.begin()` passes to its callback.
@@ -17,8 +18,8 @@ export function postgresAdapter<Types extends Record<string, unknown>>(
 		poolSize: sizeOf(sql),
 		query: async (tx, statement, values) => await tx.unsafe(statement, values),
 		isOutsideTransaction: tx => 'reserve' in tx,
-		inTransaction: (work, session, seal) =>
-			sql.begin(tx => work(sealPostgres(tx, session, seal))) as ReturnType<typeof work>,
+		inTransaction: <Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) =>
+			sql.begin(tx => work(sealPostgres(tx, session, seal))) as Promise<Result>,
 	})
 
 	return {
