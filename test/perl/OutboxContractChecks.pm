@@ -23,7 +23,10 @@ sub eventually
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
 	within(slack($seconds // 30), sub {
 		# Nothing changes any more for a program that has ended.
-		return !grep { my $was_running = $_->is_running; !($has_held{$_} ||= $condition->()) && $was_running } @$workers;
+		my @running = grep { $_->is_running } @$workers;
+
+		$has_held{$_} ||= $condition->() foreach @$workers;
+		return !grep { !$has_held{$_} } @running;
 	});
 	ok($has_held{$_}, $_->label . ": $name") or diag($_->describe) foreach @$workers;
 	return;

@@ -110,7 +110,8 @@ sub check_errors
 	eventually($workers, 'an extreme payload is handled or fails',
 		sub { $_->have_left('extreme payload/1') || $_->are($has_failed, 'extreme payload/1') });
 	$_->discard(@unusable, 'extreme payload/1') foreach @$workers;
-	each_is($workers, 'an unknown type reaches no handler', sub { $_->effects_of('unknown type') }, 'nothing, 0 events');
+	each_is($workers, 'an unknown type reaches no handler',
+		sub { $_->effects_of('unknown type') }, 'nothing, 0 events');
 	return;
 }
 

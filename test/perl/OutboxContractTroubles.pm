@@ -1,7 +1,8 @@
 # OutboxContractTroubles.pm
 #
 # The parts of the libraries' suite in which the server, the network or the process causes the trouble.
-# Each gets running workers. A function begin_...() returns the function that ends its part, so that others run meanwhile.
+# Each gets running workers. A function begin_...() returns the function that ends its part,
+# so that others can run meanwhile.
 
 package OutboxContractTroubles;
 
@@ -82,7 +83,8 @@ sub _check_lock_of_message
 		$rival_of->{$worker}->query_until(qr/sent/, "BEGIN;\n\\echo sent\n"
 			  . 'SELECT FROM outbox.queued_message WHERE ' . $worker->among('locked message/1') . " FOR UPDATE;\n");
 	}
-	eventually($workers, '... a rival waits for its message', sub { $_->sql("SELECT pg_blocking_pids($pid_of{$_})") ne '{}' });
+	eventually($workers, '... a rival waits for its message',
+		sub { $_->sql("SELECT pg_blocking_pids($pid_of{$_})") ne '{}' });
 	$_->open_gate('rival') foreach @$workers;
 	eventually($workers, '... and the handler fails', sub { scalar $_->log_of('locked message/1') });
 	$_->put_all(map { [ "beside a lock/$_", [ work() ] ] } 1, 2) foreach @$workers;
@@ -101,7 +103,8 @@ sub check_locks
 	_check_lock_of_message($workers, \%rival_of);
 	$_->quit foreach values %rival_of;
 	each_is($workers, "the library's limits don't apply to handlers",
-		sub { $_->sql("SELECT DISTINCT settings FROM effects WHERE queue = '@{[ $_->queue ]}'") }, 'read committed 0 0');
+		sub { $_->sql("SELECT DISTINCT settings FROM effects WHERE queue = '@{[ $_->queue ]}'") },
+		'read committed 0 0');
 	return;
 }
 
@@ -112,7 +115,8 @@ sub check_stop
 	$_->put('stopped/1', [ work(), step(note => 'began'), step('await_cancel') ]) foreach @$workers;
 	eventually($workers, 'a handler runs', sub { $_->has_noted('stopped/1', 'began') });
 	stop_workers($workers);
-	eventually($workers, '... and the stop costs no attempt', sub { $_->are('attempts = 0 AND NOT leased', 'stopped/1') });
+	eventually($workers, '... and the stop costs no attempt',
+		sub { $_->are('attempts = 0 AND NOT leased', 'stopped/1') });
 	each_is($workers, '... and leaves nothing', sub { $_->effects_of('stopped') }, 'nothing, 0 events');
 	return;
 }
@@ -169,7 +173,8 @@ sub check_old_database
 	each_is_done($workers, 'Park is an ordinary failure', 'park/1');
 	eventually($workers, '... and the log names the version that it needs',
 		sub { scalar grep { "$_->{text} @{[ $_->{error} // '' ]}" =~ /\b1\.7\.0\b/ } $_->lines('log') });
-	is(join("\n", slurp_file($node->logfile) =~ /^.* old (?:ERROR|WARNING): .*/mg), '', "the server's log has no error");
+	is(join("\n", slurp_file($node->logfile) =~ /^.* old (?:ERROR|WARNING): .*/mg), '',
+		"the server's log has no error");
 	return;
 }
 
@@ -192,7 +197,8 @@ sub begin_silence
 	$_->put('after silence/1', [ work() ]) foreach @$workers;
 
 	return sub {
-		each_is_done($workers, 'work goes on after all connections have died in silence', 'silence/1', 'after silence/1');
+		each_is_done($workers, 'work goes on after all connections have died in silence',
+			'silence/1', 'after silence/1');
 		each_is($workers, '... at no cost for other messages', sub { $_->attempts_of('after silence/1') }, '1');
 		each_is($workers, '... and the log says so', sub { $_->lines('log') > 0 }, 1);
 		stop_workers($workers);
