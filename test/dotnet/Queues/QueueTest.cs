@@ -37,6 +37,9 @@ public abstract class QueueTest(string database) : IAsyncLifetime
     protected IEnumerable<(string Text, Exception? Error)> Complaints =>
         Logged.Where(line => line.Error is not (TimeoutException or { InnerException: TimeoutException }));
 
+    // The fields of those entries.
+    protected ConcurrentQueue<KeyValuePair<string, object?>> LoggedFields { get; } = new();
+
     public Task InitializeAsync() => CreateQueue();
 
     public async Task DisposeAsync()
@@ -131,7 +134,7 @@ public abstract class QueueTest(string database) : IAsyncLifetime
         var builder = Host.CreateEmptyApplicationBuilder(new() { EnvironmentName = Environments.Development });
         builder.ConfigureContainer(
             new DefaultServiceProviderFactory(new() { ValidateScopes = true, ValidateOnBuild = true }));
-        builder.Logging.AddProvider(new Recorder(Logged));
+        builder.Logging.AddProvider(new Recorder(this));
         builder.Services.AddSingleton(work);
         _ = Options is null
             ? builder.Services.AddOutboxQueue<Depot, Handler>(Name, concurrency)
@@ -167,18 +170,18 @@ public abstract class QueueTest(string database) : IAsyncLifetime
             work(db, message, cancellationToken);
     }
 
-    private sealed class Recorder(ConcurrentQueue<(string, Exception?)> lines) : ILoggerProvider
+    private sealed class Recorder(QueueTest test) : ILoggerProvider
     {
         public ILogger CreateLogger(string categoryName) => categoryName.Contains("HealthCheck")
             ? Microsoft.Extensions.Logging.Abstractions.NullLogger.Instance
-            : new Logger(lines);
+            : new Logger(test);
 
         public void Dispose()
         {
         }
     }
 
-    private sealed class Logger(ConcurrentQueue<(string, Exception?)> lines) : ILogger
+    private sealed class Logger(QueueTest test) : ILogger
     {
         public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
 
@@ -190,7 +193,11 @@ public abstract class QueueTest(string database) : IAsyncLifetime
         {
             if (IsEnabled(logLevel))
             {
-                lines.Enqueue((formatter(state, exception), exception));
+                foreach (var field in state as IEnumerable<KeyValuePair<string, object?>> ?? [])
+                {
+                    test.LoggedFields.Enqueue(field);
+                }
+                test.Logged.Enqueue((formatter(state, exception), exception));
             }
         }
     }

@@ -66,6 +66,23 @@ public abstract class Working(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task AFailuresEntryHasTheEventsIdUnderBothNames()
+    {
+        await Put("a/1");
+        TaskCompletionSource<Guid> id = new();
+
+        await Start((_, message, _) =>
+        {
+            id.TrySetResult(message.Id);
+            throw new FormatException();
+        });
+        await WaitUntil(() => Complaints.Any(line => line.Error is FormatException));
+
+        Assert.Contains(new("MessageId", await id.Task), LoggedFields);
+        Assert.Contains(new("EventId", await id.Task), LoggedFields);
+    }
+
+    [Fact]
     public async Task AHandlerOfAnHourIsLoggedAndCommits()
     {
         var clock = new Clock();

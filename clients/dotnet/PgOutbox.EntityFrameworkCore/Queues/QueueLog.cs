@@ -2,7 +2,9 @@ using Microsoft.Extensions.Logging;
 
 namespace PgOutbox;
 
-// The log of one queue. The event's id is called MessageId, because Serilog overwrites a property named EventId.
+// The log of one queue. The texts call the event's id MessageId, because Serilog overwrites a property named EventId.
+// The entries that had EventId in 1.6.0 keep it as a field outside their text.
+#pragma warning disable SYSLIB1015
 internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
 {
     private const string Attempt =
@@ -16,15 +18,16 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     public void CannotReceive(Exception error) => LogCannotReceive(error, queue, error.Message);
 
     public void Ended(QueueMessage message, bool wasThere) =>
-        LogEnded(queue, message.Id, wasThere ? "is handled" : "was no longer there");
+        LogEnded(queue, message.Id, message.Id, wasThere ? "is handled" : "was no longer there");
 
     public void Failed(QueueMessage message, Failure failure) => LogFailed(
-        failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning, failure.Error,
+        failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning, failure.Error, message.Id,
         queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
 
     public void CannotBegin(Exception error) => LogCannotBegin(error, queue, error.Message);
 
-    public void CannotGiveBack(QueueMessage message, Exception error) => LogCannotGiveBack(error, queue, message.Id);
+    public void CannotGiveBack(QueueMessage message, Exception error) =>
+        LogCannotGiveBack(error, queue, message.Id, message.Id);
 
     public void Slow(QueueMessage message) =>
         LogSlow(queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
@@ -47,18 +50,18 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     private partial void LogCannotReceive(Exception error, string queue, string reason);
 
     [LoggerMessage(3, LogLevel.Debug, "Queue {Queue}: event {MessageId} {Outcome}.")]
-    private partial void LogEnded(string queue, Guid messageId, string outcome);
+    private partial void LogEnded(string queue, Guid messageId, Guid EventId, string outcome);
 
     [LoggerMessage(EventId = 4, Message = Attempt + " has failed.")]
     private partial void LogFailed(
-        LogLevel level, Exception error,
+        LogLevel level, Exception error, Guid EventId,
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
 
     [LoggerMessage(5, LogLevel.Warning, "Queue {Queue} could not begin a message, and gives it back untried. {Reason}")]
     private partial void LogCannotBegin(Exception error, string queue, string reason);
 
     [LoggerMessage(6, LogLevel.Warning, "Queue {Queue} could not give back event {MessageId}. It returns by itself.")]
-    private partial void LogCannotGiveBack(Exception error, string queue, Guid messageId);
+    private partial void LogCannotGiveBack(Exception error, string queue, Guid messageId, Guid EventId);
 
     [LoggerMessage(7, LogLevel.Warning,
         Attempt + " has run for a minute. Set the queue's Timeout to end such attempts.")]
