@@ -9,19 +9,83 @@ namespace Recipes.Queues;
 // The ways out of a message's transaction that are peculiar to .NET. test/t/libraries/ has the common ones.
 public sealed class Sealing() : QueueTest("extension")
 {
+    [Theory]
+    [InlineData("commits")]
+    [InlineData("disposes what it has committed")]
+    [InlineData("disposes what is left")]
+    public async Task AHandlerThatCommitsThroughEfCoreHasItsEffectOnce(string way)
+    {
+        await Put("a/1");
+
+        await HandleDue(async (db, _, token) =>
+        {
+            using var committed = way == "disposes what it has committed" ? db.Database.CurrentTransaction : null;
+            Add(db, "saved").Raise("made", 0);
+            await db.SaveChangesAsync(token);
+            db.Database.CurrentTransaction!.Commit();
+            await Write(db, "raw");
+            await db.Database.CommitTransactionAsync(token);
+            (way == "disposes what is left" ? db.Database.CurrentTransaction : null)?.Dispose();
+            await Write(db, "last");
+            Assert.Empty(await Effects());
+        });
+
+        Assert.Equal(["saved", "raw", "last"], await Effects());
+        Assert.Equal(["made"], await Produced());
+        Assert.Empty(await Stored("id"));
+        Assert.Empty(Complaints);
+    }
+
     [Fact]
-    public async Task EfCoreCannotCommitHalfway()
+    public async Task AUnitOfWorkThatIsAbandonedAfterACommitFailsTheAttempt()
     {
         await Put("a/1");
 
         await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
         {
-            await Write(db, "half");
+            await Write(db, "first");
             await db.Database.CommitTransactionAsync(token);
+            await using var abandoned = db.Database.CurrentTransaction;
+            await Write(db, "half");
         }));
 
         Assert.Empty(await Effects());
         Assert.Equal(["1"], await Stored("attempts"));
+    }
+
+    [Fact]
+    public async Task AContextThatTheHandlerJoinsItselfCannotCommitHalfway()
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(async (db, _, token) =>
+        {
+            await using var other = new Depot(
+                new DbContextOptionsBuilder<Depot>().UseNpgsql(db.Database.GetDbConnection()).Options);
+            await other.Database.UseTransactionAsync(db.Database.CurrentTransaction!.GetDbTransaction(), token);
+            await Write(db, "half");
+            await other.Database.CommitTransactionAsync(token);
+        }));
+
+        Assert.Empty(await Effects());
+    }
+
+    [Fact]
+    public async Task ASecondContextsCommitIsSkippedToo()
+    {
+        await Put("a/1");
+        await using var services = Register("interface", async (scope, _) =>
+        {
+            var second = (Depot)scope.GetRequiredService<IDepot>();
+            Add(second, "saved");
+            await second.SaveChangesAsync();
+            await second.Database.CommitTransactionAsync();
+            Assert.Empty(await Effects());
+        });
+
+        await services.HandleDueMessagesAsync(Name);
+
+        Assert.Equal(["saved"], await Effects());
     }
 
     [Theory]

@@ -28,6 +28,7 @@ internal sealed class Seal
     private readonly Action warnOfEventOutside;
     private DbCommand? lastCommand;
     private bool? hasHandlerCommitted;
+    private volatile bool hasSentNothingSinceCommit;
     private volatile bool isClosed;
     private volatile bool isReleased;
 
@@ -39,10 +40,13 @@ internal sealed class Seal
         this.warnOfEventOutside = warnOfEventOutside;
         dbTransaction = transaction.Current.GetDbTransaction();
         lease = session.Db.ContextId;
-        secondContexts = new SecondContexts(queue.Registrations, session, dbTransaction);
+        HandlerTransaction.ReplaceCurrent(session.Db, this);
+        secondContexts = new SecondContexts(queue.Registrations, session, dbTransaction, this);
         secondContexts.JoinAliases();
         session.Connection.StateChange += RefuseReopening;
     }
+
+    public bool IsRightAfterCommit => hasSentNothingSinceCommit && !isClosed;
 
     // A pooled context gets a new id with each user, and keeps its connection.
     private bool HasNextUser => session.Db.ContextId != lease;
@@ -81,7 +85,7 @@ internal sealed class Seal
         try
         {
             await handler();
-            if (isClosed || session.Db.Database.CurrentTransaction != transaction.Current)
+            if (isClosed || session.Db.Database.CurrentTransaction is not HandlerTransaction)
             {
                 throw Ended();
             }
@@ -92,6 +96,16 @@ internal sealed class Seal
         {
             Close();
         }
+    }
+
+    // The handler's work stays in the transaction, and commits when the handler returns.
+    public void SkipCommit()
+    {
+        if (isClosed || !IsOpen(dbTransaction))
+        {
+            throw Ended();
+        }
+        hasSentNothingSinceCommit = true;
     }
 
     // From now on, each new statement of the handler is refused. An earlier one shows in the connection's state.
@@ -143,6 +157,7 @@ internal sealed class Seal
     {
         switch (step)
         {
+            // This commit is of a context that the handler has joined to the transaction by itself.
             case TransactionEventData commit when commit.EventId == RelationalEventId.TransactionCommitting:
                 if (!HasNextUser && commit.Context?.Database.GetDbConnection() == session.Connection)
                 {
@@ -163,7 +178,12 @@ internal sealed class Seal
     // Npgsql does not say whose statement begins, but it has marked that connection as busy.
     private void BeforeStatement()
     {
-        if (HasNextUser || !transaction.IsBusy || (!isClosed && IsOpen(dbTransaction)))
+        if (HasNextUser || !transaction.IsBusy)
+        {
+            return;
+        }
+        hasSentNothingSinceCommit = false;
+        if (!isClosed && IsOpen(dbTransaction))
         {
             return;
         }

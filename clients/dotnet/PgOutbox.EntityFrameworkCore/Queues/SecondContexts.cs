@@ -8,7 +8,7 @@ namespace PgOutbox;
 // Brings the further instances of the context that a handler's scope makes into the message's transaction. Their
 // changes would otherwise commit alone, or never. The contexts of a factory are left alone.
 internal sealed class SecondContexts(
-    ContextRegistrations registrations, QueueSession session, DbTransaction transaction)
+    ContextRegistrations registrations, QueueSession session, DbTransaction transaction, Seal seal)
 {
     private readonly ConcurrentQueue<DbContext> known = new();
 
@@ -78,6 +78,7 @@ internal sealed class SecondContexts(
         }
         other.Database.SetDbConnection(session.Connection);
         other.Database.UseTransaction(transaction);
+        HandlerTransaction.ReplaceCurrent(other, seal);
     }
 
     private InvalidOperationException Outside() => new(
