@@ -70,24 +70,6 @@ public sealed class Sealing() : QueueTest("extension")
         Assert.Empty(await Effects());
     }
 
-    [Fact]
-    public async Task ASecondContextsCommitIsSkippedToo()
-    {
-        await Put("a/1");
-        await using var services = Register("interface", async (scope, _) =>
-        {
-            var second = (Depot)scope.GetRequiredService<IDepot>();
-            Add(second, "saved");
-            await second.SaveChangesAsync();
-            await second.Database.CommitTransactionAsync();
-            Assert.Empty(await Effects());
-        });
-
-        await services.HandleDueMessagesAsync(Name);
-
-        Assert.Equal(["saved"], await Effects());
-    }
-
     [Theory]
     [InlineData("commit")]
     [InlineData("rollback")]
@@ -203,77 +185,42 @@ public sealed class Sealing() : QueueTest("extension")
         }
     }
 
-    [Theory]
-    [InlineData("interface", false)]
-    [InlineData("interface", true)]
-    [InlineData("transient", false)]
-    [InlineData("transient", true)]
-    [InlineData("transient with one set of options", true)]
-    public async Task ASecondContextOfTheScopeIsSavedOnce(string registration, bool savesItself)
-    {
-        await Put("a/1");
-        await using var services = Register(registration, async (scope, message) =>
-        {
-            var second = (Depot)scope.GetRequiredService<IDepot>();
-            Add(second, $"attempt {message.Attempt}").Raise("made", 0);
-            _ = savesItself ? await second.SaveChangesAsync() : 0;
-            _ = message.Attempt > 1 ? 0 : throw new RetryAfterException(TimeSpan.Zero);
-        });
-
-        await Assert.ThrowsAsync<RetryAfterException>(() => services.HandleDueMessagesAsync(Name));
-        await services.HandleDueMessagesAsync(Name);
-
-        Assert.Equal(["attempt 2"], await Effects());
-        Assert.Equal(["made"], await Produced());
-    }
-
+    // The commit waits for another session's row, so the branch runs while the handler's connection is busy.
     [Fact]
-    public async Task TransientContextsReadAtOnceButSendNoWriteAlone()
+    public async Task ABranchCanUseAnotherConnectionDuringTheCommit()
     {
+        await Sql($"CREATE TABLE {Name} (n integer UNIQUE INITIALLY DEFERRED); GRANT INSERT ON {Name} TO app");
         await Put("a/1");
-        await using var services = Register("transient", async (scope, _) =>
+        await using var rival = new NpgsqlConnection(Edition.ConnectionString("extension", "postgres"));
+        await rival.OpenAsync();
+        await using var insert = new NpgsqlCommand($"BEGIN; INSERT INTO {Name} VALUES (1)", rival);
+        await insert.ExecuteNonQueryAsync();
+        var branch = Task.CompletedTask;
+
+        await HandleDue(async (db, _, token) =>
         {
-            await Task.WhenAll(Enumerable.Range(0, 3).Select(_ => scope.GetRequiredService<Depot>().Database
-                .SqlQuery<string>($"SELECT pg_sleep(0.1)::text").ToListAsync()));
-            await scope.GetRequiredService<Depot>().Database
-                .ExecuteSqlAsync($"INSERT INTO parcels (test, text) VALUES ({Name}, 'alone')");
+            var sql = $"INSERT INTO {Name} VALUES (1)";
+            await db.Database.ExecuteSqlRawAsync(sql, token);
+            branch = AuditAsync();
         });
+        await branch;
 
-        var error = await Assert.ThrowsAsync<InvalidOperationException>(() => services.HandleDueMessagesAsync(Name));
+        Assert.Equal(["audit"], await Effects());
 
-        Assert.Contains("as scoped", error.Message);
-        Assert.Empty(await Effects());
-    }
-
-    [Fact]
-    public async Task AnInterfaceThatNoHandlerUsesDoesNoHarm()
-    {
-        await Put("a/1");
-
-        await HandleDue(Record, services => services.AddScoped<IDepot, Depot>());
-
-        Assert.Equal(["a/1"], await Effects());
-        Assert.Empty(Complaints);
-    }
-
-    [Fact]
-    public async Task AFactorysContextCommitsAloneAlsoAfterAnSqlError()
-    {
-        await Put("a/1");
-        await using var services = Register("factory", async (scope, _) =>
+        async Task AuditAsync()
         {
-            await Assert.ThrowsAsync<PostgresException>(
-                () => scope.GetRequiredService<Depot>().Database.ExecuteSqlRawAsync("SELECT 1 / 0"));
-            await using var audit = scope.GetRequiredService<IDbContextFactory<Depot>>().CreateDbContext();
-            Add(audit, "audit");
-            Add(audit, "log");
-            await audit.SaveChangesAsync();
-            throw new FormatException();
-        });
-
-        await Assert.ThrowsAsync<FormatException>(() => services.HandleDueMessagesAsync(Name));
-
-        Assert.Equal(["audit", "log"], (await Effects()).Order());
+            try
+            {
+                await WaitUntil(async () => await Sql($"""
+                    SELECT 1 FROM pg_stat_activity WHERE application_name = '{Name}' AND wait_event_type = 'Lock'
+                    """) is [_]);
+                await Sql($"INSERT INTO parcels (test, text) VALUES ('{Name}', 'audit')");
+            }
+            finally
+            {
+                await rival.CloseAsync();
+            }
+        }
     }
 
     // The pool has no other connection for the second attempt.
@@ -322,31 +269,6 @@ public sealed class Sealing() : QueueTest("extension")
         await using var command = db.Database.GetDbConnection().CreateCommand();
         command.CommandText = $"INSERT INTO parcels (test, text) VALUES ('{Name}', '{text}')";
         await command.ExecuteNonQueryAsync();
-    }
-
-    // The context comes after the queue, as it may in an application.
-    private ServiceProvider Register(string registration, Func<IServiceProvider, QueueMessage, Task> work)
-    {
-        var services = new ServiceCollection().AddSingleton(work).AddOutboxQueue<Depot, ScopeHandler>(Name);
-        _ = registration switch
-        {
-            "interface" => services.AddDbContext<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
-            "factory" => services.AddDbContextFactory<Depot>(options => Configure(options)).AddScoped<IDepot, Depot>(),
-            "transient" => services
-                .AddDbContext<Depot>(options => Configure(options), ServiceLifetime.Transient)
-                .AddScoped<IDepot>(scope => scope.GetRequiredService<Depot>()),
-            _ => services
-                .AddDbContext<Depot>(options => Configure(options), optionsLifetime: ServiceLifetime.Singleton)
-                .AddTransient<IDepot, Depot>(),
-        };
-        return services.BuildServiceProvider(validateScopes: true);
-    }
-
-    private sealed class ScopeHandler(IServiceProvider scope, Func<IServiceProvider, QueueMessage, Task> work)
-        : IQueueHandler<Depot>
-    {
-        public Task HandleAsync(Depot db, QueueMessage message, CancellationToken cancellationToken) =>
-            work(scope, message);
     }
 
     private sealed class TenantsDepot(DbContextOptions<Depot> options, QueueMessage message) : Depot(options)

@@ -8,7 +8,6 @@ namespace PgOutbox;
 internal sealed class ContextRegistrations
 {
     private readonly bool hasTransients;
-    private readonly bool hasOptionsPerScope;
 
     public ContextRegistrations(IServiceCollection services, Type contextType)
     {
@@ -21,17 +20,13 @@ internal sealed class ContextRegistrations
             .Select(service => service.ServiceType)];
         // The contexts of a factory look like transient ones, and are separate on purpose.
         hasTransients = contexts.Any(service => service.Lifetime == ServiceLifetime.Transient)
-            && LifetimeOf(typeof(IDbContextFactory<>)) is null;
-        hasOptionsPerScope = LifetimeOf(typeof(DbContextOptions<>)) is not (null or ServiceLifetime.Singleton);
-
-        ServiceLifetime? LifetimeOf(Type generic) =>
-            unkeyed.LastOrDefault(service => service.ServiceType == generic.MakeGenericType(contextType))?.Lifetime;
+            && unkeyed.All(service => service.ServiceType != typeof(IDbContextFactory<>).MakeGenericType(contextType));
     }
 
     // The services such as IDb in AddScoped<IDb, Db>(), each of which has its own instance.
     public IReadOnlyList<Type> Aliases { get; }
 
     // Only options that are made for each scope tell which scope a context is from.
-    public bool IsTransientOf(IServiceProvider scope, DbContextOptions options) => hasTransients
-        && (!hasOptionsPerScope || options.FindExtension<CoreOptionsExtension>()?.ApplicationServiceProvider == scope);
+    public bool IsTransientOf(IServiceProvider scope, DbContextOptions options) =>
+        hasTransients && options.FindExtension<CoreOptionsExtension>()?.ApplicationServiceProvider == scope;
 }

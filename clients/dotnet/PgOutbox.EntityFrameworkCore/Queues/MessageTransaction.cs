@@ -40,6 +40,9 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     private IDbContextTransaction? transaction;
     private (int Pid, string Id) onServer;
 
+    // The library's latest COMMIT or ROLLBACK. It is set before that makes the connection busy.
+    private volatile Task ending = Task.CompletedTask;
+
     // EF Core's transaction, from TakeAsync() on.
     public IDbContextTransaction Current => transaction!;
 
@@ -47,6 +50,27 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     public bool IsBusy => (State & (ConnectionState.Executing | ConnectionState.Fetching)) != 0;
 
     public ConnectionState State => (session.Connection as NpgsqlConnection)?.FullState ?? session.Connection.State;
+
+    // Whether a statement that begins now can be a handler's on this connection, and has to be judged. While the
+    // library ends the transaction, the connection is busy whatever the handler's branches do on other connections.
+    public bool IsBusyForHandler()
+    {
+        while (IsBusy)
+        {
+            var seen = ending;
+            if (!seen.IsCompleted && Seal.IsOpen(Current.GetDbTransaction()))
+            {
+                // A statement on this connection would still be within the transaction.
+                return false;
+            }
+            // The server has answered, so this wait is short.
+            if (!seen.Wait(QueueSession.Deadline) || (IsBusy && seen == ending))
+            {
+                return true;
+            }
+        }
+        return false;
+    }
 
     // Returns false if the message was no longer there.
     public async Task<bool> TakeAsync(QueueMessage message)
@@ -65,7 +89,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
         }
     }
 
-    public async Task CommitAsync(CancellationToken token)
+    public Task CommitAsync(CancellationToken token) => EndAsync(async () =>
     {
         var rows = await session.QueryAsync(
             queue.Options.RefuseSqlCommit ? $"CLOSE outbox_seal; {CheckSql}" : CheckSql);
@@ -74,7 +98,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
             throw Seal.Ended();
         }
         await Current.CommitAsync(token);
-    }
+    });
 
     // Both return false if the server cannot be asked.
     public async Task<bool> HasCommittedAsync() => await StatusAsync() is [["committed"]];
@@ -92,7 +116,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
             }
             if (transaction is not null && Seal.IsOpen(transaction.GetDbTransaction()))
             {
-                await session.QueryAsync("ROLLBACK").WaitAsync(QueueSession.Deadline);
+                await EndAsync(() => session.QueryAsync("ROLLBACK")).WaitAsync(QueueSession.Deadline);
             }
             return true;
         }
@@ -106,6 +130,20 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     public Task TerminateAsync() => loop.QueryAsync(TerminateSql, [mark.High, mark.Low]);
 
     public ValueTask ForgetAsync() => transaction?.DisposeAsync() ?? default;
+
+    private async Task EndAsync(Func<Task> statements)
+    {
+        var ended = new TaskCompletionSource();
+        ending = ended.Task;
+        try
+        {
+            await statements();
+        }
+        finally
+        {
+            ended.SetResult();
+        }
+    }
 
     private async Task<List<object[]>?> StatusAsync()
     {

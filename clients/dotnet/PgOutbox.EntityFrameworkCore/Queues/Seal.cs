@@ -41,8 +41,8 @@ internal sealed class Seal
         dbTransaction = transaction.Current.GetDbTransaction();
         lease = session.Db.ContextId;
         HandlerTransaction.ReplaceCurrent(session.Db, this);
-        secondContexts = new SecondContexts(queue.Registrations, session, dbTransaction, this);
-        secondContexts.JoinAliases();
+        secondContexts = new SecondContexts(queue, session);
+        secondContexts.WatchAliases();
         session.Connection.StateChange += RefuseReopening;
     }
 
@@ -90,7 +90,7 @@ internal sealed class Seal
                 throw Ended();
             }
             await session.Db.SaveChangesAsync(token);
-            await secondContexts.SaveAsync(token);
+            secondContexts.RefuseLostChanges();
         }
         finally
         {
@@ -167,7 +167,7 @@ internal sealed class Seal
                 break;
             case CommandEventData command when command.EventId == RelationalEventId.CommandExecuting:
                 lastCommand = command.Connection == session.Connection ? command.Command : lastCommand;
-                secondContexts.RefuseWriteOutside(command);
+                secondContexts.BeforeCommand(command);
                 break;
             case ContextInitializedEventData created when !isReleased:
                 secondContexts.Notice(created.Context, created.ContextOptions);
@@ -178,7 +178,7 @@ internal sealed class Seal
     // Npgsql does not say whose statement begins, but it has marked that connection as busy.
     private void BeforeStatement()
     {
-        if (HasNextUser || !transaction.IsBusy)
+        if (HasNextUser || !transaction.IsBusyForHandler())
         {
             return;
         }

@@ -1,64 +1,61 @@
 using System.Collections.Concurrent;
-using System.Data.Common;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Diagnostics;
 
 namespace PgOutbox;
 
-// Brings the further instances of the context that a handler's scope makes into the message's transaction. Their
-// changes would otherwise commit alone, or never. The contexts of a factory are left alone.
-internal sealed class SecondContexts(
-    ContextRegistrations registrations, QueueSession session, DbTransaction transaction, Seal seal)
+// Refuses the writes of the further instances of the context that a handler's scope makes. Their changes would commit
+// alone, or never. They may read, and the contexts of a factory or of another scope are left alone.
+internal sealed class SecondContexts(QueueDefinition queue, QueueSession session)
 {
     private readonly ConcurrentQueue<DbContext> known = new();
+    private volatile bool hasRefused;
 
-    public void JoinAliases()
+    public void WatchAliases()
     {
-        foreach (var alias in registrations.Aliases)
+        foreach (var alias in queue.Registrations.Aliases)
         {
-            if (session.Services.GetService(alias) is DbContext other && other != session.Db)
+            // Contexts of other types can share an alias such as DbContext.
+            if (session.Services.GetService(alias) is DbContext other
+                && other != session.Db && queue.ContextType.IsInstanceOfType(other))
             {
-                known.Enqueue(other);
-                Join(other);
+                Watch(other);
             }
         }
     }
 
-    // Call this when a context is first used. A transient one keeps its own connection until it saves, because
-    // several may read at the same time.
+    // Call this when a context is first used.
     public void Notice(DbContext other, DbContextOptions options)
     {
-        if (other.GetType() == session.Db.GetType() && registrations.IsTransientOf(session.Services, options))
+        if (other.GetType() == session.Db.GetType() && queue.Registrations.IsTransientOf(session.Services, options))
         {
-            known.Enqueue(other);
-            other.SavingChanges += (_, _) => Join(other);
+            Watch(other);
         }
     }
 
-    public void RefuseWriteOutside(CommandEventData command)
+    public void BeforeCommand(CommandEventData command)
     {
-        if (command.ExecuteMethod == DbCommandMethod.ExecuteNonQuery
-            && command.Connection != session.Connection
-            && known.Contains(command.Context))
+        if (command.ExecuteMethod == DbCommandMethod.ExecuteNonQuery && known.Contains(command.Context))
+        {
+            RefuseWriteOutside(command.Context!);
+        }
+    }
+
+    // Call this when the handler has returned. It may have caught a refusal.
+    public void RefuseLostChanges()
+    {
+        if (hasRefused || known.Any(HasChanges))
         {
             throw Outside();
         }
     }
 
-    public async Task SaveAsync(CancellationToken token)
-    {
-        foreach (var other in known.Where(TracksEntities))
-        {
-            await other.SaveChangesAsync(token);
-        }
-    }
-
     // A repository may have disposed its transient context.
-    private static bool TracksEntities(DbContext other)
+    private static bool HasChanges(DbContext other)
     {
         try
         {
-            return other.ChangeTracker.Entries().Any();
+            return other.ChangeTracker.HasChanges();
         }
         catch (ObjectDisposedException)
         {
@@ -66,22 +63,30 @@ internal sealed class SecondContexts(
         }
     }
 
-    private void Join(DbContext other)
+    private void Watch(DbContext other)
     {
-        if (other.Database.GetDbConnection() == session.Connection)
+        known.Enqueue(other);
+        other.SavingChanges += (_, _) =>
         {
-            return;
-        }
-        if (other.Database.CurrentTransaction is not null)
+            if (HasChanges(other))
+            {
+                RefuseWriteOutside(other);
+            }
+        };
+    }
+
+    // The application may have given the context the message's connection.
+    private void RefuseWriteOutside(DbContext other)
+    {
+        if (other.Database.GetDbConnection() != session.Connection)
         {
+            hasRefused = true;
             throw Outside();
         }
-        other.Database.SetDbConnection(session.Connection);
-        other.Database.UseTransaction(transaction);
-        HandlerTransaction.ReplaceCurrent(other, seal);
     }
 
     private InvalidOperationException Outside() => new(
-        $"A second {session.Db.GetType().Name} would write outside the message's transaction. Register the context " +
-        "as scoped, and let its interfaces resolve it with GetRequiredService().");
+        $"A second {queue.ContextType.Name} has changes outside the message's transaction. Register the context " +
+        "as scoped, and let each of its interfaces resolve it, as in " +
+        $"AddScoped<IDb>(services => services.GetRequiredService<{queue.ContextType.Name}>()).");
 }
