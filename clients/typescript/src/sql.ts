@@ -94,20 +94,18 @@ export function messageOf(row: object): OtherMessage {
 }
 
 /**
- * The server evaluates an array from left to right, and its first element gives the handler its own lock_timeout back.
+ * The server evaluates arguments from left to right, so the outer call gives the handler its own lock_timeout back.
+ * num_nulls() only runs the calls in order: it takes any type, and casts would cost the server more than the calls do.
  * The advisory lock shows other sessions whether the transaction lasts, and who runs it, even behind a pooler.
  * The trace goes to all events of the transaction, including those of captured tables.
  */
 export function take(queue: string, eventId: string, traceparent?: string, lockKey?: number): string {
-	const calls = [
-		"current_setting('lock_timeout')",
-		`set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true)`,
-		lockKey && `pg_try_advisory_xact_lock(${lockKey})::text`,
-		`outbox.take(${literal(queue)}, ${literal(eventId)})::text`,
-		traceparent && `set_config('outbox.traceparent', ${literal(traceparent)}, true)`,
-	]
+	let calls = `set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true)`
 
-	return `SELECT set_config('lock_timeout', (ARRAY[${calls.filter(Boolean).join(', ')}])[1], true)`
+	if (lockKey) calls += `, pg_try_advisory_xact_lock(${lockKey})`
+	calls += `, outbox.take(${literal(queue)}, ${literal(eventId)})`
+	if (traceparent) calls += `, set_config('outbox.traceparent', ${literal(traceparent)}, true)`
+	return `SELECT set_config('lock_timeout', current_setting('lock_timeout'), num_nulls(${calls}) IS NOT NULL)`
 }
 
 /** It names park_message() only if a message needs it, because outbox 1.6.0 lacks that function. */
