@@ -7,6 +7,8 @@ import { valueOf } from './sql.js'
 export interface Adapter<Tx> {
 	/** The most connections that the client opens, if it tells. */
 	poolSize?: number | undefined
+	/** Is true for a database in this process, such as PGlite. It has no connection that could die in silence. */
+	isInProcess?: boolean | undefined
 	/** Runs a statement in the transaction, and returns its rows. It has the parameters `$1`, `$2` and so on. */
 	query(tx: Tx, statement: string, values: string[]): Promise<object[]>
 	/** Runs a statement in a `READ COMMITTED` transaction of its own, and returns its rows. */
@@ -20,7 +22,7 @@ export interface Adapter<Tx> {
 export const READ_COMMITTED = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED'
 
 /** A client that commits or rolls back around a callback, and refuses statements afterwards. */
-export interface CallbackClient<Tx> extends Pick<Adapter<Tx>, 'poolSize' | 'query' | 'isOutsideTransaction'> {
+export interface CallbackClient<Tx> extends Omit<Adapter<Tx>, 'queryAlone' | 'transaction'> {
 	/** If there is a seal, the statements of `tx` should pass it. */
 	inTransaction<Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal): Promise<Result>
 	/** Returns a transaction's first statement, with a mark by which the session finds its connection. */
@@ -36,6 +38,7 @@ export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 
 	return {
 		poolSize: client.poolSize,
+		isInProcess: client.isInProcess,
 		query: (...parameters) => client.query(...parameters),
 		isOutsideTransaction: tx => client.isOutsideTransaction?.(tx) ?? false,
 

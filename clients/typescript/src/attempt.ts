@@ -1,11 +1,11 @@
 // One attempt of a worker at a message. It ends with its transaction, whether or not the handler's code does.
 import { randomInt } from 'node:crypto'
-import { DEADLINE_MS, NoAnswer } from './deadlines.js'
+import { NoAnswer, type Deadlines } from './deadlines.js'
 import { codeOf, IN_FAILED_TRANSACTION } from './errors.js'
 import type { OtherMessage } from './events.js'
 import type { Queue } from './queue.js'
 import { WatchedSession } from './session.js'
-import { startDeadline, within } from './timers.js'
+import { within } from './timers.js'
 import type { Watchdog, Watched } from './watchdog.js'
 
 /** A ROLLBACK that takes longer waits behind a statement of the handler, or its connection is dead. */
@@ -28,6 +28,7 @@ export class Attempt<Tx> implements Watched {
 	constructor(
 		private readonly queue: Queue<Tx>,
 		readonly message: OtherMessage,
+		private readonly deadlines: Deadlines,
 		private readonly watchdog: Watchdog,
 		readonly timeoutMs: number | undefined,
 	) {}
@@ -41,7 +42,7 @@ export class Attempt<Tx> implements Watched {
 		return this.queue.observe(this, async () => {
 			const transaction = this.queue.take(this.message, tx => this.work(tx), this.lockKey, this.session)
 
-			if (!this.hasBegun) this.clearTimer = startDeadline(DEADLINE_MS, () => this.fail(new NoAnswer()))
+			if (!this.hasBegun) this.clearTimer = this.deadlines.start(() => this.fail(new NoAnswer()))
 			try {
 				await Promise.race([this.failed, transaction])
 			} catch (error) {

@@ -5,7 +5,7 @@ import { startDeadline } from './timers.js'
 import { untraced, type OpenTelemetry } from './tracing.js'
 
 /** It includes the wait for a connection. */
-export const DEADLINE_MS = 8000
+const DEADLINE_MS = 8000
 const PROBE_DEADLINE_MS = 2000
 const USUAL_POOL_SIZE = 10
 
@@ -27,12 +27,21 @@ export class Deadlines {
 	private probing: Promise<unknown> | undefined
 
 	constructor(
-		private readonly adapter: Pick<Adapter<never>, 'poolSize' | 'queryAlone'>,
+		private readonly adapter: Pick<Adapter<never>, 'poolSize' | 'isInProcess' | 'queryAlone'>,
 		private readonly openTelemetry: OpenTelemetry | undefined,
+		/** Counts the handlers that run on this adapter, in all workers. */
+		private readonly runningHandlers: () => number,
 	) {}
 
 	get poolSize(): number | undefined {
 		return this.adapter.poolSize
+	}
+
+	/** Returns the function that clears the deadline. It is no failure to wait while handlers hold all connections. */
+	start(onMissed: () => void, ms = DEADLINE_MS): () => void {
+		const isExcused = () => this.adapter.isInProcess || this.runningHandlers() >= (this.poolSize ?? Infinity)
+
+		return startDeadline(ms, onMissed, isExcused)
 	}
 
 	/** Rejects with NoAnswer at the deadline. */
@@ -55,10 +64,10 @@ export class Deadlines {
 		const answer = untraced(this.openTelemetry, () => this.adapter.queryAlone(statement, session))
 
 		return new Promise((resolve, reject) => {
-			const clearDeadline = startDeadline(ms, () => {
+			const clearDeadline = this.start(() => {
 				reject(new NoAnswer(answer))
 				onMissed(session)
-			})
+			}, ms)
 
 			answer.finally(clearDeadline).then(resolve, reject)
 		})

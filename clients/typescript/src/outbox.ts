@@ -83,9 +83,13 @@ function handlersByType<Tx>(handlers: object): Map<string | null, AnyHandler<Tx>
 }
 
 /** The workers that share the pool of each adapter. */
-const workersOf = new WeakMap<object, { concurrency: number }[]>()
+const workersOf = new WeakMap<object, { concurrency: number; runningHandlers: number }[]>()
 /** The adapters through which an event was enqueued outside a transaction. */
 const warnedAdapters = new WeakSet<object>()
+
+function runningHandlersOf(adapter: object): number {
+	return workersOf.get(adapter)?.reduce((sum, worker) => sum + worker.runningHandlers, 0) ?? 0
+}
 
 /**
  * Enqueues events and handles queues, through one database client.
@@ -134,7 +138,7 @@ export class Outbox<Events = Record<string, unknown>, Tx = unknown> {
 		checkRange('leaseMs', leaseMs, 1000, DAY_MS)
 		if (timeoutMs !== undefined) checkRange('timeoutMs', timeoutMs, 1, MAX_TIMER_MS)
 
-		const deadlines = new Deadlines(this.adapter, this.options.openTelemetry)
+		const deadlines = new Deadlines(this.adapter, this.options.openTelemetry, () => runningHandlersOf(this.adapter))
 		const setup = this.setup(queue, this.adapter, handlers, options)
 		const others = workersOf.get(this.adapter)?.filter(worker => worker.concurrency > 0) ?? []
 		const taken = others.reduce((sum, worker) => sum + worker.concurrency, 0)

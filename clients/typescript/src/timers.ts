@@ -19,9 +19,13 @@ export async function within<Value>(ms: number, promise: Promise<Value>): Promis
 /**
  * Calls `onMissed` after this time, unless the function that it returns is called first.
  * The time has two parts, so that an answer which has arrived while the event loop was blocked still counts.
+ * If `isExcused` returns true after the first part, the time begins again.
  */
-export function startDeadline(ms: number, onMissed: () => void): () => void {
-	let timer = setTimeout(() => (timer = setTimeout(onMissed, LAST_CHANCE_MS)), ms - LAST_CHANCE_MS)
+export function startDeadline(ms: number, onMissed: () => void, isExcused: () => boolean): () => void {
+	let timer = setTimeout(onLate, ms - LAST_CHANCE_MS)
 
+	function onLate(): void {
+		timer = isExcused() ? setTimeout(onLate, ms - LAST_CHANCE_MS) : setTimeout(onMissed, LAST_CHANCE_MS)
+	}
 	return () => clearTimeout(timer)
 }

@@ -70,7 +70,7 @@ export class QueueWorker<Tx> implements Worker {
 
 	constructor(
 		private readonly queue: Queue<Tx>,
-		deadlines: Deadlines,
+		private readonly deadlines: Deadlines,
 		private readonly log: QueueLog,
 		private readonly settings: WorkerSettings,
 	) {
@@ -82,6 +82,10 @@ export class QueueWorker<Tx> implements Worker {
 	/** The most handlers that can still begin at once. */
 	get concurrency(): number {
 		return this.stopping ? 0 : this.settings.concurrency
+	}
+
+	get runningHandlers(): number {
+		return [...this.attempts.keys()].filter(attempt => attempt.hasBegun).length
 	}
 
 	async stop({ abortAfterMs = ABORT_AFTER_MS, rollBackAfterMs }: StopOptions = {}): Promise<void> {
@@ -179,7 +183,7 @@ export class QueueWorker<Tx> implements Worker {
 	}
 
 	private async handle(message: OtherMessage): Promise<void> {
-		const attempt = new Attempt(this.queue, message, this.watchdog, this.settings.timeoutMs)
+		const attempt = new Attempt(this.queue, message, this.deadlines, this.watchdog, this.settings.timeoutMs)
 
 		this.attempts.set(attempt, this.receivedAt)
 		try {

@@ -5,7 +5,7 @@ import { describe, it, type TestContext } from 'node:test'
 import pg from 'pg'
 import type { Adapter, Message } from 'pg-outbox-client'
 import { onPg, onPool, type Client } from './client.ts'
-import { extensionUrl, Fixture, until } from './fixture.ts'
+import { extensionUrl, Fixture, until, workForHalfAMinute } from './fixture.ts'
 
 const MINUTE_MS = 60_000
 const ENVELOPE = { specversion: '1.0', id: '1', source: 'a shop', type: 'placed', data: { total: 5 } }
@@ -76,6 +76,17 @@ describe('a program for 1.6.0', () => {
 		clock.end()
 		assert.deepEqual(await f.effects(), ['a/placed'])
 		assert.deepEqual(f.log.map(line => /has run for a minute/.test(line)), [true])
+	})
+
+	it("logs no failure while a long handler holds the pool's only connection", async t => {
+		const f = await Fixture.begin(t, extensionUrl, url => onPool(new pg.Pool({ connectionString: url, max: 1 })))
+		const placed = t.mock.fn(() => f.gate)
+
+		await f.put('a/placed')
+		f.work({ placed })
+		await until(() => placed.mock.callCount(), 1)
+		await workForHalfAMinute(t, () => f.work({ placed }))
+		assert.deepEqual(f.log.filter(line => !line.includes('concurrency')), [])
 	})
 
 	it('sleeps no longer than its pollIntervalMs, however long it has been idle', async t => {

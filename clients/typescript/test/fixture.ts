@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import type { TestContext } from 'node:test'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { setImmediate, setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { Outbox } from 'pg-outbox-client'
 import type { Handlers, Message, OutboxOptions, WorkOptions, Worker } from 'pg-outbox-client'
@@ -36,6 +36,19 @@ export async function until<Value>(actual: () => Value | Promise<Value>, expecte
 			if (performance.now() > deadline) throw error
 		}
 	}
+}
+
+/** Starts a worker, and lets half a minute pass on a mocked clock. */
+export async function workForHalfAMinute(t: TestContext, work: () => Worker): Promise<Worker> {
+	t.mock.timers.enable({ apis: ['setTimeout'] })
+	const worker = work()
+
+	for (let second = 0; second < 30; second++) {
+		await setImmediate()
+		t.mock.timers.tick(1000)
+	}
+	t.mock.timers.reset()
+	return worker
 }
 
 const admins = new Map<string, pg.Pool>()

@@ -9,7 +9,7 @@ import { Outbox, type Adapter } from 'pg-outbox-client'
 import { drizzleAdapter } from 'pg-outbox-client/drizzle'
 import { kyselyAdapter } from 'pg-outbox-client/kysely'
 import { pgliteAdapter } from 'pg-outbox-client/pglite'
-import { until } from './fixture.ts'
+import { until, workForHalfAMinute } from './fixture.ts'
 
 const db = new PGlite()
 const adapters: Record<string, Adapter<unknown>> = {
@@ -38,6 +38,15 @@ describe('PGlite', () => {
 			})
 			t.after(() => worker.stop())
 			await until(async () => (await db.query(payloads, [name])).rows, Array(2).fill({ payload: event.payload }))
+			assert.deepEqual(warnings, [])
+		})
+
+		it(`logs nothing while the ${name} adapter waits behind a long transaction`, async t => {
+			const warnings: string[] = []
+			const outbox = new Outbox(adapter, { onLog: ({ message }) => warnings.push(message) })
+			const worker = await db.transaction(() => workForHalfAMinute(t, () => outbox.work(name, {})))
+
+			await worker.stop()
 			assert.deepEqual(warnings, [])
 		})
 	}

@@ -42,6 +42,7 @@ function sessionOf<Tx>(dbOrTx: unknown): DrizzleSession<Tx> | undefined {
 function plainClient<Tx extends Transaction>(db: Database<Tx>, driver: unknown): CallbackClient<Tx> {
 	return {
 		poolSize: sizeOf(driver),
+		isInProcess: has(driver, 'waitReady'),
 		query,
 		isOutsideTransaction: tx => !has(tx, 'rollback'),
 		inTransaction: work => db.transaction(work),

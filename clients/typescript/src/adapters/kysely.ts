@@ -65,6 +65,7 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 	if (pool) outlastLostConnections(pool)
 	return callbackAdapter<Transaction<DB>>({
 		poolSize: sizeOf(pool),
+		isInProcess: db.getExecutor().adapter.supportsMultipleConnections === false,
 		mark: pool ? watchPool(pool).mark : undefined,
 		isOutsideTransaction: tx => !tx.isTransaction,
 

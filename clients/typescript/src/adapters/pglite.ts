@@ -4,6 +4,7 @@ import { callbackAdapter, type Adapter } from '../adapter.js'
 /** The adapter for PGlite without an ORM. PGlite has one connection, so a handler must use only its transaction. */
 export function pgliteAdapter(db: Pick<PGliteInterface, 'transaction'>): Adapter<Transaction> {
 	return callbackAdapter<Transaction>({
+		isInProcess: true,
 		inTransaction: work => db.transaction(work),
 		query: async (tx, statement, values) => (await tx.query<object>(statement, values)).rows,
 		isOutsideTransaction: tx => 'transaction' in tx,
