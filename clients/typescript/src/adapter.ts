@@ -25,15 +25,15 @@ export const READ_COMMITTED = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED'
 export interface CallbackClient<Tx> extends Omit<Adapter<Tx>, 'queryAlone' | 'transaction'> {
 	/** If there is a seal, the statements of `tx` should pass it. */
 	inTransaction<Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal): Promise<Result>
-	/** Returns a transaction's first statement, with a mark by which the session finds its connection. */
-	mark?(statement: string, session: Session): string
+	/** Runs a transaction so that the session finds its connection. */
+	watch?<Result>(session: Session, transaction: () => Result): Result
 }
 
 export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 	function begin<Result>(first: string, work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) {
-		const marked = client.mark?.(first, session) ?? first
+		const run = () => client.inTransaction(tx => client.query(tx, first, []).then(() => work(tx)), session, seal)
 
-		return client.inTransaction(tx => client.query(tx, marked, []).then(() => work(tx)), session, seal)
+		return client.watch ? client.watch(session, run) : run()
 	}
 
 	return {

@@ -53,11 +53,14 @@ export class Attempt<Tx> implements Watched {
 		})
 	}
 
-	/** Makes the adapter roll back, and tells the handler. */
+	/**
+	 * Makes the adapter roll back, and tells a handler that still runs. One that has thrown may have left calls with
+	 * its signal behind, and their rejections would end the process.
+	 */
 	fail(error: unknown): void {
 		this.mayBegin = false
 		this.reject(error)
-		this.controller.abort(error)
+		if (this.isInHandler) this.controller.abort(error)
 	}
 
 	forbidToBegin(): void {
@@ -80,12 +83,14 @@ export class Attempt<Tx> implements Watched {
 		this.startTimeout()
 		this.isInHandler = true
 		try {
-			await Promise.race([this.failed, this.queue.callHandler(this.message, tx, this.controller.signal)])
+			const handled = this.queue.callHandler(this.message, tx, this.controller.signal, this.session)
+
+			await Promise.race([this.failed, handled])
+			this.isInHandler = false
 		} catch (error) {
+			this.isInHandler = false
 			this.fail(error)
 			throw error
-		} finally {
-			this.isInHandler = false
 		}
 	}
 

@@ -2,6 +2,7 @@
 import { ALREADY_TAKEN, codeOf, describe, remedyFor } from './errors.js'
 import type { OtherMessage } from './events.js'
 import type { Queue } from './queue.js'
+import { WatchedSession } from './session.js'
 import { failure } from './steering.js'
 
 const LEASE_MS = 30_000
@@ -16,14 +17,15 @@ export function explain(error: unknown): never {
 /** Returns false if a worker was faster. */
 async function handle<Tx>(queue: Queue<Tx>, message: OtherMessage): Promise<boolean> {
 	const attempt = { message, hasBegun: false }
+	const session = new WatchedSession()
 
 	function work(tx: Tx): Promise<void> {
 		attempt.hasBegun = true
-		return queue.callHandler(message, tx, new AbortController().signal)
+		return queue.callHandler(message, tx, new AbortController().signal, session)
 	}
 
 	try {
-		await queue.observe(attempt, () => queue.take(message, work))
+		await queue.observe(attempt, () => queue.take(message, work, undefined, session))
 		return true
 	} catch (error) {
 		if (!attempt.hasBegun && codeOf(error) === ALREADY_TAKEN) return false

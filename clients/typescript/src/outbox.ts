@@ -38,7 +38,7 @@ export interface HandleOptions<Tx> {
 export interface WorkOptions<Tx> extends HandleOptions<Tx> {
 	/**
 	 * The most handlers that run at once, by default 4. The pool needs a connection for each, and one more.
-	 * The worker lowers the number for a smaller pool, except with Prisma, which does not tell its size.
+	 * The worker lowers the number for a smaller pool. With Kysely and Prisma, the adapter must have got that pool.
 	 */
 	concurrency?: number | undefined
 	/** How long an idle worker sleeps before it looks for messages again. The default is 100. */

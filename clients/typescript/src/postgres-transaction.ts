@@ -33,10 +33,10 @@ function admit(query: Query, seal: Seal): void {
 
 function sealQuery(made: unknown, seal: Seal, session: Session): unknown {
 	if (!(made instanceof Promise)) return made
-	const query = made as unknown as Query
-	const send = query.handler
+	const send = (made as unknown as Query).handler
 
-	function handler(): void {
+	// A query that join() makes from this one shares its handler.
+	function handler(query: Query): void {
 		try {
 			for (const part of query.parts ?? [query]) admit(part, seal)
 		} catch (error) {
@@ -46,8 +46,7 @@ function sealQuery(made: unknown, seal: Seal, session: Session): unknown {
 		seal.noteSent(query.cursorFn || query.streaming ? undefined : session.expect(query.watch()))
 		send(query)
 	}
-	query.handler = Object.assign(handler, send)
-	return query
+	return Object.assign(made, { handler: Object.assign(handler, send) })
 }
 
 function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): PostgresTransaction {

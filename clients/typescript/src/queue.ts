@@ -4,7 +4,7 @@ import { codeOf, UNTRANSLATABLE_CHARACTER } from './errors.js'
 import type { Handler, OtherMessage } from './events.js'
 import type { QueueLog } from './log.js'
 import { measure } from './metrics.js'
-import type { Session } from './session.js'
+import type { Session, WatchedSession } from './session.js'
 import * as sql from './sql.js'
 import { isStructured, unwrap } from './structured.js'
 import { inSpan, traceparentFor, type OpenTelemetry } from './tracing.js'
@@ -57,10 +57,12 @@ export class Queue<Tx> {
 		await adapter.transaction(statement, work, session)
 	}
 
-	async callHandler(received: OtherMessage, tx: Tx, signal: AbortSignal): Promise<void> {
+	/** The writes that a handler has begun, but has not awaited, still get into its transaction. */
+	async callHandler(received: OtherMessage, tx: Tx, signal: AbortSignal, session: WatchedSession): Promise<void> {
 		const message = this.copyForHandler(received)
 
 		await this.handlerOf(message)(message, tx, signal)
+		await session.untilIdle()
 	}
 
 	async giveBack(given: sql.GivenBack[]): Promise<void> {

@@ -13,6 +13,9 @@ export interface Session {
 	lost(error: unknown): void
 }
 
+/** A test's fake timers must not replace it. */
+const nextTick = process.nextTick.bind(process)
+
 export class WatchedSession implements Session {
 	private close: (() => boolean) | undefined
 	private isGivenUp = false
@@ -36,6 +39,15 @@ export class WatchedSession implements Session {
 		this.unanswered.add(answer)
 		answer.then(onAnswer, onAnswer)
 		return answer
+	}
+
+	/** Waits until all statements are answered, and the code that has waited for them sends no further one. */
+	async untilIdle(): Promise<void> {
+		do {
+			if (this.unanswered.size > 0) await Promise.allSettled(this.unanswered)
+			// A tick comes after all reactions of promises.
+			await new Promise(resolve => nextTick(resolve))
+		} while (this.unanswered.size > 0)
 	}
 
 	/** Is false for an adapter that ignores its session. */

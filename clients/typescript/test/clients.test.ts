@@ -144,6 +144,20 @@ function working(url: string, connect: Connect) {
 		assert.deepEqual(Object.values(row!), ['read committed'])
 	})
 
+	it('commits the writes that a handler has begun without awaiting them', async t => {
+		const f = await begin(t)
+		const writes: Promise<unknown>[] = []
+
+		async function writeTwice(tx: unknown, name: string) {
+			await f.client.write(tx, `${f.queue} ${name}1`)
+			await f.client.write(tx, `${f.queue} ${name}2`)
+		}
+		await f.put('a/placed')
+		await f.outbox.drain(f.queue, { placed: (_, tx) => writes.push(writeTwice(tx, 'a'), writeTwice(tx, 'b')) })
+		await Promise.all(writes)
+		assert.deepEqual((await f.effects()).sort(), ['a1', 'a2', 'b1', 'b2'])
+	})
+
 	it('commits a handler whose repository sends BEGIN and COMMIT around its last write', async t => {
 		const f = await begin(t)
 

@@ -89,6 +89,16 @@ describe('a program for 1.6.0', () => {
 		assert.deepEqual(f.log.filter(line => !line.includes('concurrency')), [])
 	})
 
+	it('keeps the signal of a handler that has thrown, whose calls would reject with nobody to hear it', async t => {
+		const f = await Fixture.begin(t, extensionUrl, onPg)
+		const signals: AbortSignal[] = []
+
+		await f.put('a/placed')
+		f.work({ placed: (_message, _tx, signal) => assert.ok(signals.push(signal) > 1) })
+		await until(() => f.stored('id'), [])
+		assert.deepEqual(signals.map(signal => signal.aborted), [false, false])
+	})
+
 	it('sleeps no longer than its pollIntervalMs, however long it has been idle', async t => {
 		const f = await Fixture.begin(t, extensionUrl, onPg)
 		const clock = mockClock(t, f.client)

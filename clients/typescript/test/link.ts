@@ -9,6 +9,7 @@ export class Link {
 	/** The next connection that sends this text is lost in silence, and its session stays. */
 	losesAt: string | undefined
 	private isUp = true
+	private held: (() => void)[] | undefined
 	private readonly sockets = new Set<Socket>()
 	private readonly server = createServer({ noDelay: true }, socket => this.accept(socket))
 	private readonly target: URL
@@ -35,6 +36,21 @@ export class Link {
 		this.isUp = true
 	}
 
+	/** Like a pooler whose server connections are all busy, it lets each BEGIN wait. */
+	holdAtBegin(): void {
+		this.held = []
+	}
+
+	letGo(): void {
+		for (const send of this.held ?? []) send()
+		this.held = undefined
+	}
+
+	private forward(data: Buffer, to: Socket): void {
+		if (this.held && /begin/i.test(data.toString())) this.held.push(() => to.write(data))
+		else to.write(data)
+	}
+
 	private fail(client: Socket): void {
 		this.failures++
 		client.resetAndDestroy()
@@ -54,7 +70,7 @@ export class Link {
 		for (const [from, to] of [[client, server], [server, client]] as const) {
 			this.sockets.add(from)
 			from.on('error', () => {}).on('close', () => isLost || to.destroy())
-			from.on('data', data => isLost || to.write(data))
+			from.on('data', (data: Buffer) => isLost || this.forward(data, to))
 		}
 	}
 }

@@ -2,6 +2,7 @@
 // clients.test.ts runs these tests one after another, because it has loaded the clients.
 import assert from 'node:assert/strict'
 import { it, type TestContext } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Transaction } from 'kysely'
 import pg from 'pg'
 import type { Message } from 'pg-outbox-client'
@@ -12,6 +13,7 @@ import type { PrismaClient } from '../build/prisma/client.ts'
 import { client } from './client.ts'
 import { clients } from './clients.ts'
 import { extensionUrl, Fixture, until, type Connect } from './fixture.ts'
+import { Link } from './link.ts'
 
 type Work<Tx> = (f: Fixture, tx: Tx, message: Message) => unknown
 
@@ -72,6 +74,13 @@ function ofPostgres() {
 			await tx.savepoint(inner => inner`COMMIT`)
 		}))
 
+	it('postgres.js: runs a query that join() has made', t =>
+		staysSealed<TransactionSql>(t, clients.postgres, async (_, tx) => {
+			const union = tx` UNION ALL `.join([tx`SELECT 1`, tx`SELECT 2`])
+
+			assert.equal((await union).length, 2)
+		}))
+
 	it('postgres.js: fails a handler that calls rollback() and returns', async t => {
 		const { effects, error } = await outcomeOf<TransactionSql>(t, clients.postgres, (_, tx) => tx.rollback())
 
@@ -87,6 +96,19 @@ function ofKysely() {
 
 			assert.equal(sql, 'select 1 as "camel_case"')
 		}))
+
+	it("Kysely: closes its own connection whose BEGIN has no answer, and not the application's", async t => {
+		const link = new Link(extensionUrl)
+		const f = await Fixture.begin(t, extensionUrl, clients.kysely, { url: await link.listen() })
+
+		link.holdAtBegin()
+		const ofApplication = f.client.transaction(tx => f.client.write(tx, `${f.queue} request`))
+		f.work({})
+		await until(() => f.log.some(line => line.includes('did not answer')), true)
+		link.letGo()
+		await ofApplication
+		assert.deepEqual(await f.effects(), ['request'])
+	})
 }
 
 function ofPrisma() {
@@ -95,6 +117,15 @@ function ofPrisma() {
 			await tx.$executeRaw`COMMIT`
 			await tx.$transaction(inner => inner.$queryRawUnsafe('COMMIT'))
 		}))
+
+	it('Prisma: writes an object with private fields as its toJSON() says', async t => {
+		const outcome = await outcomeOf<PrismaClient>(t, clients.prisma, (f, tx) =>
+			tx.effect.create({ data: { name: new URL(`queue:${f.queue}`) as never } }).then(({ name }) => {
+				assert.equal(name, `queue:${f.queue}`)
+			}))
+
+		assert.equal(outcome.error, undefined)
+	})
 
 	it('Prisma: rolls back only after the last statement of a running operation', async t => {
 		const lock = "SELECT 1 FROM pg_locks WHERE relation = 'effects'::regclass AND NOT granted"
@@ -120,6 +151,14 @@ function ofPrisma() {
 function ofTypeorm() {
 	const write = (tx: EntityManager, name: string) => tx.query('INSERT INTO effects (name) VALUES ($1)', [name])
 
+	function onDataSource(db: DataSource) {
+		return client(typeormAdapter(db), {
+			transaction: work => db.transaction(work),
+			write,
+			close: async () => db.isInitialized && (await db.destroy()),
+		})
+	}
+
 	/** Its subscriber writes before and after the commit of a runner that has a queue's name in its data. */
 	async function withSubscriber(url: string) {
 		const db = await new DataSource({ type: 'postgres', url }).initialize()
@@ -127,11 +166,7 @@ function ofTypeorm() {
 			queryRunner.data.queue ? write(manager, `${queryRunner.data.queue} ${when}`) : undefined
 
 		db.subscribers.push({ beforeTransactionCommit: hook('before'), afterTransactionCommit: hook('after') })
-		return client(typeormAdapter(db), {
-			transaction: work => db.transaction(work),
-			write,
-			close: () => db.destroy(),
-		})
+		return onDataSource(db)
 	}
 
 	async function commitAndRelease(f: Fixture, { queryRunner }: EntityManager) {
@@ -147,10 +182,37 @@ function ofTypeorm() {
 		await staysSealed(t, withSubscriber, commitAndRelease)
 	})
 
+	it('TypeORM: commits nothing if a test shares one runner, inside its own transaction', async t => {
+		const db = await new DataSource({ type: 'postgres', url: extensionUrl }).initialize()
+		const f = await Fixture.begin(t, extensionUrl, () => onDataSource(db))
+		const runner = db.createQueryRunner()
+
+		t.mock.method(db, 'createQueryRunner', () => runner)
+		t.mock.method(runner, 'release', () => Promise.resolve())
+		await runner.startTransaction()
+		await runner.query('SET LOCAL outbox.queue_testing = on')
+		await f.outbox.putMessage(f.queue, f.event('a/placed'))
+		assert.equal(await f.outbox.drain(f.queue, { placed: f.record }).finally(() => t.mock.reset()), 1)
+		await runner.rollbackTransaction()
+		assert.deepEqual([await f.effects(), await f.stored('id')], [[], []])
+	})
+
 	it('TypeORM: commits although the handler has left a savepoint open', async t => {
 		const outcome = await outcomeOf<EntityManager>(t, clients.typeorm, (_, tx) => tx.queryRunner!.startTransaction())
 
 		assert.deepEqual(outcome, { effects: ['a/placed'], error: undefined })
+	})
+
+	it('TypeORM: destroy() waits for a running handler', async t => {
+		const db = await new DataSource({ type: 'postgres', url: extensionUrl }).initialize()
+		let destroyed: Promise<void> | undefined
+		const outcome = await outcomeOf<EntityManager>(t, () => onDataSource(db), async () => {
+			destroyed = db.destroy()
+			await nextTurn()
+		})
+
+		await destroyed
+		assert.deepEqual(outcome.effects, ['a/placed'])
 	})
 }
 

@@ -66,7 +66,7 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 	return callbackAdapter<Transaction<DB>>({
 		poolSize: sizeOf(pool),
 		isInProcess: db.getExecutor().adapter.supportsMultipleConnections === false,
-		mark: pool ? watchPool(pool).mark : undefined,
+		watch: pool ? watchPool(pool).watch : undefined,
 		isOutsideTransaction: tx => !tx.isTransaction,
 
 		async query(tx, statement, values) {

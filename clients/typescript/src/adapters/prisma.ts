@@ -17,6 +17,8 @@ interface Client<Tx> {
 interface Operation {
 	operation: string
 	args: unknown
+	/** It is not public. Unlike `args`, its arguments are no copy, which would lose an object's `toJSON()`. */
+	__internalParams?: { args?: unknown }
 	query: (args: unknown) => PromiseLike<unknown>
 }
 
@@ -63,8 +65,8 @@ class Operations {
 		}
 	}
 
-	private async run({ operation, args, query }: Operation): Promise<unknown> {
-		const answer = Promise.resolve(query(this.admit(operation, args)))
+	private async run(operation: Operation): Promise<unknown> {
+		const answer = Promise.resolve(operation.query(this.admit(operation)))
 
 		this.running.add(answer)
 		this.seal.noteSent(answer)
@@ -78,15 +80,18 @@ class Operations {
 		}
 	}
 
-	/** The arguments are a copy. Those of a raw query are its text and values, or a template. */
-	private admit(operation: string, args: unknown): unknown {
+	/** Returns the arguments to use. Those of a raw query are its text and values, or a template. */
+	private admit({ operation, args, __internalParams }: Operation): unknown {
 		const isRaw = /^\$(query|execute)Raw(Unsafe)?$/.test(operation)
 		const texts = isRaw ? ((args as { strings?: string[] }).strings ?? (args as string[])) : []
 
 		// A statement with parameters cannot end a transaction.
-		if (texts.length === 1) texts[0] = this.seal.admit(texts[0]!)
-		else this.seal.admit('')
-		return args
+		if (texts.length === 1) {
+			texts[0] = this.seal.admit(texts[0]!)
+			return args
+		}
+		this.seal.admit('')
+		return __internalParams?.args ?? args
 	}
 }
 
@@ -96,7 +101,7 @@ export function prismaAdapter<Tx extends Transaction>(prisma: Client<Tx>, option
 
 	return callbackAdapter<Tx>({
 		poolSize: sizeOf(pool),
-		mark: pool && watchPool(pool).mark,
+		watch: pool && watchPool(pool).watch,
 		query: async (tx, statement, values) => (await tx.$queryRawUnsafe(statement, ...values)) as object[],
 		isOutsideTransaction: tx => typeof (tx as { $connect?: unknown }).$connect === 'function',
 

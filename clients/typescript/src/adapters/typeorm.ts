@@ -9,6 +9,7 @@ const DEFAULT_POOL_SIZE = 10
 
 /** The depth is not public. It is 1 outside all savepoints. */
 type Runner = QueryRunner & { transactionDepth: number }
+type Driver = DataSource['driver'] & { connectedQueryRunners: QueryRunner[] }
 
 /** A runner's transaction. The handler and TypeORM's subscribers share that runner, but only this class can end it. */
 class RunnerTransaction {
@@ -17,6 +18,7 @@ class RunnerTransaction {
 	private readonly own: Pick<QueryRunner, 'commitTransaction' | 'rollbackTransaction'>
 
 	constructor(
+		private readonly driver: Driver,
 		private readonly runner: Runner,
 		private readonly client: PgClient,
 		session: Session,
@@ -34,7 +36,7 @@ class RunnerTransaction {
 			connect: () => Promise.resolve(transaction.handle),
 			commitTransaction: () => (isNested() ? own.commitTransaction.call(runner) : runner.query('COMMIT')),
 			rollbackTransaction: () => (isNested() ? own.rollbackTransaction.call(runner) : runner.query('ROLLBACK')),
-			release: () => Promise.resolve(),
+			release: () => Promise.resolve(this.leaveDriver()),
 		})
 	}
 
@@ -57,6 +59,14 @@ class RunnerTransaction {
 		this.transaction.leave()
 	}
 
+	/** DataSource.destroy() releases the runners of this list until it is empty, and then waits for the pool. */
+	private leaveDriver(): void {
+		const { connectedQueryRunners } = this.driver
+		const index = connectedQueryRunners.indexOf(this.runner)
+
+		if (index >= 0) connectedQueryRunners.splice(index, 1)
+	}
+
 	/** A subscriber may use the runner after the commit. */
 	private unseal(): void {
 		const { runner, own, client } = this
@@ -75,11 +85,11 @@ class RunnerTransaction {
 
 async function inTransaction(
 	dataSource: DataSource,
+	runner: Runner,
 	firstStatement: string,
 	work: (manager: EntityManager) => Promise<void>,
 	session: Session,
 ): Promise<void> {
-	const runner = dataSource.createQueryRunner() as Runner
 	const release = runner.release.bind(runner)
 	const client = (await runner.connect()) as PgClient
 	let transaction
@@ -91,7 +101,7 @@ async function inTransaction(
 			void release()
 			return true
 		})
-		transaction = new RunnerTransaction(runner, client, session)
+		transaction = new RunnerTransaction(dataSource.driver as Driver, runner, client, session)
 		await runner.startTransaction()
 		await runner.query(firstStatement)
 		transaction.seal()
@@ -118,20 +128,27 @@ export function typeormAdapter(dataSource: DataSource): Adapter<EntityManager> {
 
 	// Only this driver's connections are clients of node-postgres.
 	if (dataSource.options.type !== 'postgres') return plain
+
+	function transaction(first: string, work: (manager: EntityManager) => Promise<void>, session?: Session) {
+		const runner = dataSource.createQueryRunner() as Runner
+
+		// A test can share one runner, inside a transaction that it rolls back. TypeORM then uses savepoints.
+		if (runner.isTransactionActive) return plain.transaction(first, work, session)
+		return inTransaction(dataSource, runner, first, work, session ?? new WatchedSession())
+	}
+
 	return {
 		...plain,
+		transaction,
 
-		async queryAlone(statement, session = new WatchedSession()) {
+		async queryAlone(statement, session) {
 			let rows: object[] = []
 
 			async function read(manager: EntityManager): Promise<void> {
 				rows = await manager.query<object[]>(statement)
 			}
-			await inTransaction(dataSource, READ_COMMITTED, read, session)
+			await transaction(READ_COMMITTED, read, session)
 			return rows
 		},
-
-		transaction: (firstStatement, work, session = new WatchedSession()) =>
-			inTransaction(dataSource, firstStatement, work, session),
 	}
 }
