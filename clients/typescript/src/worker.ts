@@ -85,7 +85,7 @@ export class QueueWorker<Tx> implements Worker {
 	}
 
 	get runningHandlers(): number {
-		return [...this.attempts.keys()].filter(attempt => attempt.hasBegun).length
+		return [...this.attempts.keys()].filter(attempt => attempt.isInHandler).length
 	}
 
 	async stop({ abortAfterMs = ABORT_AFTER_MS, rollBackAfterMs }: StopOptions = {}): Promise<void> {

@@ -282,6 +282,20 @@ function outlasting() {
 		})
 	}
 
+	it("goes on if the pool's only connection dies in silence while it ends a session", async t => {
+		const link = new Link(extensionUrl)
+		const connectionString = await link.listen()
+		const f = await Fixture.begin(t, extensionUrl, () => onPool(new pg.Pool({ connectionString, max: 1 })))
+		const hang = (tx: unknown) => (tx as pg.PoolClient).query('SELECT pg_sleep(600)')
+		const placed = (message: Message, tx: unknown) => (message.attempt === 1 ? hang(tx) : f.record(message, tx))
+
+		link.losesAt = 'pg_terminate_backend'
+		await f.put('a/placed')
+		f.work({ placed }, { timeoutMs: 2000 })
+		await until(async () => (await f.effects()).length, 1)
+		assert.match(f.log.join(), /did not answer/)
+	})
+
 	it('gives back what a receive() returns after its deadline', async t => {
 		const f = await Fixture.begin(t, extensionUrl, onPg)
 		const { adapter } = f.client
