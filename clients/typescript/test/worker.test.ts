@@ -289,6 +289,8 @@ function outlasting() {
 		const hang = (tx: unknown) => (tx as pg.PoolClient).query('SELECT pg_sleep(600)')
 		const placed = (message: Message, tx: unknown) => (message.attempt === 1 ? hang(tx) : f.record(message, tx))
 
+		// The session behind the lost connection would keep this process alive.
+		t.after(() => link.cut())
 		link.losesAt = 'pg_terminate_backend'
 		await f.put('a/placed')
 		f.work({ placed }, { timeoutMs: 2000 })
