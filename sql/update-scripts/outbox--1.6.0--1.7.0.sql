@@ -2531,8 +2531,9 @@ BEGIN
         IF due.attempts = 2 AND due.last_error IN (lapsed, outbox.overdue_error()) THEN
             turn_is_taken := coalesce(turn_is_taken, EXISTS (
                 SELECT FROM outbox.queued_message m
-                WHERE m.queue = q.id AND m.due_at > began AND m.leased AND m.attempts = 3 AND m.last_error = lapsed
-                  AND m.failed_at > began - interval '1 min'));
+                WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
+                  AND NOT m.parked AND m.failed_at > began - interval '1 min'
+                  AND m.leased AND m.attempts = 3 AND m.last_error = lapsed));
             CONTINUE WHEN turn_is_taken;
         END IF;
         IF due.leased THEN

@@ -129,8 +129,13 @@ ok(never_within(0.3, sub { receive() ne '' }), 'the other waits for its end');
 give_back($third =~ s/#3//r, 3, 'NULL');
 comes($third =~ tr/ab/ba/r, 'and then gets its own');
 is(receive(), '', 'for which the first one waits, although it was given back untried');
-sql(q{UPDATE outbox.queued_message SET failed_at = failed_at - interval '1 min' WHERE leased});
-comes($third, 'but only for a minute of a long lease');
+sql('UPDATE outbox.queued_message SET due_at = clock_timestamp() WHERE leased');
+my $in_turn = app_session();
+$in_turn->query_safe('BEGIN; ' . take($third =~ tr/ab/ba/r =~ s/#3//r));
+is(receive(), '', 'and waits on if that handler outlasts its lease');
+$in_turn->quit;
+sql(q{UPDATE outbox.queued_message SET failed_at = failed_at - interval '1 min', due_at = now() + '1 h' WHERE leased});
+comes($third, 'but only for a minute');
 
 # Another handler polls between the rollback of a slow one and its give_back().
 new_queue();
