@@ -106,6 +106,20 @@ watch_memory() {
 
 # ----------------------------------------------------------------- servers
 
+# Installs the last release into a second copy of PostgreSQL, below $WORK/before, and sets $release to its version.
+# The sections of a run share that copy.
+install_release() {
+	local commit
+	read -r release commit <"$ROOT/sql/update/RELEASED"
+	[ ! -x "$WORK/before$PG_BIN/outbox-sidecar" ] || return 0
+	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
+	copy_postgres "$WORK/before"
+	mkdir -p "$WORK/before/src"
+	git -C "$ROOT" archive "$commit" | tar -C "$WORK/before/src" --no-same-owner -xf -
+	quietly make -C "$WORK/before/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$WORK/before" install
+	chmod -R a+rX "$WORK/before"
+}
+
 # A new cluster, with these settings besides the common ones. Checkpoints come
 # when a section asks for them, so that none falls into one side only.
 fresh_postgres() {

@@ -31,6 +31,11 @@ table_row() {
 	printf '\n'
 }
 
+# compare_row TEXT FIGURE [DECIMALS]: of the figures release_FIGURE, tree_FIGURE and ratio_FIGURE.
+compare_row() {
+	table_row "$1" "$(spread "release_$2" "${3:-0}")" "$(spread "tree_$2" "${3:-0}")" "$(spread "ratio_$2" 2)"
+}
+
 # target TEXT FIGURE at_least|at_most|below GOAL [DECIMALS]: one line of the table
 # of targets, by the figure's median.
 target() {

@@ -1,18 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A database without routes: this tree against the last release, which is built from the git history.
 
-# Installs the release into a second copy of PostgreSQL.
-install_release() {
-	local commit
-	read -r release commit <"$ROOT/sql/update/RELEASED"
-	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
-	copy_postgres "$WORK/before"
-	mkdir -p "$WORK/before/src"
-	git -C "$ROOT" archive "$commit" | tar -C "$WORK/before/src" --no-same-owner -xf -
-	quietly make -C "$WORK/before/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$WORK/before" install
-	chmod -R a+rX "$WORK/before"
-}
-
 # with_version release|tree: in a new cluster.
 with_version() {
 	local PG_BIN=$PG_BIN pid cpu
@@ -86,9 +74,6 @@ run_before() {
 		record_ratios "ratio_$figure" "tree_$figure" "release_$figure" >/dev/null
 	done
 }
-
-# compare_row TEXT FIGURE [DECIMALS]
-compare_row() { table_row "$1" "$(spread "release_$2" "${3:-0}")" "$(spread "tree_$2" "${3:-0}")" "$(spread "ratio_$2" 2)"; }
 
 report_before() {
 	cat <<-TEXT

@@ -20,11 +20,11 @@ my @on_page = qw(peers peers-replicas peers-load drain replicas latency enqueue 
 
 make_path("$root/scripts", "$root/bench/sections");
 copy("$checkout/bench/$_", "$root/bench") or die "$_: $!" foreach qw(run lib.sh report.sh versus.sh plot.awk);
-append_to_file("$root/bench/brokers.sh", '');
+append_to_file("$root/$_", '') foreach qw(bench/brokers.sh scripts/compiler_cache.sh);
 append_to_file("$root/scripts/lib.sh", <<'SH');
 PG_CONFIG=true
 for mock in need need_extension prepare_packages install_extension quietly start_nats nats-server stop_brokers \
-	empty_stream_elsewhere; do
+	empty_stream_elsewhere use_compiler_cache; do
 	eval "$mock() { :; }"
 done
 say() { echo "$*"; }
