@@ -10,10 +10,12 @@ use warnings;
 
 use Exporter 'import';
 use JSON::PP;
+use OutboxContractBatches;
 use OutboxContractCases;
 use OutboxContractChecks;
 use OutboxContractHandlers;
 use OutboxContractTroubles;
+use OutboxContractWaking;
 use OutboxContractWorker;
 use OutboxDocs qw(page_text);
 use OutboxExamples qw(find_pooler start_pooler);
@@ -48,6 +50,9 @@ CONF
 	$node->safe_psql('postgres', <<'SQL');
 CREATE ROLE owner LOGIN;
 CREATE ROLE app LOGIN;
+CREATE ROLE sleeper LOGIN IN ROLE app;
+CREATE ROLE logged LOGIN IN ROLE app;
+ALTER ROLE logged SET log_statement = 'all';
 CREATE ROLE unusual LOGIN IN ROLE app;
 ALTER ROLE unusual SET default_transaction_isolation = 'serializable';
 ALTER ROLE unusual SET lock_timeout = '7min';
@@ -86,7 +91,7 @@ sub _is_chosen
 sub _choose_places
 {
 	my @clients = @_;
-	my $pooler = start_pooler($node, 'kit', qw(app unusual), { pool_size => 50 });
+	my $pooler = start_pooler($node, 'kit', qw(app sleeper unusual), { pool_size => 50 });
 
 	@places = grep { _is_chosen(CONTRACT_CLIENTS => $_->{label}) }
 	  (map { { label => $_, client => $_, database => 'postgres', port => $node->port } } @clients),
@@ -95,6 +100,7 @@ sub _choose_places
 }
 
 # Starts a worker with a new queue in each of the places. The setup is that of OutboxContractWorker.
+# It can also name a first_message, which is stored before the start.
 sub _workers
 {
 	my ($part, $where, %setup) = @_;
@@ -103,9 +109,11 @@ sub _workers
 	foreach my $place (@$where)
 	{
 		my %options = (%{ $setup{options} // {} }, $place->{pooler} ? (pooler => JSON::PP::true) : ());
+		my $worker = OutboxContractWorker->new(node => $node, command => $command, %$place,
+			queue => "${part}_$place->{label}", %setup, options => \%options);
 
-		push @workers, OutboxContractWorker->new(node => $node, command => $command, %$place,
-			queue => "${part}_$place->{label}", %setup, options => \%options)->start;
+		$worker->put($setup{first_message}, [ work() ]) if $setup{first_message};
+		push @workers, $worker->start;
 	}
 	return \@workers;
 }
@@ -129,6 +137,57 @@ sub _check_with_options
 	check_leniency($workers);
 	check_timeout($workers);
 	stop_workers($workers);
+	return;
+}
+
+# A client that cannot give a connection, or whose connections lead to PgBouncer, is told where to listen.
+sub _begin_waking
+{
+	my %needs_option = map { $_ => 1 } 'kit', @_;
+	my @workers;
+
+	foreach my $place (@places)
+	{
+		my %options = (pollMs => 3_600_000, $needs_option{ $place->{label} } ? (listen => 0 + $node->port) : ());
+
+		push @workers, @{ _workers('waking', [$place], user => 'sleeper', options => \%options) };
+	}
+	return begin_waking(\@workers, $node);
+}
+
+sub _check_without_listener
+{
+	my @first = @_;
+	my $proxy = OutboxProxy->start(target => $node->port);
+
+	_check_alone(\&check_without_listening, 'deaf', \@first,
+		options => { pollMs => 3_600_000, listen => JSON::PP::false }, first_message => 'early/1');
+	$proxy->mode('cut');
+	_check_alone(sub { check_refused_listener(shift, $proxy) }, 'refused', \@first,
+		options => { listen => 0 + $proxy->port });
+	return;
+}
+
+sub _check_batches
+{
+	my @first = @_;
+	my $workers = _workers('batches', \@places, options => { batchSize => 10 });
+
+	check_batches($workers);
+	check_stop($workers);
+	_check_alone(\&check_batch_timeout, 'batch_options', \@first,
+		options => { batchSize => 10, timeoutMs => 2000, lenient => JSON::PP::true });
+	return;
+}
+
+sub _check_versions
+{
+	my ($released_command, @first) = @_;
+
+	_check_alone(\&check_batches_on_old_database, 'old_batches', \@first, database => 'old',
+		options => { batchSize => 10 });
+	_check_alone(\&check_old_database, 'old', \@first, database => 'old');
+	_check_alone(\&check_plain_work, 'released', \@places, command => $released_command);
 	return;
 }
 
@@ -170,6 +229,7 @@ sub check_contract
 
 	check_restart($usual, $node) if _runs('restart');
 	my @slow = _runs('slow') ? begin_slow_handler(_workers('slow', \@first)) : ();
+	push @slow, begin_idling(_workers('idle', \@first, user => 'logged'), $node) if _runs('waking');
 	my @waiting = (
 		_runs('pool') ? begin_full_pool(_workers('pool', \@places, options => { poolSize => 3 })) : (),
 		_runs('silence') ? _begin_silence() : ());
@@ -179,13 +239,16 @@ sub check_contract
 	check_signals($usual) if _runs('signals');
 	check_steering($usual) if _runs('steering');
 	$_->() foreach @waiting;
+	push @slow, _begin_waking(@{ $library{listen_by_option} // [] }) if _runs('waking');
+	check_polling($usual) if _runs('waking');
 	check_locks($usual) if _runs('locks');
 	check_hanging($usual) if _runs('hanging');
 	check_stop($usual);
 	_check_with_options() if _runs('timeout');
 	_check_alone(\&check_crashes, 'crashes', \@first, max_attempts => 3) if _runs('crashes');
-	_check_alone(\&check_old_database, 'old', \@first, database => 'old') if _runs('versions');
-	_check_alone(\&check_plain_work, 'released', \@places, command => $library{released_command}) if _runs('versions');
+	_check_batches(@first) if _runs('batches');
+	_check_without_listener(@first) if _runs('waking');
+	_check_versions($library{released_command}, @first) if _runs('versions');
 	$_->() foreach @slow;
 	_check_page(@{ $library{clients} });
 	check_no_crash($node);

@@ -15,10 +15,11 @@ use OutboxContractChecks;
 use Test::More;
 
 our @EXPORT = qw(check_seal check_errors check_steering check_signals check_hanging check_timeout check_leniency);
+our @EXPORT_OK = qw(cases_of handle_cases measurements);
 
 my $has_failed = 'failed_at IS NOT NULL AND NOT leased';
 
-sub _cases_of
+sub cases_of
 {
 	my ($worker) = @_;
 	my %cannot_pass = cannot_pass($worker->client);
@@ -45,11 +46,11 @@ sub _let_late_branches_write
 }
 
 # Handles two messages of each case whose name matches.
-sub _handle_cases
+sub handle_cases
 {
 	my ($workers, $pattern) = @_;
 	my %steps_of = careless_cases();
-	my %cases_of = map { $_ => [ grep { $_ =~ $pattern } _cases_of($_) ] } @$workers;
+	my %cases_of = map { $_ => [ grep { $_ =~ $pattern } cases_of($_) ] } @$workers;
 
 	foreach my $worker (@$workers)
 	{
@@ -66,12 +67,12 @@ sub check_seal
 	my $late = qr/late branch|keeps its handle/;
 
 	# These come last, because another case could close the connections that they keep.
-	_handle_cases($workers, qr/^(?!.*$late)/);
-	_handle_cases($workers, $late);
+	handle_cases($workers, qr/^(?!.*$late)/);
+	handle_cases($workers, $late);
 	_let_late_branches_write($workers);
 	foreach my $worker (@$workers)
 	{
-		my @cases = _cases_of($worker);
+		my @cases = cases_of($worker);
 
 		is($worker->effects_of($_), '1:ab 2:ab, 2 events', $worker->label . ": \"$_\" has each effect once, in order")
 		  foreach @cases;
@@ -148,7 +149,7 @@ sub check_steering
 	return;
 }
 
-sub _measurements
+sub measurements
 {
 	my ($worker, $name) = @_;
 
@@ -195,9 +196,9 @@ sub check_signals
 	each_is_done($workers, 'a traced message is handled', 'traced/1');
 	eventually($workers, '... and its spans end', sub { 2 <= grep { $_->{trace} eq $trace } $_->lines('span') });
 	_check_log_and_traces($_, $trace) foreach @$workers;
-	eventually($workers, 'messages are counted', sub { _measurements($_, 'messaging.client.consumed.messages') > 0 });
+	eventually($workers, 'messages are counted', sub { measurements($_, 'messaging.client.consumed.messages') > 0 });
 	eventually($workers, 'failed and successful attempts have durations', sub {
-		my @durations = _measurements($_, 'messaging.process.duration');
+		my @durations = measurements($_, 'messaging.process.duration');
 		my $failed = grep { $_->{attributes}{'error.type'} } @durations;
 
 		return $failed > 0 && $failed < @durations;

@@ -112,11 +112,12 @@ sub check_stop
 {
 	my ($workers) = @_;
 
-	$_->put('stopped/1', [ work(), step(note => 'began'), step('await_cancel') ]) foreach @$workers;
+	$_->put_all([ 'stopped/1', [ work(), step(note => 'began'), step('await_cancel') ] ], [ 'stopped/2', [ work() ] ])
+	  foreach @$workers;
 	eventually($workers, 'a handler runs', sub { $_->has_noted('stopped/1', 'began') });
 	stop_workers($workers);
 	eventually($workers, '... and the stop costs no attempt',
-		sub { $_->are('attempts = 0 AND NOT leased', 'stopped/1') });
+		sub { $_->are('attempts = 0 AND NOT leased', 'stopped/1', 'stopped/2') });
 	each_is($workers, '... and leaves nothing', sub { $_->effects_of('stopped') }, 'nothing, 0 events');
 	return;
 }

@@ -1,0 +1,210 @@
+# OutboxContractBatches.pm
+#
+# The parts of the libraries' suite for handlers that take batches. Each gets running workers with batches of ten.
+# Messages that are stored together, while a worker is idle, reach it as one batch.
+
+package OutboxContractBatches;
+
+use strict;
+use warnings;
+
+use Exporter 'import';
+use List::Util qw(max sum0);
+use OutboxContractCases;
+use OutboxContractChecks;
+use OutboxContractHandlers qw(cases_of handle_cases measurements);
+use Test::More;
+
+our @EXPORT = qw(check_batches check_batch_timeout check_batches_on_old_database);
+
+sub _sound { my @names = @_; return map { [ $_, [ work() ] ] } @names }
+
+# The sizes of the handler's calls that had any of these messages, in the order of the calls.
+sub _sizes
+{
+	my ($worker, @names) = @_;
+	my %is_wanted = map { $worker->id_of($_) => 1 } @names;
+
+	return map { scalar @$_ } grep { grep { $is_wanted{$_} } @$_ } map { $_->{batch} } $worker->lines('batch');
+}
+
+sub _check_order
+{
+	my ($workers) = @_;
+	my @few = qw(a/1 b/1 a/2 c/1 a/3 b/2 a/4);
+	my @many = map { ("d/$_", "e/$_", "f/$_") } 1 .. 9;
+
+	$_->put_all(_sound(@few)) foreach @$workers;
+	each_is_done($workers, "a batch has each aggregate's messages in order", @few);
+	each_is($workers, '... in one call', sub { join(' ', _sizes($_, @few)) }, '7');
+	each_is($workers, '... and one transaction',
+		sub { $_->sql("SELECT count(DISTINCT transaction) FROM effects WHERE queue = '@{[ $_->queue ]}'") }, 1);
+	eventually($workers, '... and its messages are counted',
+		sub { 7 == sum0 map { $_->{value} } measurements($_, 'messaging.client.consumed.messages') });
+	$_->put_all(_sound(@many)) foreach @$workers;
+	each_is_done($workers, 'more messages need several batches', @many);
+	each_is($workers, '... of the chosen size', sub { max(_sizes($_, @many)) }, 10);
+	return;
+}
+
+sub _check_halving
+{
+	my ($workers) = @_;
+	my @before = qw(failing/1 parking/1 beside/1);
+	my @after = qw(failing/3 beside/2);
+	my @unusable = ('unknown type/1', 'wrong payload/1');
+
+	foreach my $worker (@$workers)
+	{
+		$worker->put_all(_sound(@before), [ 'failing/2', [ work(), step(fail => 'no customer') ], [ work() ] ],
+			[ 'parking/2', [ work(), step(park => 'hopeless') ] ], _sound(@after, 'parking/3'));
+	}
+	each_is_done($workers, 'a failing batch is halved', @before, 'failing/2', @after);
+	each_is($workers, '... so the others need one attempt', sub { $_->attempts_of(@before, @after) }, '1');
+	each_is($workers, '... and the guilty message two', sub { $_->attempts_of('failing/2') }, '2');
+	eventually($workers, 'Park parks only the guilty message', sub {
+		$_->are(q{parked AND attempts = 1 AND last_error LIKE '%hopeless%'}, 'parking/2')
+		  && $_->are('attempts = 0 AND NOT leased', 'parking/3');
+	});
+	each_is($workers, 'the log has the failure of the guilty message',
+		sub { join(', ', map { "$_->{attempt} $_->{error}" } $_->log_of('failing/2')) }, '1 no customer');
+	each_is($workers, '... and no other error', sub { scalar grep { $_->{log} eq 'error' } $_->lines('log') }, 2);
+
+	foreach my $worker (@$workers)
+	{
+		my $payload = $worker->payload([ work() ]);
+
+		$worker->sql('BEGIN; '
+			  . $worker->put_statement('unknown type/1', $payload, type => 'unknown')
+			  . $worker->put_statement('usable/1', $payload)
+			  . $worker->put_statement('wrong payload/1', '{"attempts": 7}') . ' COMMIT');
+	}
+	each_is_done($workers, 'an unknown type and a wrong payload spare their batch', 'usable/1');
+	eventually($workers, '... and fail alone', sub { $_->are('failed_at IS NOT NULL AND NOT leased', @unusable) });
+	$_->discard(@unusable) foreach @$workers;
+	each_is($workers, '... at no cost for the other', sub { $_->attempts_of('usable/1') }, '1');
+	return;
+}
+
+sub _check_retry_after
+{
+	my ($workers) = @_;
+	my @firsts = ('asks/1', 'waits too/1');
+
+	$_->put_all(_sound(@firsts), [ 'asks/2', [ step(retry_after => 3_600_000) ] ]) foreach @$workers;
+	eventually($workers, 'RetryAfter applies to the whole batch', sub {
+		$_->are(q{attempts = 1 AND NOT leased AND due_at - now() BETWEEN '50 min' AND '1 hour'}, @firsts)
+		  && $_->are('attempts = 1 AND NOT leased', 'asks/2');
+	});
+	each_is($workers, '... after one call', sub { join(' ', _sizes($_, @firsts, 'asks/2')) }, '3');
+	each_is($workers, '... which leaves nothing', sub { $_->effects_of('asks') }, 'nothing, 0 events');
+	return;
+}
+
+sub _check_links
+{
+	my ($workers) = @_;
+	my @traces = map { $_ x 32 } qw(a b);
+
+	foreach my $worker (@$workers)
+	{
+		my @statements = map {
+			$worker->put_statement("trace $_/1", $worker->payload([ work() ]),
+				headers => { traceparent => "00-$_-b7ad6b7169203331-01" })
+		} @traces;
+
+		$worker->sql("BEGIN; @statements COMMIT");
+	}
+	eventually($workers, "a batch's span has a link to each message's trace", sub {
+		scalar grep {
+			join(' ', sort @{ $_->{links} // [] }) eq "@traces"
+			  && $_->{attributes}{'messaging.batch.message_count'} == 2
+		} $_->lines('span');
+	});
+	return;
+}
+
+# A lost connection may count as a crash of its whole batch, so that case comes apart from the others.
+sub _check_seal
+{
+	my ($workers) = @_;
+	my $apart = qr/late branch|keeps its handle|loses its connection/;
+
+	handle_cases($workers, qr/^(?!.*$apart)/);
+	handle_cases($workers, qr/loses its connection/);
+	foreach my $worker (@$workers)
+	{
+		my @cases = grep { !/$apart/ } cases_of($worker);
+		my %effects_of = map { $_ => $worker->effects_of($_) } @cases, 'loses its connection';
+
+		is_deeply(\%effects_of, { map { $_ => '1:ab 2:ab, 2 events' } keys %effects_of },
+			$worker->label . ': careless batches have each effect once, in order');
+		is($worker->attempts_of((map { "$_/2" } @cases), map { "$_/1" } grep { /^sound / } @cases), '1',
+			$worker->label . ': ... and their sound messages need one attempt');
+	}
+	each_is($workers, '... and no other row is written', sub { $_->sql('SELECT count(*) FROM strays') }, 0);
+	return;
+}
+
+# The handler does the steps in the middle of a batch, and never returns.
+sub _check_hanging
+{
+	my ($workers, $name, @steps) = @_;
+	my @all = ('hanging/1', 'other/1', 'hanging/2', 'hanging/3');
+	my %logged = map { $_ => scalar $_->lines('log') } @$workers;
+
+	$_->put_all(_sound(@all[ 0, 1 ]), [ $all[2], [ @steps, step('hang') ], [ work() ] ], _sound($all[3]))
+	  foreach @$workers;
+	each_is_done($workers, $name, @all);
+	each_is($workers, '... which is not halved: its messages come alone',
+		sub { join(' ', _sizes($_, @all)) =~ s/( 1){4,}$/, then alone/r }, '4, then alone');
+	each_is($workers, '... and the log says so', sub { $_->lines('log') > $logged{$_} }, 1);
+	return;
+}
+
+sub check_batches
+{
+	my ($workers) = @_;
+
+	_check_order($workers);
+	_check_halving($workers);
+	_check_retry_after($workers);
+	_check_links($workers);
+	_check_seal($workers);
+	_check_hanging($workers, 'the server ends a hanging batch',
+		step(sql => 'SET LOCAL idle_in_transaction_session_timeout = 200'));
+	return;
+}
+
+# The workers have a timeout, and the option "lenient".
+sub check_batch_timeout
+{
+	my ($workers) = @_;
+
+	foreach my $worker (@$workers)
+	{
+		my $payload = $worker->payload([ work() ]);
+
+		$worker->sql('BEGIN; '
+			  . $worker->put_statement('mixed/1', $payload)
+			  . $worker->put_statement('mixed/2', $payload, type => 'unknown')
+			  . $worker->put_statement('mixed/3', $payload) . ' COMMIT');
+	}
+	each_is_done($workers, 'a batch can ignore an unknown type', 'mixed/1', 'mixed/3');
+	_check_hanging($workers, 'the timeout ends a batch');
+	return;
+}
+
+# The workers use the database "old", which has the SQL of 1.6.0.
+sub check_batches_on_old_database
+{
+	my ($workers) = @_;
+
+	$_->put('too new/1', [ work() ]) foreach @$workers;
+	eventually($workers, 'a batch handler names the version that it needs',
+		sub { scalar grep { "$_->{text} @{[ $_->{error} // '' ]}" =~ /\b1\.7\.0\b/ } $_->lines('log') });
+	each_is($workers, '... and leaves the message alone', sub { $_->are('attempts = 0', 'too new/1') }, 1);
+	return;
+}
+
+1;
