@@ -131,7 +131,8 @@ COMMENT ON FUNCTION outbox.subscription_states IS 'what the functions from the e
 -- @from queue/order.sql order_key aggregate_order_key queue_lock_key queued_predecessor store_queued queued_is_first
 -- @from queue/order.sql check_queue_isolation remove_queued stop_handlers empty_queue
 -- @from queue/handle.sql own_queue queue_is_testing back_off fail_queued overdue_error due_reads lease_queued
--- @from queue/handle.sql receive_for take_for give_back_for
+-- @from queue/handle.sql most_batch_bytes receive_for take_for give_back_for
+-- @from queue/batches.sql lease_runs receive_many_for take_runs take_many_for
 -- @from queue/fill.sql room_in_queue fill_queue put_message_for
 -- @from queue/subscribe.sql queue_of check_queue_options check_queue_name create_queue change_queue_subject
 -- @from queue/subscribe.sql change_queue subscribe_queue_for check_queue_is_empty drop_queue

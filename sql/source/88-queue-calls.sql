@@ -26,6 +26,21 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.take IS 'removes a received message, in the transaction that does the work';
 
+CREATE OR REPLACE FUNCTION outbox.receive_many(queue text, batch_size integer DEFAULT 100, lease interval DEFAULT '3 s')
+RETURNS SETOF outbox.message LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.receive_many_for(outbox.source_caller(), queue, batch_size, lease);
+END $$;
+COMMENT ON FUNCTION outbox.receive_many IS
+'works like outbox.receive(), but fills the batch with later messages of the same aggregates';
+
+CREATE OR REPLACE FUNCTION outbox.take_many(queue text, event_ids uuid[])
+RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.take_many_for(outbox.source_caller(), queue, event_ids);
+END $$;
+COMMENT ON FUNCTION outbox.take_many IS 'works like outbox.take() for several messages';
+
 CREATE OR REPLACE FUNCTION outbox.give_back(
     queue text, event_id uuid, attempt integer, error text, retry_after interval DEFAULT NULL)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -121,6 +136,7 @@ INSERT INTO outbox.privileges VALUES
     ('reader of queues', 'EXECUTE', 'handled_by'), ('operator of queues', 'EXECUTE', 'handled_by');
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{receive, take, give_back, put_message, unsubscribe, rewind_subscription}'::name[]);
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]);
 INSERT INTO outbox.privileges SELECT kind, 'EXECUTE', function
 FROM unnest('{consumer, operator}'::text[]) kind,
      unnest('{erase_received, pause_subscription, resume_subscription, forget_missed, take_over_consumer,

@@ -2486,10 +2486,13 @@ BEGIN
     ON CONFLICT DO NOTHING;
     -- The DELETE has waited for whoever was storing a message behind these, so the next statement sees that one.
     IF was_parked THEN
-        UPDATE outbox.queued_message m SET parked = true, due_at = NULL, failed_at = clock_timestamp()
+        UPDATE outbox.queued_message m SET parked = true, leased = false, due_at = NULL, failed_at = clock_timestamp()
         WHERE m.order_key = order_key AND NOT m.parked
           AND m.id = (SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key ORDER BY o.id LIMIT 1);
     ELSE
+        UPDATE outbox.queued_message m SET leased = false, due_at = clock_timestamp()
+        WHERE m.order_key = order_key AND m.behind AND m.attempts > 0
+          AND m.id = (SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key ORDER BY o.id LIMIT 1);
         UPDATE outbox.queued_message m SET behind = true, due_at = clock_timestamp()
         WHERE m.order_key = order_key AND m.id = (
             SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key AND o.attempts = 0
@@ -2506,12 +2509,13 @@ SELECT 'owner', 'ALL',
 
 CREATE FUNCTION outbox.overdue_error() RETURNS text LANGUAGE sql IMMUTABLE RETURN 'the handler has outlasted its lease';
 COMMENT ON FUNCTION outbox.overdue_error IS 'the last_error of a message whose lease has got its extra second';
+CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
+COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
 CREATE OR REPLACE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
-    most_bytes CONSTANT integer := 16 * 1024 * 1024;
     began timestamptz := clock_timestamp();
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
@@ -2555,7 +2559,7 @@ BEGIN
         given_rows := given_rows || due.ctid;
         EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size;
         given_bytes := given_bytes + pg_column_size(given);
-        EXIT WHEN given_bytes >= most_bytes;
+        EXIT WHEN given_bytes >= outbox.most_batch_bytes();
     END LOOP;
     place := next_place;
     IF given_rows IS NOT NULL THEN
@@ -2625,11 +2629,237 @@ BEGIN
         RETURN NEXT m;
     END LOOP;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    taken record;
+    successor bigint;
+    ignored text;
+BEGIN
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+        RAISE invalid_transaction_state
+            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+    END IF;
+    ignored := pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
+    DELETE FROM outbox.queued_message m WHERE m.queue = q.id AND m.event_id = event_id AND m.leased AND NOT m.behind
+    RETURNING m.order_key, m.id, m.subscription, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end INTO taken;
+    IF NOT FOUND THEN
+        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+            DETAIL = 'It is already handled, parked or removed, or it was not received.',
+            HINT = 'Roll back, and go on with the next message.';
+    END IF;
+    -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
+    SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
+    ORDER BY m.id LIMIT 1;
+    IF FOUND THEN
+        UPDATE outbox.queued_message m
+        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
+        WHERE m.order_key = taken.order_key AND m.id = successor;
+    END IF;
+    ignored := outbox.count_for_queue(taken.subscription, 'applied');
+END $$;
+CREATE OR REPLACE FUNCTION outbox.give_back_for(
+    caller oid, queue text, event_id uuid, attempt integer, error text, retry_after interval)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    given record;
+BEGIN
+    IF num_nulls(event_id, attempt) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id and attempt must not be null',
+            HINT = 'Pass them as outbox.receive() has returned them.';
+    ELSIF retry_after NOT BETWEEN '0' AND '1 year' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'retry_after must be between 0 and 1 year';
+    END IF;
+    SELECT m.order_key, m.id, m.parked, m.behind INTO given FROM outbox.queued_message m
+    WHERE m.queue = q.id AND m.event_id = event_id AND m.attempts = attempt AND attempt > 0
+      AND (m.leased OR m.parked AND error IS NOT NULL) FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF given.parked THEN
+        -- The lease of a slow handler has lapsed, so a receive() may have come between its rollback and this call.
+        UPDATE outbox.queued_message m SET last_error = left(error, 1000)
+        WHERE m.order_key = given.order_key AND m.id = given.id;
+    ELSIF given.behind THEN
+        -- Only the first message of an aggregate fails or waits. A later one keeps its attempt, so that it comes alone.
+        UPDATE outbox.queued_message m SET leased = false, attempts = CASE WHEN error IS NULL THEN 0 ELSE attempt END
+        WHERE m.order_key = given.order_key AND m.id = given.id;
+    ELSIF error IS NULL THEN
+        UPDATE outbox.queued_message m
+        SET leased = false, attempts = attempt - 1, due_at = clock_timestamp() + coalesce(retry_after, '0')
+        WHERE m.order_key = given.order_key AND m.id = given.id;
+    ELSE
+        PERFORM outbox.fail_queued(given.order_key, given.id, error,
+            CASE WHEN attempt < q.max_attempts THEN coalesce(retry_after, outbox.back_off(attempt)) END);
+    END IF;
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'overdue_error', '1.7.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
+
+-- ---- sql/install/queue/batches.sql
+
+CREATE FUNCTION outbox.lease_runs(queue integer, first_events uuid[], room integer, room_in_bytes integer)
+RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    later_messages CURSOR FOR
+        SELECT first.order_key, free.ctid, free.message
+        FROM unnest(first_events) e,
+             LATERAL (SELECT m.order_key, m.id FROM outbox.queued_message m
+                      WHERE m.queue = queue AND m.event_id = e OFFSET 0) first,
+             LATERAL (SELECT m.id FROM outbox.queued_message m WHERE m.order_key = first.order_key AND m.id > first.id
+                      ORDER BY m.id LIMIT room) later
+        LEFT JOIN LATERAL (SELECT m.ctid, m.message FROM outbox.queued_message m
+                           WHERE m.order_key = first.order_key AND m.id = later.id AND m.attempts = 0
+                           FOR UPDATE SKIP LOCKED) free ON true;
+    ended_run bigint;
+    given outbox.message;
+    given_rows tid[];
+    given_bytes integer := 0;
+BEGIN
+    FOR candidate IN later_messages LOOP
+        IF candidate.ctid IS NULL THEN
+            ended_run := candidate.order_key;
+        END IF;
+        CONTINUE WHEN candidate.order_key = ended_run;
+        given := candidate.message;
+        given.attempt := 1;
+        RETURN NEXT given;
+        given_rows := given_rows || candidate.ctid;
+        given_bytes := given_bytes + pg_column_size(given);
+        EXIT WHEN cardinality(given_rows) = room OR given_bytes >= room_in_bytes;
+    END LOOP;
+    UPDATE outbox.queued_message m SET attempts = 1, leased = true, behind = true, due_at = NULL
+    WHERE m.ctid = ANY (given_rows);
+END $$;
+COMMENT ON FUNCTION outbox.lease_runs IS
+'part of outbox.receive_many(): leases the messages that follow the first ones of their aggregates';
+CREATE FUNCTION outbox.receive_many_for(caller oid, queue text, batch_size integer, lease interval)
+RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+DECLARE
+    given outbox.message;
+    first_events uuid[];
+    room_in_bytes integer := outbox.most_batch_bytes();
+BEGIN
+    FOR given IN SELECT * FROM outbox.receive_for(caller, queue, batch_size, lease) LOOP
+        RETURN NEXT given;
+        IF given.attempt > 1 THEN
+            RETURN;
+        END IF;
+        first_events := first_events || given.event_id;
+        room_in_bytes := room_in_bytes - pg_column_size(given);
+    END LOOP;
+    IF cardinality(first_events) < batch_size AND room_in_bytes > 0 THEN
+        RETURN QUERY SELECT * FROM outbox.lease_runs(
+            (outbox.own_queue(caller, queue)).id, first_events, batch_size - cardinality(first_events), room_in_bytes);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.receive_many_for IS 'what outbox.receive_many() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.take_runs(queue integer, event_ids uuid[]) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    -- An erasure and other handlers also lock an aggregate's messages by rising id.
+    taken_rows tid[] := ARRAY(
+        SELECT locked.ctid
+        FROM (SELECT m.* FROM unnest(event_ids) e, LATERAL (
+                  SELECT o.order_key, o.id FROM outbox.queued_message o
+                  WHERE o.queue = queue AND o.event_id = e OFFSET 0) m
+              ORDER BY m.id) named,
+             LATERAL (SELECT o.ctid FROM outbox.queued_message o
+                      WHERE o.order_key = named.order_key AND o.id = named.id AND o.leased FOR UPDATE) locked);
+    runs record;
+    run record;
+BEGIN
+    IF cardinality(taken_rows) < cardinality(event_ids) THEN
+        RETURN false;
+    END IF;
+    WITH taken AS (
+        DELETE FROM outbox.queued_message m WHERE m.ctid = ANY (taken_rows)
+        RETURNING m.order_key, m.id, m.behind, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
+    )
+    SELECT array_agg(r.order_key) AS keys, array_agg(r.first) AS firsts, array_agg(r.last) AS lasts,
+           array_agg(r.lease_end) AS lease_ends, count(r.first) = count(*) AS have_firsts
+    INTO runs
+    FROM (SELECT t.order_key, min(t.id) FILTER (WHERE NOT t.behind) AS first, max(t.id) AS last,
+                 max(t.due_at) FILTER (WHERE t.attempts = 1) AS lease_end
+          FROM taken t GROUP BY t.order_key) r;
+    IF NOT runs.have_firsts THEN
+        RETURN false;
+    END IF;
+    FOR run IN
+        SELECT r.order_key, r.last, r.lease_end, successor.id AS successor
+        FROM unnest(runs.keys, runs.firsts, runs.lasts, runs.lease_ends) r (order_key, first, last, lease_end),
+             LATERAL (SELECT m.id FROM outbox.queued_message m WHERE m.order_key = r.order_key AND m.id > r.first
+                      ORDER BY m.id LIMIT 1) successor
+    LOOP
+        IF run.successor < run.last THEN
+            RETURN false;
+        END IF;
+        UPDATE outbox.queued_message m
+        SET behind = false, leased = m.leased AND run.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN run.lease_end END)
+        WHERE m.order_key = run.order_key AND m.id = run.successor;
+    END LOOP;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.take_runs IS
+'part of outbox.take_many(): deletes messages, and returns whether all were leased and none overtakes another';
+CREATE FUNCTION outbox.take_many_for(caller oid, queue text, event_ids uuid[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+BEGIN
+    IF array_ndims(event_ids) > 1 OR cardinality(event_ids) = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'event_ids must be a one-dimensional array that is not empty';
+    ELSIF event_ids IS NULL OR array_position(event_ids, NULL) IS NOT NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_ids must not be null or contain a null';
+    ELSIF (SELECT count(DISTINCT e) FROM unnest(event_ids) e) < cardinality(event_ids) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'event_ids must not contain an id twice';
+    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+        RAISE invalid_transaction_state
+            USING MESSAGE = 'outbox.take_many() cannot run in the transaction of outbox.receive_many()',
+            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive_many().';
+    END IF;
+    PERFORM pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
+    IF NOT outbox.take_runs(q.id, event_ids) THEN
+        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('these events cannot be taken from queue "%s"', queue),
+            DETAIL = 'One is already handled, parked or removed, was not received, or would overtake an earlier one.',
+            HINT = 'Roll back, and take fewer of them, in the order in which they were received.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.take_many_for IS 'what outbox.take_many() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.receive_many(queue text, batch_size integer DEFAULT 100, lease interval DEFAULT '3 s')
+RETURNS SETOF outbox.message LANGUAGE c VOLATILE PARALLEL UNSAFE ROWS 100 AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.receive_many IS
+'works like outbox.receive(), but fills the batch with later messages of the same aggregates, in order. Give the whole
+batch to one handler';
+CREATE FUNCTION outbox.take_many(queue text, event_ids uuid[]) RETURNS void
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.take_many IS
+'works like outbox.take() for several messages. It fails with SQLSTATE OBQ01 unless it can take all of them without
+leaving out an earlier message of their aggregates';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, take_runs, take_many_for}'::name[]), '1.7.0';
 
 -- ---- sql/install/queue/fill.sql
 
@@ -3565,6 +3795,8 @@ BEGIN
         WHERE p.oid = 'outbox.receive(text, integer, interval)'::pg_catalog.regprocedure AND a.grantee <> p.proowner
     LOOP
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.park_message(text, uuid) TO %s', handler);
+        EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.receive_many(text, integer, interval), '
+                                  'outbox.take_many(text, uuid[]) TO %s', handler);
     END LOOP;
 END $$;
 

@@ -69,6 +69,9 @@ END $$;
 COMMENT ON FUNCTION outbox.due_reads IS
 'a running count of the pages and entries that this session has read in the index of due messages';
 
+CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
+COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
+
 -- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
 -- A process with several handlers can still lose two messages twice, so the third attempts of those take turns.
@@ -77,7 +80,6 @@ CREATE FUNCTION outbox.lease_queued(
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
-    most_bytes CONSTANT integer := 16 * 1024 * 1024;
     began timestamptz := clock_timestamp();
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
@@ -121,7 +123,7 @@ BEGIN
         given_rows := given_rows || due.ctid;
         EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size;
         given_bytes := given_bytes + pg_column_size(given);
-        EXIT WHEN given_bytes >= most_bytes;
+        EXIT WHEN given_bytes >= outbox.most_batch_bytes();
     END LOOP;
     place := next_place;
     IF given_rows IS NOT NULL THEN
@@ -218,8 +220,8 @@ BEGIN
             DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
     END IF;
     ignored := pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
-    DELETE FROM outbox.queued_message m WHERE m.queue = q.id AND m.event_id = event_id AND m.leased
-    RETURNING m.order_key, m.id, m.subscription INTO taken;
+    DELETE FROM outbox.queued_message m WHERE m.queue = q.id AND m.event_id = event_id AND m.leased AND NOT m.behind
+    RETURNING m.order_key, m.id, m.subscription, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end INTO taken;
     IF NOT FOUND THEN
         RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
             DETAIL = 'It is already handled, parked or removed, or it was not received.',
@@ -229,7 +231,9 @@ BEGIN
     SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
     ORDER BY m.id LIMIT 1;
     IF FOUND THEN
-        UPDATE outbox.queued_message m SET due_at = clock_timestamp(), behind = false
+        UPDATE outbox.queued_message m
+        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
     ignored := outbox.count_for_queue(taken.subscription, 'applied');
@@ -251,7 +255,7 @@ BEGIN
     ELSIF retry_after NOT BETWEEN '0' AND '1 year' THEN
         RAISE invalid_parameter_value USING MESSAGE = 'retry_after must be between 0 and 1 year';
     END IF;
-    SELECT m.order_key, m.id, m.parked INTO given FROM outbox.queued_message m
+    SELECT m.order_key, m.id, m.parked, m.behind INTO given FROM outbox.queued_message m
     WHERE m.queue = q.id AND m.event_id = event_id AND m.attempts = attempt AND attempt > 0
       AND (m.leased OR m.parked AND error IS NOT NULL) FOR UPDATE;
     IF NOT FOUND THEN
@@ -259,6 +263,10 @@ BEGIN
     ELSIF given.parked THEN
         -- The lease of a slow handler has lapsed, so a receive() may have come between its rollback and this call.
         UPDATE outbox.queued_message m SET last_error = left(error, 1000)
+        WHERE m.order_key = given.order_key AND m.id = given.id;
+    ELSIF given.behind THEN
+        -- Only the first message of an aggregate fails or waits. A later one keeps its attempt, so that it comes alone.
+        UPDATE outbox.queued_message m SET leased = false, attempts = CASE WHEN error IS NULL THEN 0 ELSE attempt END
         WHERE m.order_key = given.order_key AND m.id = given.id;
     ELSIF error IS NULL THEN
         UPDATE outbox.queued_message m
@@ -276,4 +284,5 @@ INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'overdue_error', '1.7.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';

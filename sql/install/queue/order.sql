@@ -8,7 +8,11 @@
 --   behind           The take() of its predecessor may miss it. So it has a due_at, at which receive() looks if it has
 --                    become the first.
 --
--- No constraint enforces this. Only take(), remove_queued() and empty_queue() may delete messages.
+-- receive_many() leases later messages together with the first one. They are behind and have no due_at, so their lease
+-- has no end of its own. When the first message is taken in that attempt, the next one inherits the end of its lease.
+-- When it goes in any other way, the next one loses its lease, and comes alone because it has had an attempt.
+--
+-- No constraint enforces this. Only take(), take_many(), remove_queued() and empty_queue() may delete messages.
 -- The functions fix the planner's settings, because their plans are kept, and are often made while the table is empty.
 
 -- A bare event names no aggregate, so those of a stream share one key. Other publishers' messages are grouped as
@@ -142,10 +146,13 @@ BEGIN
     ON CONFLICT DO NOTHING;
     -- The DELETE has waited for whoever was storing a message behind these, so the next statement sees that one.
     IF was_parked THEN
-        UPDATE outbox.queued_message m SET parked = true, due_at = NULL, failed_at = clock_timestamp()
+        UPDATE outbox.queued_message m SET parked = true, leased = false, due_at = NULL, failed_at = clock_timestamp()
         WHERE m.order_key = order_key AND NOT m.parked
           AND m.id = (SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key ORDER BY o.id LIMIT 1);
     ELSE
+        UPDATE outbox.queued_message m SET leased = false, due_at = clock_timestamp()
+        WHERE m.order_key = order_key AND m.behind AND m.attempts > 0
+          AND m.id = (SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key ORDER BY o.id LIMIT 1);
         UPDATE outbox.queued_message m SET behind = true, due_at = clock_timestamp()
         WHERE m.order_key = order_key AND m.id = (
             SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key AND o.attempts = 0

@@ -9,5 +9,7 @@ BEGIN
         WHERE p.oid = 'outbox.receive(text, integer, interval)'::pg_catalog.regprocedure AND a.grantee <> p.proowner
     LOOP
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.park_message(text, uuid) TO %s', handler);
+        EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.receive_many(text, integer, interval), '
+                                  'outbox.take_many(text, uuid[]) TO %s', handler);
     END LOOP;
 END $$;
