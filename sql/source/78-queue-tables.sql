@@ -41,6 +41,10 @@ COMMENT ON TABLE outbox.source_queues IS 'one row: the subscriptions that a side
 COMMENT ON TABLE outbox.source_older_sidecar IS 'it has a row while the sidecar that works is too old to fill queues';
 COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each subscription has last reported';
 
+CREATE TABLE IF NOT EXISTS outbox.source_notifying_sidecar (one boolean PRIMARY KEY DEFAULT true CHECK (one));
+COMMENT ON TABLE outbox.source_notifying_sidecar IS
+'it has a row if the sidecar that has last reported on a queue notifies its listeners';
+
 -- @from consume/take_over.sql left_consumer
 -- @from access/rights.sql only_owner_writes
 

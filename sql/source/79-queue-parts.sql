@@ -79,6 +79,13 @@ CREATE OR REPLACE FUNCTION outbox.count_for_queue(subscription integer, outcome 
 LANGUAGE plpgsql AS 'BEGIN END';
 COMMENT ON FUNCTION outbox.count_for_queue IS 'does nothing without the extension';
 
+-- Before any sidecar has reported, the only messages are those of put_message().
+CREATE OR REPLACE FUNCTION outbox.filler_notifies() RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM outbox.source_notifying_sidecar) OR NOT EXISTS (SELECT FROM outbox.source_filler)
+$$;
+COMMENT ON FUNCTION outbox.filler_notifies IS 'false if the sidecar that fills the queues is older than 1.7.0';
+
 -- The sidecar saves its routes and its streams' losses here.
 CREATE OR REPLACE FUNCTION outbox.source_saved(kind text) RETURNS SETOF jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -133,6 +140,7 @@ COMMENT ON FUNCTION outbox.subscription_states IS 'what the functions from the e
 -- @from queue/handle.sql own_queue queue_is_testing back_off fail_queued overdue_error due_reads lease_queued
 -- @from queue/handle.sql most_batch_bytes receive_for take_for give_back_for
 -- @from queue/batches.sql lease_runs receive_many_for take_runs take_many_for
+-- @from queue/listen.sql queue_channel listener_lock_key queue_has_listener may_notify wake_queue listen_for
 -- @from queue/fill.sql room_in_queue fill_queue put_message_for
 -- @from queue/subscribe.sql queue_of check_queue_options check_queue_name create_queue change_queue_subject
 -- @from queue/subscribe.sql change_queue subscribe_queue_for check_queue_is_empty drop_queue

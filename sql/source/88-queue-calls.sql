@@ -56,6 +56,13 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.park_message IS 'parks a message that has failed, and returns whether it did';
 
+CREATE OR REPLACE FUNCTION outbox.listen(queue text, pid bigint)
+RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN outbox.listen_for(outbox.source_caller(), queue, pid);
+END $$;
+COMMENT ON FUNCTION outbox.listen IS 'lets this session be notified of a queue''s new messages';
+
 CREATE OR REPLACE FUNCTION outbox.put_message(
     queue text, aggregate_type text, aggregate_id text, event_type text, payload jsonb, event_id uuid DEFAULT NULL,
     headers jsonb DEFAULT NULL, aggregate_version bigint DEFAULT NULL)
@@ -136,7 +143,7 @@ INSERT INTO outbox.privileges VALUES
     ('reader of queues', 'EXECUTE', 'handled_by'), ('operator of queues', 'EXECUTE', 'handled_by');
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{receive, take, give_back, put_message, unsubscribe, rewind_subscription}'::name[]);
-INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]);
+INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many, listen}'::name[]);
 INSERT INTO outbox.privileges SELECT kind, 'EXECUTE', function
 FROM unnest('{consumer, operator}'::text[]) kind,
      unnest('{erase_received, pause_subscription, resume_subscription, forget_missed, take_over_consumer,

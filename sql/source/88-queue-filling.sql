@@ -10,6 +10,11 @@ BEGIN
     FROM jsonb_to_record(report) r (state text, since timestamptz, server text, pending bigint, held bigint,
                                     duplicates bigint, last_error text, lag float8, lag_limit float8)
     WHERE f.subscription = own;
+    IF report @> '{"notifies": true}' THEN
+        INSERT INTO outbox.source_notifying_sidecar DEFAULT VALUES ON CONFLICT DO NOTHING;
+    ELSE
+        DELETE FROM outbox.source_notifying_sidecar WHERE true;
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_note_report IS 'part of outbox.source_fill(): records the state of a worker';
 
@@ -73,7 +78,8 @@ BEGIN
     UPDATE outbox.source_filler f SET token = new_token WHERE f.subscription = s.id;
     -- The worker acknowledges the messages after this commit.
     PERFORM set_config('synchronous_commit', 'on', true);
-    RETURN jsonb_build_object('token', new_token, 'stored', stored, 'room', room - stored);
+    RETURN jsonb_build_object('token', new_token, 'stored', stored, 'room', room - stored,
+                              'wake', stored > 0 AND outbox.queue_has_listener(s.durable));
 END $$;
 COMMENT ON FUNCTION outbox.source_store IS
 'part of outbox.source_fill(): stores a position with its messages, or neither if the queue lacks room for them';
@@ -83,6 +89,12 @@ CREATE OR REPLACE FUNCTION outbox.source_fill(request jsonb) RETURNS jsonb LANGU
 DECLARE
     s outbox.subscription;
 BEGIN
+    -- A notification does no harm, whoever has the lease. So it needs none of the locks below.
+    IF request->>'step' = 'wake' THEN
+        PERFORM set_config('synchronous_commit', 'off', true);
+        PERFORM outbox.wake_queue(request->>'durable');
+        RETURN '{}';
+    END IF;
     SELECT * INTO s FROM outbox.subscription t
     WHERE t.stream = request->>'stream' AND t.durable = request->>'durable' AND t.subject = request->>'subject'
       AND t.revision = (request->>'revision')::integer AND NOT t.paused

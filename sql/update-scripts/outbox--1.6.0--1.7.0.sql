@@ -2861,8 +2861,95 @@ SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, take_runs, take_many_for}'::name[]), '1.7.0';
 
+-- ---- sql/install/queue/listen.sql
+
+CREATE FUNCTION outbox.queue_channel(queue text) RETURNS text LANGUAGE sql IMMUTABLE
+RETURN 'outbox_queue_' || pg_catalog.to_hex(pg_catalog.hashtextextended(queue COLLATE "C", 0));
+COMMENT ON FUNCTION outbox.queue_channel IS 'the channel of a queue''s notifications';
+CREATE FUNCTION outbox.listener_lock_key(queue text) RETURNS bigint LANGUAGE sql IMMUTABLE
+RETURN pg_catalog.hashtextextended('outbox.listen ' || (queue COLLATE "C"), 0);
+COMMENT ON FUNCTION outbox.listener_lock_key IS 'the key of the advisory lock that a queue''s listeners share';
+CREATE FUNCTION outbox.queue_has_listener(queue text) RETURNS boolean LANGUAGE sql VOLATILE
+RETURN CASE WHEN pg_catalog.pg_try_advisory_lock(outbox.listener_lock_key(queue))
+            THEN NOT pg_catalog.pg_advisory_unlock(outbox.listener_lock_key(queue))
+            ELSE true END;
+COMMENT ON FUNCTION outbox.queue_has_listener IS 'whether another session has called outbox.listen() for a queue';
+CREATE FUNCTION outbox.may_notify() RETURNS boolean LANGUAGE sql VOLATILE
+RETURN pg_catalog.pg_notification_queue_usage() < 0.1;
+COMMENT ON FUNCTION outbox.may_notify IS 'whether the server has ample room for notifications';
+CREATE FUNCTION outbox.wake_queue(queue text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF outbox.queue_has_listener(queue) AND outbox.may_notify() THEN
+        PERFORM pg_notify(outbox.queue_channel(queue), '');
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.wake_queue IS 'for the worker of a queue: notifies its listeners of new messages';
+CREATE FUNCTION outbox.filler_notifies() RETURNS boolean LANGUAGE sql IMMUTABLE RETURN true;
+COMMENT ON FUNCTION outbox.filler_notifies IS 'true, because the workers have the version of the extension';
+CREATE FUNCTION outbox.listen_for(caller oid, queue text, pid bigint) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    channel text := outbox.queue_channel(q.name);
+BEGIN
+    IF pid IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'pid must not be null',
+            HINT = 'Pass the process id that your driver got when it connected.';
+    ELSIF pid <> pg_backend_pid() OR pg_is_in_recovery() OR NOT outbox.filler_notifies() OR NOT outbox.may_notify() THEN
+        RETURN NULL;
+    END IF;
+    PERFORM set_config(timeout, '30s', false)
+    FROM unnest('{idle_session_timeout, idle_in_transaction_session_timeout, tcp_user_timeout}'::text[]) timeout;
+    PERFORM pg_advisory_lock_shared(outbox.listener_lock_key(q.name));
+    EXECUTE format('LISTEN %I', channel);
+    RETURN channel;
+END $$;
+COMMENT ON FUNCTION outbox.listen_for IS 'what outbox.listen() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.listen(queue text, pid bigint) RETURNS text
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.listen IS
+'lets this session be notified of a queue''s new messages. It returns the channel, or null if the caller can only poll.
+Call it every 10 seconds, on a connection that does nothing else';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL',
+    unnest('{queue_channel, listener_lock_key, queue_has_listener, may_notify, wake_queue, filler_notifies,
+             listen_for}'::name[]), '1.7.0';
+
 -- ---- sql/install/queue/fill.sql
 
+CREATE OR REPLACE FUNCTION outbox.put_message_for(
+    caller oid, queue text, aggregate_type text, aggregate_id text, event_type text, payload jsonb, event_id uuid,
+    headers jsonb, aggregate_version bigint)
+RETURNS uuid LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    m outbox.message;
+BEGIN
+    IF num_nulls(aggregate_type, aggregate_id, event_type) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'aggregate_type, aggregate_id and event_type must not be null';
+    ELSIF jsonb_typeof(headers) <> 'object' OR jsonb_path_match(headers, '$.*.type() != "string"') THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'headers must be an object of strings',
+            HINT = 'Write them like {"tenant": "7"}.';
+    ELSIF outbox.room_in_queue(queue, false) = 0 THEN
+        RAISE configuration_limit_exceeded USING MESSAGE = format('queue "%s" is full', queue),
+            DETAIL = format('Its max_waiting is %s.', q.max_waiting),
+            HINT = 'Handle its messages, or raise the limit with outbox.subscribe_queue().';
+    ELSIF NOT outbox.queue_is_testing() AND outbox.queue_hindrance() IS NOT NULL THEN
+        RAISE WARNING 'outbox.receive() will not return this message, because the database is not armed'
+            USING HINT = 'In a test, turn on outbox.queue_testing.';
+    END IF;
+    m := (coalesce(event_id, gen_random_uuid()), event_type, aggregate_type, aggregate_id, aggregate_version,
+          payload, convert_to(coalesce(payload::text, ''), 'UTF8'), coalesce(headers, '{}'), '',
+          (SELECT s.stream FROM outbox.subscription s WHERE s.id = q.id), 0, clock_timestamp(), 1);
+    -- A transaction that has notified cannot be prepared.
+    IF current_setting('max_prepared_transactions') = '0' AND outbox.may_notify() THEN
+        PERFORM pg_notify(outbox.queue_channel(q.name), '');
+    END IF;
+    RETURN CASE outbox.fill_queue(q.id, ARRAY[m], m.published_at) WHEN 1 THEN m.event_id END;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{room_in_queue, fill_queue, put_message_for}'::name[]), '1.6.0';
 
@@ -3313,6 +3400,14 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/bridge/queues.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_queue_report(subscription integer) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_jsonb(w) || jsonb_build_object(
+        'lag', extract(epoch FROM w.lag), 'lag_limit', extract(epoch FROM outbox.lag_limit()), 'notifies', true)
+    FROM outbox.subscription_progress() w WHERE w.id = $1
+$$;
+COMMENT ON FUNCTION outbox.bridge_queue_request IS
+'for the worker of a source''s queue: the request for a step, such as load, save or report; no row on a spare';
 CALL outbox.fix_settings('outbox.bridge_queue_request');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
@@ -3797,6 +3892,7 @@ BEGIN
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.park_message(text, uuid) TO %s', handler);
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.receive_many(text, integer, interval), '
                                   'outbox.take_many(text, uuid[]) TO %s', handler);
+        EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.listen(text, bigint) TO %s', handler);
     END LOOP;
 END $$;
 

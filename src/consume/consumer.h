@@ -57,6 +57,7 @@ typedef struct ConsumerSource
 	int64 start_age_us; /* how long ago a queue with from_now was created; -1: it wants all messages */
 	int64 room; /* for further messages, as last heard */
 	int stored; /* the new messages of the last request; -1: it has saved nothing */
+	bool has_listener; /* who waits for those messages */
 	int64 report_at;
 } ConsumerSource;
 

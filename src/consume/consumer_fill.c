@@ -8,12 +8,14 @@
  */
 #include "consume/consumer_source.h"
 
+#include "access/xact.h"
 #include "catalog/pg_type.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/timestamp.h"
 
 #include "runtime/clock.h"
+#include "runtime/lock_waits.h"
 
 /* A batch takes no further message beyond this size. */
 #define BATCH_BYTES (4 * 1024 * 1024)
@@ -21,6 +23,9 @@
 /* The wait for room doubles from the first of these to the second. */
 #define FIRST_WAIT_US INT64CONST(20000)
 #define LONGEST_WAIT_US INT64CONST(1000000)
+
+/* After a notification has failed, none is tried for this long. Handlers find the messages by polling. */
+#define WAKE_PAUSE_US INT64CONST(10000000)
 
 /* Returns how many messages fit. Nobody else stores any until the transaction ends. */
 static int64
@@ -110,6 +115,53 @@ send_batch(Consumer *consumer, ConsumerTry *try)
 	try->done = 0;
 }
 
+/* Returns NULL, or why it has failed. outbox.wake_queue() says why this is a transaction of its own. */
+static const char *
+notify_listeners(const Consumer *consumer)
+{
+	static SPIPlanPtr plan = NULL;
+	MemoryContext context = CurrentMemoryContext;
+	Oid type = TEXTOID;
+	Datum value = CStringGetTextDatum(consumer->durable);
+	const char *volatile error = NULL;
+
+	PG_TRY();
+	{
+		outbox_consumer_begin(consumer, false);
+		outbox_consumer_run_own(&plan, "SELECT outbox.wake_queue($1)", 1, &type, &value);
+		outbox_consumer_commit();
+	}
+	PG_CATCH();
+	{
+		if (outbox_lock_waits_timed_out())
+			PG_RE_THROW();
+		MemoryContextSwitchTo(context);
+		error = CopyErrorData()->message;
+		FlushErrorState();
+		AbortOutOfAnyTransaction();
+	}
+	PG_END_TRY();
+	MemoryContextSwitchTo(context);
+	return error;
+}
+
+static void
+wake_handlers(Consumer *consumer)
+{
+	static int64 paused_until = 0;
+	const char *error;
+
+	if (outbox_clock_now() < paused_until)
+		return;
+	error = consumer->kind == OUTBOX_FILLS_SOURCE ? outbox_consumer_source_wake(consumer) : notify_listeners(consumer);
+	if (error == NULL)
+		return;
+	paused_until = outbox_clock_now() + WAKE_PAUSE_US;
+	ereport(LOG,
+			(errmsg("could not notify the listeners of queue \"%s\": %s", consumer->durable, error),
+			 errdetail("Its handlers find new messages by polling.")));
+}
+
 int64
 outbox_consumer_fill(Consumer *consumer)
 {
@@ -124,6 +176,8 @@ outbox_consumer_fill(Consumer *consumer)
 		send_batch(consumer, &try);
 	else
 		outbox_consumer_record(consumer, &try, store_batch);
+	if (try.done > 0)
+		wake_handlers(consumer);
 	wait_us = try.done > 0 ? 0 : Min(Max(2 * wait_us, FIRST_WAIT_US), LONGEST_WAIT_US);
 	consumer->retry_at = try.done > 0 ? 0 : outbox_clock_now() + wait_us;
 	return consumer->retry_at;

@@ -78,12 +78,14 @@ take_answer(Consumer *consumer, const char *answer)
 	outbox_consumer_begin(consumer, false);
 	values[1] = outbox_text_datum(answer);
 	outbox_consumer_run_own(&plan, "SELECT coalesce(token::text, ''), room, stored, owner, start_age_us,"
-								   " ($2::jsonb ->> 'left_at_delivery')::bigint FROM outbox.bridge_queue_answer($1, $2::jsonb)",
+								   " ($2::jsonb ->> 'left_at_delivery')::bigint, $2::jsonb @> '{\"wake\": true}'"
+								   " FROM outbox.bridge_queue_answer($1, $2::jsonb)",
 							2, types, values);
 	strlcpy(source->token, outbox_spi_text(0, 1), sizeof(source->token));
 	if (!outbox_spi_is_null(0, 2))
 		source->room = DatumGetInt64(outbox_spi_value(0, 2));
 	source->stored = outbox_spi_is_null(0, 3) ? -1 : DatumGetInt32(outbox_spi_value(0, 3));
+	source->has_listener = DatumGetBool(outbox_spi_value(0, 7));
 	if (!outbox_spi_is_null(0, 4))
 	{
 		strlcpy(source->owner, outbox_spi_text(0, 4), sizeof(source->owner));
@@ -113,8 +115,8 @@ outbox_consumer_source_send(Consumer *consumer)
 	return take_answer(consumer, outbox_source_value(0, SOURCE_ANSWER));
 }
 
-static bool
-call(Consumer *consumer, const char *step)
+static void
+prepare_step(Consumer *consumer, const char *step)
 {
 	MemoryContext context = CurrentMemoryContext;
 
@@ -122,6 +124,12 @@ call(Consumer *consumer, const char *step)
 	prepare(consumer, step, NULL);
 	outbox_consumer_commit();
 	MemoryContextSwitchTo(context);
+}
+
+static bool
+call(Consumer *consumer, const char *step)
+{
+	prepare_step(consumer, step);
 	return outbox_consumer_source_send(consumer);
 }
 
@@ -146,6 +154,15 @@ void
 outbox_consumer_source_ask_for_room(Consumer *consumer)
 {
 	(void) call(consumer, "room");
+}
+
+const char *
+outbox_consumer_source_wake(Consumer *consumer)
+{
+	if (!consumer->source.has_listener)
+		return NULL;
+	prepare_step(consumer, "wake");
+	return request == NULL ? NULL : outbox_source_read(conninfo, request);
 }
 
 /* While the stream is quiet, it is the report that finds a source which has gone back. */

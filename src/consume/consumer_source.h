@@ -38,6 +38,12 @@ extern bool outbox_consumer_source_send(Consumer *consumer);
 /* Sets ConsumerSource.room. */
 extern void outbox_consumer_source_ask_for_room(Consumer *consumer);
 
+/*
+ * Lets the source notify the queue's listeners, if its last answer has asked for that.
+ * Returns NULL, or why that has failed. The position stays loaded either way.
+ */
+extern const char *outbox_consumer_source_wake(Consumer *consumer);
+
 /* Tells the source the worker's state if that is due, and returns when it is due next. */
 extern int64 outbox_consumer_source_report(Consumer *consumer);
 

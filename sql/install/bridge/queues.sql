@@ -29,7 +29,7 @@ COMMENT ON FUNCTION outbox.bridge_copy_queues IS
 CREATE FUNCTION outbox.bridge_queue_report(subscription integer) RETURNS jsonb
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_jsonb(w) || jsonb_build_object(
-        'lag', extract(epoch FROM w.lag), 'lag_limit', extract(epoch FROM outbox.lag_limit()))
+        'lag', extract(epoch FROM w.lag), 'lag_limit', extract(epoch FROM outbox.lag_limit()), 'notifies', true)
     FROM outbox.subscription_progress() w WHERE w.id = $1
 $$;
 COMMENT ON FUNCTION outbox.bridge_queue_report IS 'the state of a queue''s worker, as its source records it';
@@ -63,7 +63,7 @@ BEGIN
         WHERE s.id = subscription AND outbox.lease_state() = 'held';
 END $$;
 COMMENT ON FUNCTION outbox.bridge_queue_request IS
-'for the worker of a source''s queue: the request for a step, which is load, room, save or report; no row on a spare';
+'for the worker of a source''s queue: the request for a step, such as load, save or report; no row on a spare';
 CALL outbox.fix_settings('outbox.bridge_queue_request');
 
 -- Only the answer to a load has an owner.

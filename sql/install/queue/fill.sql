@@ -88,6 +88,10 @@ BEGIN
     m := (coalesce(event_id, gen_random_uuid()), event_type, aggregate_type, aggregate_id, aggregate_version,
           payload, convert_to(coalesce(payload::text, ''), 'UTF8'), coalesce(headers, '{}'), '',
           (SELECT s.stream FROM outbox.subscription s WHERE s.id = q.id), 0, clock_timestamp(), 1);
+    -- A transaction that has notified cannot be prepared.
+    IF current_setting('max_prepared_transactions') = '0' AND outbox.may_notify() THEN
+        PERFORM pg_notify(outbox.queue_channel(q.name), '');
+    END IF;
     RETURN CASE outbox.fill_queue(q.id, ARRAY[m], m.published_at) WHEN 1 THEN m.event_id END;
 END $$;
 COMMENT ON FUNCTION outbox.put_message_for IS 'what outbox.put_message() does, for a caller whose rights it checks';

@@ -11,5 +11,6 @@ BEGIN
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.park_message(text, uuid) TO %s', handler);
         EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.receive_many(text, integer, interval), '
                                   'outbox.take_many(text, uuid[]) TO %s', handler);
+        EXECUTE pg_catalog.format('GRANT EXECUTE ON FUNCTION outbox.listen(text, bigint) TO %s', handler);
     END LOOP;
 END $$;
