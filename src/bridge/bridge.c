@@ -23,6 +23,7 @@
 #include "utils/wait_event.h"
 
 #include "bridge/denial.h"
+#include "bridge/probe.h"
 #include "source/source.h"
 #include "log/database.h"
 #include "log/position.h"
@@ -43,6 +44,9 @@
 #define REPORT_US INT64CONST(100000)
 #define HEALTH_US INT64CONST(5000000)
 #define RELAYS_LEAVE_MS 1200
+
+/* PACE: a read costs the source as much as many events do. Without a backlog, reads begin at least so far apart. */
+#define PACE_MS 20
 
 /* The source waits 10 seconds longer, for messages that are on their way. */
 #define LEASE_US INT64CONST(20000000)
@@ -78,6 +82,7 @@ static uint32 requests_reported; /* OutboxRelays.requests before the last whole 
 static MemoryContext request_context;
 static const char *conninfo;
 static const char *request;
+static const char *gist; /* the request without its times; NULL if it has outcomes */
 static bool is_full; /* outbox.max_pending is reached, so the request asks for no events */
 
 /* Returns whether there is a row. The arguments end with NULL. */
@@ -195,8 +200,10 @@ static void
 make_request(void)
 {
 	static Statement identify = {"SELECT outbox.bridge_sidecar($1)"};
-	static Statement ask = {"SELECT conninfo, request || $1::jsonb || $2::jsonb || $3::jsonb, request @> '{\"rows\": 0}', $2::jsonb->>'claim'"
-							" FROM outbox.bridge_request($4::integer, $5::integer)"};
+	static Statement ask = {"SELECT conninfo, whole, request @> '{\"rows\": 0}', $2::jsonb->>'claim',"
+							" CASE WHEN NOT whole ? 'outcomes' THEN whole - 'asked_at' - 'clock' END"
+							" FROM outbox.bridge_request($4::integer, $5::integer),"
+							" LATERAL (SELECT request || $1::jsonb || $2::jsonb || $3::jsonb OFFSET 0) r (whole)"};
 	static const char *identity = NULL;
 	bool insists = needs_answer();
 	const char *report = insists || outbox_clock_now() >= report_at ? make_report() : "{}";
@@ -211,6 +218,7 @@ make_request(void)
 	MemoryContextReset(request_context);
 	conninfo = MemoryContextStrdup(request_context, outbox_spi_text(0, 1));
 	request = MemoryContextStrdup(request_context, outbox_spi_text(0, 2));
+	gist = outbox_spi_text(0, 5) == NULL ? NULL : MemoryContextStrdup(request_context, outbox_spi_text(0, 5));
 	is_full = outbox_spi_text(0, 3)[0] == 't';
 	if (outbox_spi_text(0, 4) != NULL)
 		claim = (Claim) pg_strtoint32(outbox_spi_text(0, 4));
@@ -224,13 +232,15 @@ store_page(const char *answer, int64 asked_at)
 {
 	/* Positions must stay below 2^53, so a bound that no sidecar can have reached is ignored. */
 	static Statement parse = {"SELECT CASE WHEN above < 5e15 THEN above ELSE 0 END, greatest(reserved, 0), reserved IS NOT NULL,"
-							  " valid IS TRUE AND erasures IS NULL, more IS TRUE OR erasures IS NOT NULL"
-							  " FROM jsonb_to_record($1::jsonb) a (above bigint, reserved bigint, valid boolean, more boolean, erasures jsonb)"};
+							  " valid IS TRUE AND erasures IS NULL, more IS TRUE OR erasures IS NOT NULL, stamp"
+							  " FROM jsonb_to_record($1::jsonb) a (above bigint, reserved bigint, valid boolean,"
+							  " more boolean, erasures jsonb, stamp integer)"};
 	static Statement advance = {"SELECT outbox.bridge_advance($1, $2::jsonb, jsonb_set($3::jsonb, '{events}', $4::jsonb), $5::bigint, $6::bigint)"};
 
 	begin();
 	(void) run(&parse, (const char *[]) {answer, NULL});
 	is_holder = outbox_spi_text(0, 3)[0] == 't';
+	outbox_probe_set_stamp(outbox_spi_text(0, 6));
 
 	int64 above = pg_strtoint64(outbox_spi_text(0, 1));
 	int64 reserved = pg_strtoint64(outbox_spi_text(0, 2));
@@ -282,7 +292,17 @@ note_error(const char *error)
 	request = NULL;
 }
 
-/* Returns how many milliseconds to wait. The nap grows with the time since the last event. */
+/* Returns the milliseconds between two reads without a backlog. They grow with the time since the last event. */
+static long
+nap_after(int64 asked_at, int64 active_at)
+{
+	int64 now = outbox_clock_now();
+	long shortest = Max(PACE_MS - (now - asked_at) / 1000, MIN_NAP_MS);
+
+	return Min(Max((now - active_at) / 8000, shortest), IDLE_NAP_MS);
+}
+
+/* Returns how many milliseconds to wait. */
 static long
 work(void)
 {
@@ -299,7 +319,7 @@ work(void)
 		commit();
 		MemoryContextSwitchTo(context);
 	}
-	if ((error = outbox_source_read(conninfo, request)) != NULL)
+	if ((error = outbox_probe_or_read(conninfo, request, gist)) != NULL)
 	{
 		note_error(error);
 		/* Each attempt may cost the source a connection and an error in its log. */
@@ -312,7 +332,7 @@ work(void)
 		return 0;
 	if (is_full || !is_holder)
 		return MAX_NAP_MS;
-	return Min(Max((outbox_clock_now() - active_at) / 8000, MIN_NAP_MS), IDLE_NAP_MS);
+	return nap_after(now, active_at);
 }
 
 /* At a shutdown, the worker goes on for a moment. After a change of the bridge or the database, it ends at once. */

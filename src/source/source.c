@@ -231,7 +231,7 @@ describe_error(const PGresult *result)
 
 /* The commit can fail after the last row, so a page counts only when no further result follows. */
 static const char *
-receive_page(void)
+receive_page(int columns)
 {
 	int64 began = outbox_clock_now();
 	size_t bytes = 0;
@@ -243,8 +243,8 @@ receive_page(void)
 		bytes += PQresultMemorySize(result);
 		if (PQresultStatus(result) != PGRES_SINGLE_TUPLE)
 			error = PQresultStatus(result) == PGRES_TUPLES_OK ? NULL : describe_error(result);
-		else if (PQnfields(result) != SOURCE_COLUMNS || row_count == lengthof(rows) ||
-				 PQgetisnull(result, 0, SOURCE_ANSWER) || bytes > MAX_RESULT_BYTES)
+		else if (PQnfields(result) != columns || row_count == lengthof(rows) ||
+				 (columns > 0 && PQgetisnull(result, 0, SOURCE_ANSWER)) || bytes > MAX_RESULT_BYTES)
 			error = "the source's answer is too large or has unexpected columns";
 		else
 		{
@@ -269,18 +269,42 @@ outbox_source_disconnect(void)
 	connection = NULL;
 }
 
+static void
+forget_page(void)
+{
+	was_refused = has_conflicted = false;
+	while (row_count > 0)
+		PQclear(rows[--row_count]);
+}
+
 const char *
 outbox_source_read(const char *conninfo, const char *request)
 {
 	const char *error = connection == NULL ? connect_to(conninfo) : NULL;
 
-	was_refused = has_conflicted = false;
-	while (row_count > 0)
-		PQclear(rows[--row_count]);
+	forget_page();
 	if (error == NULL && PQsendQueryParams(connection, "SELECT * FROM outbox.source_read($1)", 1, NULL, &request, NULL, NULL, 1) &&
 		PQsetSingleRowMode(connection))
-		error = receive_page();
+		error = receive_page(SOURCE_COLUMNS);
 	else if (error == NULL)
+		error = pchomp(PQerrorMessage(connection));
+	if (error != NULL)
+		outbox_source_disconnect();
+	return error;
+}
+
+/* A simple query without columns takes the fewest bytes. */
+const char *
+outbox_source_probe(int32 stamp)
+{
+	const char *error;
+
+	Assert(connection != NULL);
+	forget_page();
+	if (PQsendQuery(connection, psprintf("SELECT FROM outbox.source_read('{\"stamp\":%d}')", stamp)) &&
+		PQsetSingleRowMode(connection))
+		error = receive_page(0);
+	else
 		error = pchomp(PQerrorMessage(connection));
 	if (error != NULL)
 		outbox_source_disconnect();

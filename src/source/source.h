@@ -38,6 +38,12 @@ typedef enum OutboxSourceColumn
 /* Returns NULL once the source has committed, and otherwise why it has not. Call it outside of transactions. */
 extern const char *outbox_source_read(const char *conninfo, const char *request);
 
+/*
+ * Asks in a few bytes whether the source has changed since the answer that had this stamp. If so, the page has one row,
+ * without values. Returns as a read does, and needs the connection of a read that has succeeded.
+ */
+extern const char *outbox_source_probe(int32 stamp);
+
 /* The next read connects again. */
 extern void outbox_source_disconnect(void);
 

@@ -196,6 +196,17 @@ sub events_flow
 	return stream_has('INVOICES', $name, 'invoice');
 }
 
+# A sidecar probes only when it is idle, and only a kit that offers it.
+sub idles_without_errors
+{
+	my ($sidecar, $name) = @_;
+	my @lengths = (-s $source->logfile, length($sidecar->log_text));
+	my $news = sub { slurp_file($source->logfile, $lengths[0]) . substr($sidecar->log_text, $lengths[1]) };
+
+	return ok(never_within(2, sub { $news->() =~ /ERROR:|cannot read its source/ }), "$name: neither log has an error")
+	  || diag($news->());
+}
+
 sub refuses_empty_sidecar
 {
 	my $ask = q{SELECT answer FROM outbox.source_read(jsonb_build_object('protocol', 2, 'claim', 2, 'position', 0,
@@ -324,6 +335,7 @@ foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
 		capture_rows() if $step eq 'kit';
 		insert_event() if $step eq 'kit' || $order[0] eq 'kit';
 		events_flow("$db, with the new $step");
+		idles_without_errors($sidecar, "$db, with only the new $step") if $step eq $order[0];
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
 	}
 
