@@ -11,8 +11,6 @@
 
 HEADERS='{"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "X-Tenant": "acme"}'
 
-root_of() { [ "$1" != release ] || echo "$WORK/before"; }
-
 # -------------------------------------------------------- the writer's cost
 
 # The machine's speed drifts within seconds, so the turns are short. No sidecar runs.
@@ -69,12 +67,6 @@ compare_first_events() {
 			"$WORK/commits.$side" "$WORK/arrivals") || die "the stream lacks events of the $side"
 		record "${side}_first_ms" "$mean"
 	done
-}
-
-# source_cpu_ns SIDE: what the sidecar's session has used on the source.
-source_cpu_ns() {
-	sql -c "SELECT sum(split_part(pg_read_file(format('/proc/%s/schedstat', pid)), ' ', 1)::bigint)
-		FROM pg_stat_activity WHERE usename = 'sidecar' AND datname = '$1'"
 }
 
 # An idle sidecar renews its receipt once in this time.
@@ -173,9 +165,6 @@ run_bridge_before() {
 		record_ratios "ratio_$figure" "tree_$figure" "release_$figure" >/dev/null
 	done
 }
-
-# single_row TEXT FIGURE [DECIMALS]: of a figure that is measured once.
-single_row() { table_row "$1" "$(median "release_$2" "${3:-0}")" "$(median "tree_$2" "${3:-0}")" "$(median "ratio_$2" 2)"; }
 
 report_bridge_before() {
 	cat <<-TEXT

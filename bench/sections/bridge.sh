@@ -7,8 +7,12 @@
 #                 and only the section bridge-growth fills large
 #   fresh         on the source, new for each use, and read by further runs of outbox-sidecar
 #   cost          on the source, with the kit and no sidecar
+#   release, tree on the source, for bench/sidecars.sh
 #
 # bench/peers/stream.js times what arrives, and compares it with what was committed.
+
+# shellcheck source=bench/sidecars.sh
+. "$WORK/src/bench/sidecars.sh"
 
 AGGREGATES=10000
 
@@ -391,6 +395,7 @@ run_bridge() {
 	each_round in_turns 'cost plain_us cost insert' 'cost kit_us cost enqueue' 'cost extension_us alone enqueue'
 	stop_sidecar
 	each_round in_turns 'first_event fresh' rolling_deploy
+	compare_sidecars
 	record longest_gap_s "$(highest gap_s)"
 	record most_twice "$(highest twice)"
 	record_ratios ratio_kit kit_us plain_us
@@ -423,5 +428,5 @@ report_bridge() {
 	target 'a rolling deploy at 500/s, events that are stored twice' most_twice at_most 0 0
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
 	target 'drain, bridge / polling' ratio_drain at_least 1
-	target 'commit to stream at 500/s, bridge / polling, medians' ratio_p50 at_most 1.5
+	report_sidecars
 }
