@@ -1,6 +1,6 @@
 /*
  * check_turns.c
- *	  The promises of docs/ordering.md: what waits stops nothing that is due, and heads go in the order of priority.
+ *	  The promises of docs/producing.md: what waits stops nothing that is due, and heads go in the order of priority.
  *
  * They are checked in the runs with a crowd, whose only faults are restarts and refused events.
  */

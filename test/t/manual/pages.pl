@@ -174,7 +174,7 @@ my ($run, $not_run) = (0, 0);
 # These pages have tests of their own, which run all their blocks and look at more.
 my %elsewhere = ('docs/wire-format.md' => 'manual/wire_format', 'docs/capture.md' => 'capture/events_and_order',
 	'docs/migrating.md' => 'enqueue/adopt_recipes', 'docs/recovery.md' => 'manual/runbook_streams',
-	'docs/uninstalling.md' => 'manual/uninstalling',
+	'docs/lifecycle.md' => 'manual/uninstalling',
 	'docs/managed.md' => 'manual/managed', 'docs/tutorial.md' => 'manual/tutorial',
 	'docs/read-models.md' => 'manual/read_models');
 like(slurp_file("$root/test/t/$elsewhere{$_}.pl"), qr/\Q$_\E/, "$_ is tested by t/$elsewhere{$_}.pl") foreach sort keys %elsewhere;

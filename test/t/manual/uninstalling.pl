@@ -1,4 +1,4 @@
-# The steps of docs/uninstalling.md remove either edition, also from a migration. The application's tables work on.
+# The steps of docs/lifecycle.md remove either edition, also from a migration. The application's tables work on.
 
 use strict;
 use warnings;
@@ -10,9 +10,9 @@ use OutboxTest;
 use Test::More;
 
 my ($flush, $drop_extension, $flush_kit, $drop_functions, $drop_kit, @untested) =
-  map { $_->{text} } blocks('docs/uninstalling.md');
+  map { $_->{text} } blocks('docs/lifecycle.md');
 my ($check) = grep { /RAISE/ } map { $_->{text} } blocks('docs/schema-migrations.md');
-my ($only_own) = page_text('docs/uninstalling.md') =~ /`(AND .*?)`/;
+my ($only_own) = page_text('docs/lifecycle.md') =~ /`(AND .*?)`/;
 
 is(scalar(@untested), 0, 'this file knows all examples of the page');
 

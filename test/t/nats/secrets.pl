@@ -1,7 +1,7 @@
 # Passwords and tokens in outbox.nats_url, and what is in a credentials file, are
 # shown to nobody without privileges and written into no log, however the
 # connection fails; and nobody without privileges points the relay elsewhere.
-# What the server itself logs about settings: docs/secrets.md.
+# What the server itself logs about settings: docs/connecting.md.
 
 use strict;
 use warnings;
