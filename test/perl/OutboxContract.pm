@@ -45,6 +45,7 @@ listen_addresses = '127.0.0.1'
 max_connections = 300
 outbox.workers = 0
 log_statement = none
+max_prepared_transactions = 0
 log_line_prefix = '%m [%p] %d '
 CONF
 	$node->safe_psql('postgres', <<'SQL');
