@@ -17,6 +17,18 @@ export interface Adapter<Tx> {
 	transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): Promise<void>
 	/** Returns true if `tx`, which has just run a statement, is no transaction but a pool or the like. */
 	isOutsideTransaction?(tx: Tx): boolean
+	/** Makes a connection outside the pool, on which workers are woken. Without one, they only poll. */
+	openListener?: ((onNotification: (channel: string) => void, onLost: () => void) => ListenConnection | undefined)
+		| undefined
+}
+
+/** A connection in autocommit that serves nothing else. */
+export interface ListenConnection {
+	/** Connects, and returns the process id that the driver has got at the start of the connection. */
+	connect(): Promise<number>
+	query(statement: string): Promise<object[]>
+	/** Closes it without waiting for the server, even while it connects. */
+	close(): void
 }
 
 export const READ_COMMITTED = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED'
@@ -39,6 +51,7 @@ export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 	return {
 		poolSize: client.poolSize,
 		isInProcess: client.isInProcess,
+		openListener: client.openListener,
 		query: (...parameters) => client.query(...parameters),
 		isOutsideTransaction: tx => client.isOutsideTransaction?.(tx) ?? false,
 
@@ -46,7 +59,7 @@ export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 			begin(READ_COMMITTED, tx => client.query(tx, statement, []), session),
 
 		transaction(firstStatement, work, session = new WatchedSession()) {
-			const seal = new Seal()
+			const seal = new Seal(session)
 
 			async function workAndCheck(tx: Tx): Promise<void> {
 				await work(tx).finally(() => seal.close())

@@ -1,8 +1,9 @@
-// One attempt of a worker at a message. It ends with its transaction, whether or not the handler's code does.
+// One attempt of a worker at a message or a batch. It ends with its transaction, whether or not the handler's code does.
 import { randomInt } from 'node:crypto'
 import { NoAnswer, type Deadlines } from './deadlines.js'
 import { codeOf, IN_FAILED_TRANSACTION } from './errors.js'
 import type { OtherMessage } from './events.js'
+import type { QueueLog } from './log.js'
 import type { Queue } from './queue.js'
 import { WatchedSession } from './session.js'
 import { within } from './timers.js'
@@ -11,14 +12,27 @@ import type { Watchdog, Watched } from './watchdog.js'
 /** A ROLLBACK that takes longer waits behind a statement of the handler, or its connection is dead. */
 const ROLLBACK_MS = 1000
 
+/** What the attempts of a worker share. */
+export interface AttemptSetup<Tx> {
+	queue: Queue<Tx>
+	deadlines: Deadlines
+	watchdog: Watchdog
+	log: QueueLog
+	timeoutMs: number | undefined
+}
+
 export class Attempt<Tx> implements Watched {
 	readonly lockKey = randomInt(2 ** 32, 2 ** 48)
-	readonly session = new WatchedSession(error => this.fail(error))
+	readonly session = new WatchedSession(error => this.interrupt(error), error => this.refused(error))
 	/** The time at which take() had succeeded, and the handler was called. */
 	beganAt: number | undefined
 	isInHandler = false
 	wasAskedToStop = false
+	/** Is true if the first reason of its failure has not come from the handler or its COMMIT. */
+	wasInterrupted = false
 	private mayBegin = true
+	private hasFailed = false
+	private hasLoggedRefusal = false
 	private readonly controller = new AbortController()
 	private reject!: (error: unknown) => void
 	/** Rejects with the first reason for which the attempt has failed. */
@@ -26,12 +40,13 @@ export class Attempt<Tx> implements Watched {
 	private clearTimer = () => {}
 
 	constructor(
-		private readonly queue: Queue<Tx>,
-		readonly message: OtherMessage,
-		private readonly deadlines: Deadlines,
-		private readonly watchdog: Watchdog,
-		readonly timeoutMs: number | undefined,
+		private readonly setup: AttemptSetup<Tx>,
+		readonly messages: OtherMessage[],
 	) {}
+
+	get timeoutMs(): number | undefined {
+		return this.setup.timeoutMs
+	}
 
 	get hasBegun(): boolean {
 		return this.beganAt !== undefined
@@ -39,10 +54,12 @@ export class Attempt<Tx> implements Watched {
 
 	/** Resolves if the transaction has committed. Otherwise it is over, or the watchdog is ending it. */
 	run(): Promise<void> {
-		return this.queue.observe(this, async () => {
-			const transaction = this.queue.take(this.message, tx => this.work(tx), this.lockKey, this.session)
+		const { queue, deadlines } = this.setup
 
-			if (!this.hasBegun) this.clearTimer = this.deadlines.start(() => this.fail(new NoAnswer()))
+		return queue.observe(this, async () => {
+			const transaction = queue.take(this.messages, tx => this.work(tx), this.lockKey, this.session)
+
+			if (!this.hasBegun) this.clearTimer = deadlines.start(() => this.interrupt(new NoAnswer()))
 			try {
 				await Promise.race([this.failed, transaction])
 			} catch (error) {
@@ -53,14 +70,9 @@ export class Attempt<Tx> implements Watched {
 		})
 	}
 
-	/**
-	 * Makes the adapter roll back, and tells a handler that still runs. One that has thrown may have left calls with
-	 * its signal behind, and their rejections would end the process.
-	 */
-	fail(error: unknown): void {
-		this.mayBegin = false
-		this.reject(error)
-		if (this.isInHandler) this.controller.abort(error)
+	interrupt(error: unknown): void {
+		this.wasInterrupted ||= !this.hasFailed
+		this.fail(error)
 	}
 
 	forbidToBegin(): void {
@@ -74,7 +86,25 @@ export class Attempt<Tx> implements Watched {
 
 	forceToStop(): void {
 		this.askToStop()
-		this.fail(new Error('the worker has stopped'))
+		this.interrupt(new Error('the worker has stopped'))
+	}
+
+	/**
+	 * Makes the adapter roll back, and tells a handler that still runs. One that has thrown may have left calls with
+	 * its signal behind, and their rejections would end the process.
+	 */
+	private fail(error: unknown): void {
+		this.mayBegin = false
+		this.hasFailed = true
+		this.reject(error)
+		if (this.isInHandler) this.controller.abort(error)
+	}
+
+	/** After a failure, the retry repeats the statement. Otherwise it is lost, and the handler may never notice. */
+	private refused(error: unknown): void {
+		if (this.hasFailed || this.hasLoggedRefusal) return
+		this.hasLoggedRefusal = true
+		this.setup.log.statementRefused(this.messages, error)
 	}
 
 	private async work(tx: Tx): Promise<void> {
@@ -83,7 +113,7 @@ export class Attempt<Tx> implements Watched {
 		this.startTimeout()
 		this.isInHandler = true
 		try {
-			const handled = this.queue.callHandler(this.message, tx, this.controller.signal, this.session)
+			const handled = this.setup.queue.callHandler(this.messages, tx, this.controller.signal, this.session)
 
 			await Promise.race([this.failed, handled])
 			this.isInHandler = false
@@ -99,7 +129,7 @@ export class Attempt<Tx> implements Watched {
 
 		this.clearTimer()
 		if (timeoutMs === undefined) return
-		const onTimeout = () => this.fail(new Error(`the handler has timed out after ${timeoutMs} ms`))
+		const onTimeout = () => this.interrupt(new Error(`the handler has timed out after ${timeoutMs} ms`))
 		const timer = setTimeout(onTimeout, timeoutMs)
 		this.clearTimer = () => clearTimeout(timer)
 	}
@@ -110,7 +140,7 @@ export class Attempt<Tx> implements Watched {
 		const [outcome] = (await within(ROLLBACK_MS, Promise.allSettled([transaction]))) ?? []
 
 		if (outcome?.status === 'fulfilled') return
-		if (!outcome) await this.watchdog.end(this)
+		if (!outcome) await this.setup.watchdog.end(this)
 		// postgres.js knows the earlier error that the handler has caught.
 		throw outcome && codeOf(error) === IN_FAILED_TRANSACTION ? outcome.reason : error
 	}

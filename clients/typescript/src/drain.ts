@@ -1,9 +1,9 @@
 // Handles a queue's messages one after another, for a test.
+import { Batch } from './batch.js'
 import { ALREADY_TAKEN, codeOf, describe, remedyFor } from './errors.js'
 import type { OtherMessage } from './events.js'
 import type { Queue } from './queue.js'
 import { WatchedSession } from './session.js'
-import { failure } from './steering.js'
 
 const LEASE_MS = 30_000
 
@@ -14,23 +14,28 @@ export function explain(error: unknown): never {
 	throw remedy ? new Error(`${remedy} ${describe(error)}`, { cause: error }) : error
 }
 
-/** Returns false if a worker was faster. */
-async function handle<Tx>(queue: Queue<Tx>, message: OtherMessage): Promise<boolean> {
-	const attempt = { message, hasBegun: false }
+/** Tries the current part, and returns how many messages it has handled. It throws once a message is guilty. */
+async function handle<Tx>(queue: Queue<Tx>, batch: Batch, messages: OtherMessage[]): Promise<number> {
+	const attempt = { messages, hasBegun: false }
 	const session = new WatchedSession()
 
 	function work(tx: Tx): Promise<void> {
 		attempt.hasBegun = true
-		return queue.callHandler(message, tx, new AbortController().signal, session)
+		return queue.callHandler(messages, tx, new AbortController().signal, session)
 	}
 
 	try {
-		await queue.observe(attempt, () => queue.take(message, work, undefined, session))
-		return true
+		await queue.observe(attempt, () => queue.take(messages, work, undefined, session))
+		batch.committed()
+		return messages.length
 	} catch (error) {
-		if (!attempt.hasBegun && codeOf(error) === ALREADY_TAKEN) return false
+		// A worker was faster.
+		if (!attempt.hasBegun && codeOf(error) === ALREADY_TAKEN) return queue.giveBack(batch.refused()).then(() => 0)
+		const failed = attempt.hasBegun ? batch.failed(error, false) : batch.abandon()
+
+		if (failed.length === 0) return 0
 		// The test must see the handler's error, even if the database is gone.
-		await queue.giveBack([attempt.hasBegun ? failure(message, error) : { message, error: null }]).catch(() => {})
+		await queue.giveBack([...failed, ...batch.abandon()]).catch(() => {})
 		throw error
 	}
 }
@@ -38,10 +43,12 @@ async function handle<Tx>(queue: Queue<Tx>, message: OtherMessage): Promise<bool
 export async function drain<Tx>(queue: Queue<Tx>): Promise<number> {
 	let handled = 0
 
+	await queue.checkVersion().catch(explain)
 	for (;;) {
-		const [message] = await queue.receive(1, LEASE_MS).catch(explain)
+		const [messages] = await queue.receive(1, LEASE_MS).catch(explain)
 
-		if (!message) return handled
-		if (await handle(queue, message)) handled++
+		if (!messages) return handled
+		const batch = new Batch(messages)
+		while (batch.current) handled += await handle(queue, batch, batch.current)
 	}
 }

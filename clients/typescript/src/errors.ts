@@ -5,6 +5,8 @@ export const ALREADY_TAKEN = 'OBQ01'
 export const IN_FAILED_TRANSACTION = '25P02'
 export const INSUFFICIENT_PRIVILEGE = '42501'
 export const LOCK_NOT_AVAILABLE = '55P03'
+/** This code is the library's own. */
+export const NO_BATCHES = 'OUTBOX_NO_BATCHES'
 export const QUERY_CANCELED = '57014'
 export const SERIALIZATION_FAILURE = '40001'
 export const UNTRANSLATABLE_CHARACTER = '22P05'
@@ -18,6 +20,7 @@ const INSTALL = 'Install the extension or the kit of outbox 1.6.0 or later in th
 const REMEDIES: Record<string, string> = {
 	'3F000': `The database has no outbox. ${INSTALL}`,
 	'42883': `The database's outbox is too old for queues. ${INSTALL}`,
+	[NO_BATCHES]: 'Batches need outbox 1.7.0 or later in the database. Update the extension or the kit.',
 	'42704': 'The queue does not exist. Create it in a migration, with outbox.subscribe_queue().',
 	[INSUFFICIENT_PRIVILEGE]:
 		"The role lacks a privilege. Call outbox.grant_consumer() for it, and make it the queue's role.",

@@ -74,3 +74,8 @@ export type Handler<Received, Tx> = (message: Received, tx: Tx, signal: AbortSig
 export type Handlers<Events, Tx> = {
 	[Type in keyof Events & string]?: Handler<Message<Events[Type], Type>, Tx>
 }
+
+/** What a batch holds: a message of one of these event types. A test of `eventType` narrows its `payload`. */
+export type BatchMessage<Events, Type extends keyof Events & string = keyof Events & string> = {
+	[Each in Type]: Message<Events[Each], Each>
+}[Type]

@@ -8,19 +8,23 @@ import type { GivenBack } from './sql.js'
 const RETRY_MS = 500
 
 export class GiveBacks<Tx> {
-	private readonly fresh: GivenBack[] = []
-	/** The messages of a call that has met another session's lock. They go alone, so that one holds up no other. */
-	private readonly blocked: GivenBack[] = []
+	/** The messages of an inner list go in one statement. */
+	private readonly fresh: GivenBack[][] = []
+	/** The lists of a call that has met another session's lock. They go alone, so that one holds up no other. */
+	private readonly blocked: GivenBack[][] = []
 	private retryAt = 0
 
-	constructor(private readonly queue: Queue<Tx>) {}
+	constructor(
+		private readonly queue: Queue<Tx>,
+		private readonly onGivenBack: (messages: GivenBack[]) => void,
+	) {}
 
 	get isEmpty(): boolean {
 		return this.fresh.length + this.blocked.length === 0
 	}
 
-	add(message: GivenBack): void {
-		this.fresh.push(message)
+	add(messages: GivenBack[]): void {
+		if (messages.length > 0) this.fresh.push(messages)
 	}
 
 	/** Gives back what it can. Only one call may run at a time. */
@@ -39,11 +43,11 @@ export class GiveBacks<Tx> {
 		}
 	}
 
-	/** Takes so many messages from the list, and returns false if they have moved to the end of the blocked ones. */
-	private async sendFirst(list: GivenBack[], count: number): Promise<boolean> {
+	/** Takes so many entries from the list, and returns false if they have moved to the end of the blocked ones. */
+	private async sendFirst(list: GivenBack[][], count: number): Promise<boolean> {
 		try {
-			await this.queue.giveBack(list.slice(0, count))
-			list.splice(0, count)
+			await this.queue.giveBack(list.slice(0, count).flat())
+			this.onGivenBack(list.splice(0, count).flat())
 			return true
 		} catch (error) {
 			// The role's statement_timeout can be shorter than the wait for a lock.

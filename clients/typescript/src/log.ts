@@ -47,6 +47,13 @@ function nameOf({ eventId, eventType, aggregateType, aggregateId }: OtherMessage
 	return `event ${eventId} of type ${JSON.stringify(eventType)} for ${aggregate}`
 }
 
+/** A batch is named after its first message. */
+function attemptAt(messages: OtherMessage[]): string {
+	const text = `attempt ${messages[0]!.attempt} of ${nameOf(messages[0]!)}`
+
+	return messages.length > 1 ? `${text}, in a batch of ${messages.length},` : text
+}
+
 export class QueueLog {
 	/** When each kind of trouble was last logged, by its remedy. */
 	private readonly loggedAt = new Map<string, number>()
@@ -63,15 +70,21 @@ export class QueueLog {
 	}
 
 	handlerFailed(message: OtherMessage, error: unknown): void {
-		const text = `attempt ${message.attempt} of ${nameOf(message)} failed: ${describe(error)}${framesOf(error)}`
+		const text = `${attemptAt([message])} failed: ${describe(error)}${framesOf(error)}`
 
 		this.write('error', text, { ...fieldsOf(message), error })
 	}
 
-	handlerIsSlow(message: OtherMessage): void {
-		const text = `attempt ${message.attempt} of ${nameOf(message)} has run for a minute.`
+	handlerIsSlow(messages: OtherMessage[]): void {
+		const text = `${attemptAt(messages)} has run for a minute.`
 
-		this.write('warn', `${text} The option "timeoutMs" ends a handler that hangs.`, fieldsOf(message))
+		this.write('warn', `${text} The option "timeoutMs" ends a handler that hangs.`, fieldsOf(messages[0]!))
+	}
+
+	statementRefused(messages: OtherMessage[], error: unknown): void {
+		const text = `${attemptAt(messages)} has returned, and a later statement of it was refused`
+
+		this.write('warn', `${text}: ${describe(error)}${framesOf(error)}`, { ...fieldsOf(messages[0]!), error })
 	}
 
 	cannotPark(message: OtherMessage): void {

@@ -17,7 +17,13 @@ function createInstruments(meter: Meter) {
 const instrumentsOf = new WeakMap<Meter, ReturnType<typeof createInstruments>>()
 
 /** Records an attempt that has reached its handler. */
-export function measure(api: OpenTelemetry, queue: string, seconds: number, failure?: { error: unknown }): void {
+export function measure(
+	api: OpenTelemetry,
+	queue: string,
+	messageCount: number,
+	seconds: number,
+	failure?: { error: unknown },
+): void {
 	// The application can register its provider after the worker has started, so the meter is not kept.
 	const meter = api.metrics?.getMeter(SCOPE)
 
@@ -26,6 +32,6 @@ export function measure(api: OpenTelemetry, queue: string, seconds: number, fail
 	const attributes = attributesOf(queue)
 
 	instrumentsOf.set(meter, instruments)
-	instruments.consumed.add(1, attributes)
+	instruments.consumed.add(messageCount, attributes)
 	instruments.duration.record(seconds, failure ? { ...attributes, 'error.type': typeOf(failure.error) } : attributes)
 }

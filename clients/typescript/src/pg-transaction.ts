@@ -13,7 +13,7 @@ function isFunction(value: unknown): value is Callback {
 export class PgTransaction<Client extends PgClient> {
 	/** The client as the handler gets it. It is of no use once the transaction is over. */
 	readonly handle: Client
-	private readonly seal = new Seal()
+	private readonly seal: Seal
 	private hasEnded = false
 	private readonly onError = (error: unknown) => this.session.lost(error)
 
@@ -23,6 +23,7 @@ export class PgTransaction<Client extends PgClient> {
 	) {
 		const query = (...parameters: unknown[]) => this.query(parameters)
 
+		this.seal = new Seal(session)
 		this.handle = overriding(client, { query, release() {} })
 		client.on('error', this.onError)
 	}

@@ -1,71 +1,96 @@
 // The steps of a queue's loop: receive, take and handle, and give back. Workers and drain() share them.
 import type { Adapter } from './adapter.js'
-import { codeOf, UNTRANSLATABLE_CHARACTER } from './errors.js'
-import type { Handler, OtherMessage } from './events.js'
+import type { Dispatch } from './dispatch.js'
+import { codeOf, NO_BATCHES, UNTRANSLATABLE_CHARACTER } from './errors.js'
+import type { OtherMessage } from './events.js'
 import type { QueueLog } from './log.js'
 import { measure } from './metrics.js'
 import type { Session, WatchedSession } from './session.js'
 import * as sql from './sql.js'
 import { isStructured, unwrap } from './structured.js'
-import { inSpan, traceparentFor, type OpenTelemetry } from './tracing.js'
+import { inSpan, spanOfBatch, spanOfMessage, traceparentFor, type OpenTelemetry } from './tracing.js'
 
-export type AnyHandler<Tx> = Handler<OtherMessage, Tx>
+/** How the application handles a queue. */
+export interface Handling<Tx> {
+	dispatch: Dispatch<Tx>
+	/** Is undefined if each message has a transaction of its own. */
+	batchSize?: number
+	unwrapCloudEvents: boolean | undefined
+}
 
-export interface QueueSetup<Tx> {
+export interface QueueSetup<Tx> extends Handling<Tx> {
 	name: string
 	adapter: Adapter<Tx>
 	/** Runs the library's own statements. A worker gives them a deadline. */
 	queryAlone: (statement: string) => Promise<object[]>
-	handlers: Map<string | null, AnyHandler<Tx> | undefined>
-	otherwise: AnyHandler<Tx> | undefined
-	unwrapCloudEvents: boolean | undefined
 	log: QueueLog
 	openTelemetry: OpenTelemetry | undefined
 }
 
+interface Observed {
+	messages: OtherMessage[]
+	hasBegun: boolean
+}
+
 export class Queue<Tx> {
+	private hasBatches = false
+
 	constructor(private readonly setup: QueueSetup<Tx>) {}
 
-	async receive(count: number, leaseMs: number): Promise<OtherMessage[]> {
-		const rows = await this.setup.queryAlone(sql.receive(this.setup.name, count, leaseMs))
+	get name(): string {
+		return this.setup.name
+	}
 
-		return rows.map(sql.messageOf)
+	get isBatched(): boolean {
+		return this.setup.batchSize !== undefined
+	}
+
+	/** Throws if the database is too old for this handler. It asks until it has had a good answer. */
+	async checkVersion(): Promise<void> {
+		if (!this.isBatched || this.hasBatches) return
+		this.hasBatches = (await this.setup.queryAlone(sql.LACKS_BATCHES)).length === 0
+		if (!this.hasBatches) throw Object.assign(new Error('outbox.take_many() does not exist'), { code: NO_BATCHES })
+	}
+
+	/** Returns the messages for at most this many transactions. One call gets only one batch. */
+	async receive(count: number, leaseMs: number): Promise<OtherMessage[][]> {
+		const { name, batchSize, queryAlone } = this.setup
+		const statement = sql.receive(this.isBatched ? 'receive_many' : 'receive', name, batchSize ?? count, leaseMs)
+		const messages = (await queryAlone(statement)).map(sql.messageOf)
+
+		return this.isBatched && messages.length > 0 ? [messages] : messages.map(message => [message])
+	}
+
+	async mayListen(despiteLimits: boolean): Promise<boolean> {
+		const [row] = await this.setup.queryAlone(sql.mayListen(despiteLimits))
+
+		return sql.valueOf(row) === 'true'
 	}
 
 	/** Runs an attempt in its span, and measures it if it has reached the handler. */
-	async observe(attempt: { message: OtherMessage; hasBegun: boolean }, run: () => Promise<void>): Promise<void> {
-		const { name, openTelemetry } = this.setup
-		const startedAt = performance.now()
-		let failure
+	observe(attempt: Observed, run: () => Promise<void>): Promise<void> {
+		const { openTelemetry } = this.setup
 
-		if (!openTelemetry) return run()
-		try {
-			await inSpan(openTelemetry, name, attempt.message, run)
-		} catch (error) {
-			failure = { error }
-			throw error
-		} finally {
-			if (attempt.hasBegun) measure(openTelemetry, name, (performance.now() - startedAt) / 1000, failure)
-		}
+		return openTelemetry ? this.observeWith(openTelemetry, attempt, run) : run()
 	}
 
-	/** Takes the message, and runs the work in the same transaction. */
-	async take(message: OtherMessage, work: (tx: Tx) => Promise<void>, lockKey?: number, session?: Session) {
+	/** Takes the messages, and runs the work in the same transaction. */
+	async take(messages: OtherMessage[], work: (tx: Tx) => Promise<void>, lockKey?: number, session?: Session) {
 		const { name, adapter, openTelemetry } = this.setup
-		const statement = sql.take(name, message.eventId, traceparentFor(openTelemetry, message), lockKey)
+		const eventIds = this.isBatched ? messages.map(({ eventId }) => eventId) : messages[0]!.eventId
+		const statement = sql.take(name, eventIds, traceparentFor(openTelemetry, messages), lockKey)
 
 		await adapter.transaction(statement, work, session)
 	}
 
 	/** The writes that a handler has begun, but has not awaited, still get into its transaction. */
-	async callHandler(received: OtherMessage, tx: Tx, signal: AbortSignal, session: WatchedSession): Promise<void> {
-		const message = this.copyForHandler(received)
-
-		await this.handlerOf(message)(message, tx, signal)
+	async callHandler(messages: OtherMessage[], tx: Tx, signal: AbortSignal, session: WatchedSession): Promise<void> {
+		await this.setup.dispatch(messages.map(message => this.copyForHandler(message)), tx, signal)
 		await session.untilIdle()
 	}
 
 	async giveBack(given: sql.GivenBack[]): Promise<void> {
+		if (given.length === 0) return
 		const { name, queryAlone, log } = this.setup
 		const toPark = given.filter(({ park }) => park)
 		const mayPark = toPark.length === 0 || (await queryAlone(sql.CAN_PARK)).length > 0
@@ -93,14 +118,21 @@ export class Queue<Tx> {
 		return { ...message }
 	}
 
-	private handlerOf({ eventType, payload }: OtherMessage): AnyHandler<Tx> {
-		const { handlers, otherwise } = this.setup
-		const handler = handlers.get(eventType)
-		const type = JSON.stringify(eventType)
+	private async observeWith(api: OpenTelemetry, attempt: Observed, run: () => Promise<void>): Promise<void> {
+		const { messages } = attempt
+		const start = this.isBatched ? spanOfBatch(api, messages) : spanOfMessage(api, messages[0]!)
+		const startedAt = performance.now()
+		let failure
 
-		if (handler && payload === undefined) throw new Error(`the payload of this event of type ${type} is not JSON`)
-		if (handler) return handler
-		if (otherwise) return otherwise
-		throw new Error(`event type ${type} has no handler: add one, or the option "otherwise"`)
+		try {
+			await inSpan(api, this.name, start, run)
+		} catch (error) {
+			failure = { error }
+			throw error
+		} finally {
+			const seconds = (performance.now() - startedAt) / 1000
+
+			if (attempt.hasBegun) measure(api, this.name, messages.length, seconds, failure)
+		}
 	}
 }

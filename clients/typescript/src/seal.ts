@@ -2,6 +2,7 @@
 //
 // Only the library ends that transaction. So a handler's BEGIN and COMMIT are skipped, its ROLLBACK fails the attempt,
 // and its handle refuses all statements once it has returned.
+import type { Session } from './session.js'
 
 /** Replaces a text that only begins or ends a transaction. The server accepts it even after an error. */
 export const SKIPPED = '-- outbox ends this transaction itself'
@@ -49,11 +50,23 @@ export class Seal {
 	private sent = 0
 	private succeeded = 0
 
+	constructor(private readonly session: Session) {}
+
 	/** Returns the text to send in place of the handler's. It throws once the seal is closed. */
 	admit(text: string): string {
-		if (this.isClosed && text !== CHECK) {
-			throw new Error("the handler's transaction has ended: await all its queries, and don't keep its handle")
-		}
+		this.checkOpen(text)
+		return this.rewrite(text)
+	}
+
+	checkOpen(text: string): void {
+		if (!this.isClosed || text === CHECK) return
+		const error = new Error("the handler's transaction has ended: await all its queries, and don't keep its handle")
+
+		this.session.refused(error)
+		throw error
+	}
+
+	rewrite(text: string): string {
 		if (!MAY_CONTROL.test(text)) {
 			this.hasJustCommitted = false
 			return text

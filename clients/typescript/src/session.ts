@@ -11,6 +11,8 @@ export interface Session {
 	expect<Answer>(answer: Promise<Answer>): Promise<Answer>
 	/** Tells the library that the connection has ended. */
 	lost(error: unknown): void
+	/** Tells the library that a statement was not sent, because the handler's transaction is over. */
+	refused(error: unknown): void
 }
 
 /** A test's fake timers must not replace it. */
@@ -22,7 +24,10 @@ export class WatchedSession implements Session {
 	private readonly unanswered = new Set<Promise<unknown>>()
 	private heardAt = 0
 
-	constructor(readonly lost: (error: unknown) => void = () => {}) {}
+	constructor(
+		readonly lost: (error: unknown) => void = () => {},
+		readonly refused: (error: unknown) => void = () => {},
+	) {}
 
 	closeWith(close: () => boolean): void {
 		if (this.isGivenUp) throw new Error('the library has stopped waiting for this connection')

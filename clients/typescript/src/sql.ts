@@ -78,12 +78,12 @@ function withLockTimeout(ms: number): string {
 	return `WHERE (SELECT set_config('lock_timeout', '${ms}', true)) IS NOT NULL`
 }
 
-export function receive(queue: string, count: number, leaseMs: number): string {
+export function receive(name: 'receive' | 'receive_many', queue: string, count: number, leaseMs: number): string {
 	return `SELECT row_to_json(m)::text FROM (
 		SELECT event_id AS "eventId", event_type AS "eventType", aggregate_type AS "aggregateType",
 			aggregate_id AS "aggregateId", aggregate_version AS "aggregateVersion", payload, headers, subject, attempt,
 			CASE WHEN payload IS NULL THEN encode(coalesce(data, ''), 'base64') END AS body
-		FROM outbox.receive(${literal(queue)}, ${count}, '${leaseMs} ms')) m ${withLockTimeout(LOCK_TIMEOUT_MS)}`
+		FROM outbox.${name}(${literal(queue)}, ${count}, '${leaseMs} ms')) m ${withLockTimeout(LOCK_TIMEOUT_MS)}`
 }
 
 /** Reads a row of receive(). */
@@ -99,11 +99,12 @@ export function messageOf(row: object): OtherMessage {
  * The advisory lock shows other sessions whether the transaction lasts, and who runs it, even behind a pooler.
  * The trace goes to all events of the transaction, including those of captured tables.
  */
-export function take(queue: string, eventId: string, traceparent?: string, lockKey?: number): string {
+export function take(queue: string, eventIds: string | string[], traceparent?: string, lockKey?: number): string {
 	let calls = `set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true)`
 
 	if (lockKey) calls += `, pg_try_advisory_xact_lock(${lockKey})`
-	calls += `, outbox.take(${literal(queue)}, ${literal(eventId)})`
+	if (typeof eventIds === 'string') calls += `, outbox.take(${literal(queue)}, ${literal(eventIds)})`
+	else calls += `, outbox.take_many(${literal(queue)}, ${literal(`{${eventIds.join()}}`)})`
 	if (traceparent) calls += `, set_config('outbox.traceparent', ${literal(traceparent)}, true)`
 	return `SELECT set_config('lock_timeout', current_setting('lock_timeout'), num_nulls(${calls}) IS NOT NULL)`
 }
@@ -125,6 +126,24 @@ export function giveBack(queue: string, messages: GivenBack[]): string {
 /** Returns a row if the role can park a message. */
 export const CAN_PARK = `SELECT 1
 	WHERE has_function_privilege(to_regprocedure('outbox.park_message(text, uuid)')::oid, 'EXECUTE')`
+
+/** Returns a row if the database lacks the calls for batches. */
+export const LACKS_BATCHES = "SELECT 1 WHERE to_regprocedure('outbox.take_many(text, uuid[])') IS NULL"
+
+const HAS_CONNECTION_LIMIT = `EXISTS (
+	SELECT FROM pg_roles r, pg_database d
+	WHERE r.rolname = session_user AND d.datname = current_database() AND greatest(rolconnlimit, datconnlimit) >= 0)`
+
+/** Returns "true" if the role can listen. Under a limit of connections, a listener could take the pool's last one. */
+export function mayListen(despiteLimits: boolean): string {
+	const canCall = "has_function_privilege(to_regprocedure('outbox.listen(text, bigint)')::oid, 'EXECUTE')"
+
+	return `SELECT (${despiteLimits ? canCall : `${canCall} AND NOT ${HAS_CONNECTION_LIMIT}`})::text`
+}
+
+export function listen(queue: string, pid: number): string {
+	return `SELECT outbox.listen(${literal(queue)}, ${pid})`
+}
 
 function holdersOf(lockKeys: number[]): string {
 	return `(SELECT pid, classid::bigint << 32 | objid::bigint AS key FROM pg_locks

@@ -29,6 +29,7 @@ export interface OpenTelemetry {
 	trace: {
 		getTracer(name: string): { startSpan(name: string, options: object, context: unknown): Span }
 		setSpan(context: unknown, span: Span): unknown
+		getSpanContext?(context: unknown): object | undefined
 	}
 	metrics?: { getMeter(name: string): Meter }
 }
@@ -56,8 +57,9 @@ export function withTrace(api: OpenTelemetry | undefined, headers: Headers | und
 }
 
 /** Returns the trace that a handler's events continue. PostgreSQL would refuse an invalid one. */
-export function traceparentFor(api: OpenTelemetry | undefined, message: OtherMessage): string | undefined {
-	const traceparent = currentTrace(api).traceparent ?? message.headers.traceparent
+export function traceparentFor(api: OpenTelemetry | undefined, messages: OtherMessage[]): string | undefined {
+	const ofMessage = messages.length === 1 ? messages[0]!.headers.traceparent : undefined
+	const traceparent = currentTrace(api).traceparent ?? ofMessage
 
 	return typeof traceparent === 'string' && TRACEPARENT.test(traceparent) ? traceparent : undefined
 }
@@ -84,12 +86,35 @@ export function attributesOf(queue: string): Record<string, string> {
 	}
 }
 
-/** Runs the work in a span whose parent is the message's producer. */
-export async function inSpan(api: OpenTelemetry, queue: string, message: OtherMessage, work: () => Promise<void>) {
-	const parent = api.propagation.extract(api.ROOT_CONTEXT, message.headers)
-	const attributes = { ...attributesOf(queue), 'messaging.message.id': message.eventId }
-	const tracer = api.trace.getTracer(SCOPE)
-	const span = tracer.startSpan(`process ${queue}`, { kind: SPAN_KIND_CONSUMER, attributes }, parent)
+interface SpanStart {
+	parent: unknown
+	attributes: object
+	links?: object[]
+}
+
+/** The span of a message continues the producer's trace. */
+export function spanOfMessage(api: OpenTelemetry, { headers, eventId }: OtherMessage): SpanStart {
+	const parent = api.propagation.extract(api.ROOT_CONTEXT, headers)
+
+	return { parent, attributes: { 'messaging.message.id': eventId } }
+}
+
+/** The span of a batch begins a trace, and has a link to that of each message. */
+export function spanOfBatch(api: OpenTelemetry, messages: OtherMessage[]): SpanStart {
+	const links = messages.flatMap(message => {
+		const { parent, attributes } = spanOfMessage(api, message)
+		const context = api.trace.getSpanContext?.(parent)
+
+		return context ? [{ context, attributes }] : []
+	})
+
+	return { parent: api.ROOT_CONTEXT, attributes: { 'messaging.batch.message_count': messages.length }, links }
+}
+
+export async function inSpan(api: OpenTelemetry, queue: string, start: SpanStart, work: () => Promise<void>) {
+	const { parent, links } = start
+	const options = { kind: SPAN_KIND_CONSUMER, attributes: { ...attributesOf(queue), ...start.attributes }, links }
+	const span = api.trace.getTracer(SCOPE).startSpan(`process ${queue}`, options, parent)
 
 	try {
 		await api.context.with(api.trace.setSpan(parent, span), work)

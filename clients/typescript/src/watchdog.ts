@@ -10,13 +10,13 @@ import type { WatchedSession } from './session.js'
 import * as sql from './sql.js'
 
 export interface Watched {
-	readonly message: OtherMessage
+	readonly messages: OtherMessage[]
 	readonly lockKey: number
 	readonly session: WatchedSession
 	readonly timeoutMs: number | undefined
 	readonly beganAt: number | undefined
 	readonly isInHandler: boolean
-	fail(error: Error): void
+	interrupt(error: Error): void
 }
 
 const INTERVAL_MS = 3000
@@ -85,7 +85,7 @@ export class Watchdog {
 		for (const attempt of attempts) {
 			if (attempt.timeoutMs !== undefined || ageOf(attempt) < SLOW_MS || this.loggedAsSlow.has(attempt)) continue
 			this.loggedAsSlow.add(attempt)
-			this.log.handlerIsSlow(attempt.message)
+			this.log.handlerIsSlow(attempt.messages)
 		}
 	}
 
@@ -97,7 +97,7 @@ export class Watchdog {
 		for (const attempt of this.running().filter(each => attempts.includes(each))) {
 			const trouble = troubleOf(attempt, idleTimes.get(attempt.lockKey))
 
-			if (trouble) attempt.fail(new Error(trouble))
+			if (trouble) attempt.interrupt(new Error(trouble))
 		}
 	}
 

@@ -1,13 +1,16 @@
-// The loop of a queue. One receive() feeds many handlers, and each message has a transaction of its own.
-import { Attempt } from './attempt.js'
+// The loop of a queue. It feeds many handlers, and each message or batch has a transaction of its own.
+import { Attempt, type AttemptSetup } from './attempt.js'
+import { Batch, untried } from './batch.js'
 import { NoAnswer, type Deadlines } from './deadlines.js'
 import { ALREADY_TAKEN, codeOf, SERIALIZATION_FAILURE } from './errors.js'
 import type { OtherMessage } from './events.js'
 import { GiveBacks } from './give-backs.js'
+import type { Listener, Sleeper } from './listener.js'
 import type { QueueLog } from './log.js'
+import { Pace } from './pace.js'
 import type { Queue } from './queue.js'
 import { messageOf } from './sql.js'
-import { failure, steeringOf } from './steering.js'
+import { steeringOf } from './steering.js'
 import { MAX_TIMER_MS, within } from './timers.js'
 import { Watchdog } from './watchdog.js'
 
@@ -30,9 +33,12 @@ export interface Worker {
 
 export interface WorkerSettings {
 	concurrency: number
-	pollIntervalMs: number
+	pollIntervalMs: number | undefined
 	leaseMs: number
 	timeoutMs: number | undefined
+	listener: Listener | undefined
+	/** Is true if the application has named the listener's connection. */
+	listensDespiteLimits: boolean
 }
 
 /** The most messages that are received ahead of the handlers. */
@@ -50,14 +56,21 @@ const LAST_GIVE_BACK_MS = 5000
 const LAST_RECEIVE_MS = 800
 
 export class QueueWorker<Tx> implements Worker {
-	/** The messages of the last receive() that no handler has begun. */
-	private waiting: OtherMessage[] = []
+	/** The messages of the last receive() that no handler has begun, with a list for each handler. */
+	private waiting: OtherMessage[][] = []
 	private receivedAt = 0
 	/** The running attempts, each with the time at which its message was received. */
 	private readonly attempts = new Map<Attempt<Tx>, number>()
 	private readonly giveBacks: GiveBacks<Tx>
 	private readonly watchdog: Watchdog
-	/** Each lane handles one message after another, until none is waiting. */
+	private readonly attemptSetup: AttemptSetup<Tx>
+	private readonly pace: Pace
+	private readonly sleeper: Sleeper
+	/** Is true from a good receive() to the next failure. Only then is a listener of use. */
+	private isReceiving = false
+	/** The listener's question goes through the pool, so a stop waits for it too. */
+	private askedToListen: Promise<boolean> | undefined
+	/** Each lane handles one message or batch after another, until none is waiting. */
 	private lanes = 0
 	private handledLately = 0
 	private decayedAt = 0
@@ -70,12 +83,19 @@ export class QueueWorker<Tx> implements Worker {
 
 	constructor(
 		private readonly queue: Queue<Tx>,
-		private readonly deadlines: Deadlines,
+		deadlines: Deadlines,
 		private readonly log: QueueLog,
 		private readonly settings: WorkerSettings,
 	) {
-		this.giveBacks = new GiveBacks(queue)
+		this.pace = new Pace(settings.pollIntervalMs)
+		this.giveBacks = new GiveBacks(queue, messages => this.pace.noteGivenBack(messages))
 		this.watchdog = new Watchdog(() => [...this.attempts.keys()], deadlines, log)
+		this.attemptSetup = { queue, deadlines, watchdog: this.watchdog, log, timeoutMs: settings.timeoutMs }
+		this.sleeper = {
+			queue: queue.name,
+			mayListen: () => (this.askedToListen = queue.mayListen(settings.listensDespiteLimits)),
+			wake: () => this.wake(),
+		}
 		this.ended = this.run()
 	}
 
@@ -93,6 +113,7 @@ export class QueueWorker<Tx> implements Worker {
 			within(Math.min(ms, MAX_TIMER_MS), this.idleAfterStop).then(() => [...this.attempts.keys()].forEach(act))
 
 		this.stopping = true
+		this.settings.listener?.remove(this.sleeper)
 		this.releaseWaiting()
 		for (const attempt of this.attempts.keys()) attempt.forbidToBegin()
 		this.wake()
@@ -101,7 +122,8 @@ export class QueueWorker<Tx> implements Worker {
 		if (rollBackAfterMs !== undefined) void forEachAfter(rollBackAfterMs, attempt => attempt.forceToStop())
 		await this.idleAfterStop
 		this.watchdog.stop()
-		await within(this.giveBacks.isEmpty ? LAST_RECEIVE_MS : LAST_GIVE_BACK_MS, this.ended)
+		const lastCalls = Promise.allSettled([this.ended, this.askedToListen])
+		await within(this.giveBacks.isEmpty ? LAST_RECEIVE_MS : LAST_GIVE_BACK_MS, lastCalls)
 	}
 
 	private async run(): Promise<void> {
@@ -128,29 +150,37 @@ export class QueueWorker<Tx> implements Worker {
 
 		const wanted = this.wanted()
 		if (wanted === 0) return MAX_WAIT_MS / 2
-		const messages = await this.receive(wanted)
-		const count = messages.length
+		await this.queue.checkVersion()
+		const polledAt = performance.now()
+		const received = await this.receive(wanted)
+		const isEmpty = received.length === 0
 
-		this.log.databaseAnswered()
-		this.waiting = messages
+		this.databaseAnswered()
+		this.waiting = received
 		this.receivedAt = performance.now()
+		if (!isEmpty) this.pace.noteActivity()
 		if (this.stopping) this.releaseWaiting()
 		while (this.waiting.length > 0 && this.lanes < this.settings.concurrency) void this.runLane()
-		if (count > 0) return 0
-		return Math.min(this.settings.pollIntervalMs, this.giveBacks.isEmpty ? Infinity : MAX_WAIT_MS / 2)
+		return isEmpty ? this.sleepMs(polledAt) : 0
 	}
 
-	private async receive(count: number): Promise<OtherMessage[]> {
+	private sleepMs(polledAt: number): number {
+		const isListening = this.settings.listener?.isListeningFor(this.sleeper) ?? false
+
+		return Math.min(this.pace.sleepMs(polledAt, isListening), this.giveBacks.isEmpty ? Infinity : MAX_WAIT_MS / 2)
+	}
+
+	private async receive(count: number): Promise<OtherMessage[][]> {
 		try {
 			return await this.queue.receive(count, this.settings.leaseMs)
 		} catch (error) {
 			// Not every adapter can call a statement off, so it may still lease messages.
-			if (error instanceof NoAnswer) error.onLateAnswer(rows => this.giveBackUntried(rows.map(messageOf)))
+			if (error instanceof NoAnswer) error.onLateAnswer(rows => this.giveBacks.add(untried(rows.map(messageOf))))
 			throw error
 		}
 	}
 
-	/** Returns how many messages to receive: one for each free lane, and as many as were handled lately. */
+	/** Returns how much to receive: something for each free lane, and as many single messages as were handled lately. */
 	private wanted(): number {
 		const now = performance.now()
 		const [, oldest = now] = [...this.attempts].find(([attempt]) => !attempt.hasBegun) ?? []
@@ -159,61 +189,74 @@ export class QueueWorker<Tx> implements Worker {
 		this.decayedAt = now
 		// If the pool has no connection for the messages that are here, further ones would only wait, too.
 		if (this.stopping || this.waiting.length > 0 || now - oldest > MAX_WAIT_MS) return 0
-		const ahead = Math.min(Math.floor(this.handledLately), MAX_AHEAD)
+		const ahead = this.queue.isBatched ? 0 : Math.min(Math.floor(this.handledLately), MAX_AHEAD)
 		return Math.min(this.settings.concurrency - this.lanes + ahead, MAX_BATCH)
 	}
 
 	private releaseWaiting(): void {
-		this.giveBackUntried(this.waiting.splice(0))
-	}
-
-	private giveBackUntried(messages: OtherMessage[]): void {
-		for (const message of messages) this.giveBacks.add({ message, error: null })
+		for (const messages of this.waiting.splice(0)) this.giveBacks.add(untried(messages))
 	}
 
 	private async runLane(): Promise<void> {
 		this.lanes++
-		for (let message = this.waiting.shift(); message; message = this.waiting.shift()) {
+		for (let messages = this.waiting.shift(); messages; messages = this.waiting.shift()) {
+			const batch = new Batch(messages)
+			const { receivedAt } = this
+
 			if (this.waiting.length === 0) this.wake()
-			await this.handle(message)
+			while (batch.current && !this.stopping) await this.attempt(batch, batch.current, receivedAt)
+			if (batch.current) this.giveBacks.add(batch.abandon())
 		}
 		this.lanes--
+		this.pace.noteActivity()
 		this.wake()
 		if (this.stopping && this.lanes === 0) this.onIdle()
 	}
 
-	private async handle(message: OtherMessage): Promise<void> {
-		const attempt = new Attempt(this.queue, message, this.deadlines, this.watchdog, this.settings.timeoutMs)
+	private async attempt(batch: Batch, messages: OtherMessage[], receivedAt: number): Promise<void> {
+		const attempt = new Attempt(this.attemptSetup, messages)
 
-		this.attempts.set(attempt, this.receivedAt)
+		this.attempts.set(attempt, receivedAt)
 		try {
 			await attempt.run()
+			batch.committed()
 			this.handledLately++
 		} catch (error) {
-			if (attempt.hasBegun) this.handlerFailed(attempt, error)
-			else this.couldNotBegin(message, error)
+			if (attempt.hasBegun) this.handlerFailed(batch, attempt, error)
+			else this.couldNotBegin(batch, error)
 			this.wake()
 		} finally {
 			this.attempts.delete(attempt)
 		}
 	}
 
-	private couldNotBegin(message: OtherMessage, error: unknown): void {
+	private couldNotBegin(batch: Batch, error: unknown): void {
 		const code = codeOf(error)
 
-		if (code === ALREADY_TAKEN) return
-		this.giveBackUntried([message])
+		if (code === ALREADY_TAKEN) return this.giveBacks.add(batch.refused())
+		this.giveBacks.add(batch.abandon())
 		if (code !== SERIALIZATION_FAILURE && !this.stopping) this.databaseFailed(error)
 	}
 
-	private handlerFailed({ message, wasAskedToStop }: Attempt<Tx>, error: unknown): void {
-		this.log.handlerFailed(message, error)
-		if (wasAskedToStop && !steeringOf(error)) this.giveBackUntried([message])
-		else this.giveBacks.add(failure(message, error))
+	private handlerFailed(batch: Batch, attempt: Attempt<Tx>, error: unknown): void {
+		const isExcused = attempt.wasAskedToStop && !steeringOf(error)
+		const given = isExcused ? batch.abandon() : batch.failed(error, attempt.wasInterrupted)
+
+		// Nothing is given back for a batch that is halved. Its guilty message will fail again, alone.
+		if (given.length > 0) attempt.messages.forEach(message => this.log.handlerFailed(message, error))
+		this.giveBacks.add(given)
+	}
+
+	private databaseAnswered(): void {
+		this.log.databaseAnswered()
+		if (!this.isReceiving && !this.stopping) this.settings.listener?.add(this.sleeper)
+		this.isReceiving = true
 	}
 
 	private databaseFailed(error: unknown): void {
 		this.log.databaseFailed(error)
+		this.isReceiving = false
+		this.settings.listener?.remove(this.sleeper)
 		this.releaseWaiting()
 		this.retryAt = performance.now() + RETRY_MS
 	}

@@ -158,6 +158,17 @@ function working(url: string, connect: Connect) {
 		assert.deepEqual((await f.effects()).sort(), ['a1', 'a2', 'b1', 'b2'])
 	})
 
+	it('logs a write that comes after its handler has returned', async t => {
+		const f = await begin(t)
+		const kept: unknown[] = []
+
+		await f.put('a/placed')
+		f.work({ placed: (_, tx) => kept.push(tx) })
+		await until(() => f.stored('id'), [])
+		await assert.rejects(async () => f.client.write(kept[0], `${f.queue} late`))
+		assert.match(f.log.join(), /has returned, and a later statement of it was refused/)
+	})
+
 	it('commits a handler whose repository sends BEGIN and COMMIT around its last write', async t => {
 		const f = await begin(t)
 

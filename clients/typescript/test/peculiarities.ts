@@ -3,13 +3,15 @@
 import assert from 'node:assert/strict'
 import { it, type TestContext } from 'node:test'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { PrismaPg } from '@prisma/adapter-pg'
 import type { Transaction } from 'kysely'
 import pg from 'pg'
 import type { Message } from 'pg-outbox-client'
+import { prismaAdapter } from 'pg-outbox-client/prisma'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
 import type { TransactionSql } from 'postgres'
 import { DataSource, type EntityManager, type EntitySubscriberInterface } from 'typeorm'
-import type { PrismaClient } from '../build/prisma/client.ts'
+import { Prisma, PrismaClient } from '../build/prisma/client.ts'
 import { client } from './client.ts'
 import { clients } from './clients.ts'
 import { extensionUrl, Fixture, until, type Connect } from './fixture.ts'
@@ -38,6 +40,32 @@ async function staysSealed<Tx>(t: TestContext, connect: Connect, work: Work<Tx>)
 	}
 
 	assert.deepEqual(await outcomeOf(t, connect, workAndFail), { effects: [], error: 'no stock' })
+}
+
+/**
+ * The client has a wrapper that sets a tenant before the callback of each transaction, and records it afterwards.
+ * `shared.queue` names the test's queue for the wrapper's write, once a handler has run.
+ */
+async function keepsWrapper(t: TestContext, connect: (shared: { queue?: string }) => Connect) {
+	const shared: { queue?: string } = {}
+	const outcome = await outcomeOf(t, connect(shared), async (f, tx) => {
+		const [row] = await f.send(tx, "SELECT current_setting('app.tenant', true)")
+
+		await f.client.write(tx, `${f.queue} ${String(Object.values(row!)[0])}`)
+		shared.queue = f.queue
+	})
+
+	assert.deepEqual(outcome, { effects: ['a/placed', 'north', 'audit'], error: undefined })
+	await staysSealed(t, connect({}), (f, tx) => f.send(tx, 'COMMIT'))
+}
+
+async function asTenant<Result>(shared: { queue?: string }, send: (text: string) => unknown, work: () => Result) {
+	await send("SET LOCAL app.tenant = 'north'")
+	const result = await work()
+
+	if (shared.queue) await send(`INSERT INTO effects (name) VALUES ('${shared.queue} audit')`)
+	delete shared.queue
+	return result
 }
 
 function ofPg() {
@@ -118,6 +146,41 @@ function ofPrisma() {
 			await tx.$transaction(inner => inner.$queryRawUnsafe('COMMIT'))
 		}))
 
+	it("Prisma: goes through a proxy's $transaction(), and seals inside it", t =>
+		keepsWrapper(t, shared => url => {
+			const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })
+			const $transaction = (work: (tx: unknown) => unknown, options: object) =>
+				db.$transaction(tx => asTenant(shared, text => tx.$executeRawUnsafe(text), () => work(tx)), options)
+			const wrapped = new Proxy(db, {
+				get: (_, name): unknown => (name === '$transaction' ? $transaction : Reflect.get(db, name)),
+			})
+
+			return { ...clients.prisma(url), adapter: prismaAdapter(wrapped), close: () => db.$disconnect() }
+		}))
+
+	it("Prisma: runs an operation only once it is awaited, and keeps the application's extensions", async t => {
+		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl }) })
+		const extended = db.$extends({
+			client: {
+				commit() {
+					return (this as unknown as PrismaClient).$executeRaw(Prisma.sql`COMMIT`)
+				},
+			},
+			result: { effect: { loud: { needs: { name: true }, compute: ({ name }) => name.toUpperCase() } } },
+		})
+		const connect = (url: string) =>
+			({ ...clients.prisma(url), adapter: prismaAdapter(extended), close: () => db.$disconnect() })
+
+		await staysSealed<typeof extended>(t, connect, async (f, tx) => {
+			const where = { name: `${f.queue} lazy` }
+			const created = tx.effect.create({ data: where })
+
+			assert.equal(await tx.effect.count({ where }), 0)
+			assert.equal((await created).loud, where.name.toUpperCase())
+			await tx.commit()
+		})
+	})
+
 	it('Prisma: writes an object with private fields as its toJSON() says', async t => {
 		const outcome = await outcomeOf<PrismaClient>(t, clients.prisma, (f, tx) =>
 			tx.effect.create({ data: { name: new URL(`queue:${f.queue}`) as never } }).then(({ name }) => {
@@ -180,6 +243,26 @@ function ofTypeorm() {
 
 		assert.deepEqual(outcome, { effects: ['a/placed', 'before', 'after'], error: undefined })
 		await staysSealed(t, withSubscriber, commitAndRelease)
+	})
+
+	/** Like typeorm-transactional, it replaces the method of the data source with a call of the manager's. */
+	function wrapping(around: (manager: EntityManager, work: () => unknown) => Promise<unknown>): Connect {
+		return async url => {
+			const db = await new DataSource({ type: 'postgres', url }).initialize()
+			const transaction = (work: (manager: EntityManager) => unknown) =>
+				db.manager.transaction(manager => around(manager, () => work(manager)))
+
+			return onDataSource(Object.assign(db, { transaction }))
+		}
+	}
+
+	it('TypeORM: goes through an overridden transaction(), and seals inside it', t =>
+		keepsWrapper(t, shared => wrapping((manager, work) => asTenant(shared, text => manager.query(text), work))))
+
+	it("TypeORM: commits nothing if such a wrapper swallows the handler's error", async t => {
+		const swallowing = wrapping((_, work) => Promise.resolve(work()).catch(() => {}))
+
+		await staysSealed(t, swallowing, commitAndRelease)
 	})
 
 	it('TypeORM: commits nothing if a test shares one runner, inside its own transaction', async t => {

@@ -1,9 +1,9 @@
 import { sql, type SQL } from 'drizzle-orm'
 import { callbackAdapter, type Adapter, type CallbackClient } from '../adapter.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
+import { pooledAdapter } from '../postgres-adapter.js'
 import { sealPostgres } from '../postgres-transaction.js'
 import { pgAdapter } from './pg.js'
-import { postgresAdapter } from './postgres.js'
 
 interface Transaction {
 	execute(query: SQL): PromiseLike<unknown>
@@ -56,6 +56,7 @@ function onPg<Tx extends Transaction>(db: Database<Tx>, pool: unknown): Adapter<
 
 	return {
 		...callbackAdapter(plainClient(db, pool)),
+		openListener: driver.openListener,
 		queryAlone: (...parameters) => driver.queryAlone(...parameters),
 		transaction: (firstStatement, work, session) =>
 			driver.transaction(firstStatement, client => onClient(client).transaction(work), session),
@@ -64,7 +65,7 @@ function onPg<Tx extends Transaction>(db: Database<Tx>, pool: unknown): Adapter<
 
 /** On postgres.js, each transaction has a session of its own. */
 function onPostgres<Tx extends Transaction>(db: Database<Tx>, sql: unknown): Adapter<Tx> {
-	const driver = postgresAdapter(sql as never)
+	const driver = pooledAdapter(sql as never)
 	const adapter = callbackAdapter<Tx>({
 		...plainClient(db, sql),
 		inTransaction: (work, session, seal) =>

@@ -1,6 +1,7 @@
 import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
 import type { DatabaseConnection, Dialect, Transaction } from 'kysely'
 import { callbackAdapter, type Adapter } from '../adapter.js'
+import { pgListener } from '../pg-listener.js'
 import { watchPool } from '../pool-watch.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
 import type { Seal } from '../seal.js'
@@ -67,6 +68,7 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 		poolSize: sizeOf(pool),
 		isInProcess: db.getExecutor().adapter.supportsMultipleConnections === false,
 		watch: pool ? watchPool(pool).watch : undefined,
+		openListener: pool ? pgListener(() => pool) : undefined,
 		isOutsideTransaction: tx => !tx.isTransaction,
 
 		async query(tx, statement, values) {

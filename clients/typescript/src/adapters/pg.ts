@@ -1,5 +1,6 @@
 import type { Pool, PoolClient, QueryResult } from 'pg'
 import { READ_COMMITTED, type Adapter } from '../adapter.js'
+import { pgListener } from '../pg-listener.js'
 import { PgTransaction } from '../pg-transaction.js'
 import { destroy, isPoolOrIdle, outlastLostConnections, sizeOf, type PgClient } from '../pool.js'
 import { WatchedSession, type Session } from '../session.js'
@@ -27,6 +28,7 @@ export function pgAdapter(pool: Pool): Adapter<PoolClient> {
 	return {
 		poolSize: sizeOf(pool),
 		isOutsideTransaction: isPoolOrIdle,
+		openListener: pgListener(() => pool),
 
 		async query(client, statement, values) {
 			return (await client.query<object>(statement, values)).rows

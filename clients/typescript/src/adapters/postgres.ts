@@ -1,9 +1,30 @@
 import type postgres from 'postgres'
-import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
-import { sizeOf } from '../pool.js'
-import { sealPostgres } from '../postgres-transaction.js'
-import type { Seal } from '../seal.js'
-import { WatchedSession, type Session } from '../session.js'
+import type { Adapter, ListenConnection } from '../adapter.js'
+import { pooledAdapter } from '../postgres-adapter.js'
+
+/** With these options and the application's others, postgres.js makes the connection of its own `sql.listen()`. */
+const FOR_LISTENING = {
+	max: 1,
+	idle_timeout: null,
+	max_lifetime: null,
+	query_timeout: 0,
+	unref_sockets: true,
+	fetch_types: false,
+	types: {},
+	no_subscribe: true,
+}
+
+/** `sql.listen()` would not do, because its connection can run no other statement. */
+function openListener(options: object, onnotify: (channel: string) => void, onclose: () => void): ListenConnection {
+	const made = import('postgres').then(({ default: connect }) =>
+		connect({ ...options, ...FOR_LISTENING, min: 0, parameters: {}, onnotify, onclose } as object))
+
+	return {
+		connect: async () => (await (await made).unsafe('SELECT 1')).state.pid,
+		query: async statement => (await made).unsafe(statement),
+		close: () => void made.then(own => own.end({ timeout: 0 })).catch(() => {}),
+	}
+}
 
 /**
  * The adapter for postgres.js 4.4 or later. A transaction is what `sql.begin()` passes to its callback.
@@ -12,31 +33,9 @@ import { WatchedSession, type Session } from '../session.js'
 export function postgresAdapter<Types extends Record<string, unknown>>(
 	sql: postgres.Sql<Types>,
 ): Adapter<postgres.TransactionSql<Types>> {
-	type Tx = postgres.TransactionSql<Types>
-
-	const adapter = callbackAdapter<Tx>({
-		poolSize: sizeOf(sql),
-		query: async (tx, statement, values) => await tx.unsafe(statement, values),
-		isOutsideTransaction: tx => 'reserve' in tx,
-		inTransaction: <Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) =>
-			sql.begin(tx => work(sealPostgres(tx, session, seal))) as Promise<Result>,
-	})
-
 	return {
-		...adapter,
-
-		// Unlike the BEGIN of sql.begin(), a statement on a reserved connection can be canceled.
-		async queryAlone(statement, session = new WatchedSession()) {
-			const reserved = await sql.reserve()
-
-			try {
-				sealPostgres(reserved, session)
-				const results = await reserved.unsafe<object[][]>(`${READ_COMMITTED}; ${statement}`)
-
-				return results[1]!
-			} finally {
-				reserved.release()
-			}
-		},
+		...pooledAdapter(sql),
+		// Without the application's options, as from a mock, postgres.js would connect to its default server.
+		openListener: (...listeners) => (sql.options?.host ? openListener(sql.options, ...listeners) : undefined),
 	}
 }

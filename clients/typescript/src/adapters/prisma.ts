@@ -1,5 +1,6 @@
 import { callbackAdapter, type Adapter } from '../adapter.js'
 import { describe } from '../errors.js'
+import { pgListener } from '../pg-listener.js'
 import { watchPool } from '../pool-watch.js'
 import { sizeOf, type PoolEvents } from '../pool.js'
 import { CHECK, type Seal } from '../seal.js'
@@ -28,7 +29,7 @@ export interface PrismaOptions {
 	timeout?: number
 	/** How long it may wait for a connection. The default is 30 seconds. */
 	maxWait?: number
-	/** The `pg.Pool` that `PrismaPg` was given. With it, workers know its size, and can close a silent connection. */
+	/** The `pg.Pool` that `PrismaPg` was given. With it, workers know its size, close silent connections, and listen. */
 	pool?: PoolEvents
 }
 
@@ -102,6 +103,7 @@ export function prismaAdapter<Tx extends Transaction>(prisma: Client<Tx>, option
 	return callbackAdapter<Tx>({
 		poolSize: sizeOf(pool),
 		watch: pool && watchPool(pool).watch,
+		openListener: pool && pgListener(() => pool),
 		query: async (tx, statement, values) => (await tx.$queryRawUnsafe(statement, ...values)) as object[],
 		isOutsideTransaction: tx => typeof (tx as { $connect?: unknown }).$connect === 'function',
 

@@ -1,7 +1,8 @@
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm'
 import { callbackAdapter, READ_COMMITTED, type Adapter } from '../adapter.js'
+import { pgListener } from '../pg-listener.js'
 import { PgTransaction } from '../pg-transaction.js'
-import { destroy, type PgClient } from '../pool.js'
+import { destroy, type PgClient, type PoolEvents } from '../pool.js'
 import { overriding } from '../seal.js'
 import { WatchedSession, type Session } from '../session.js'
 
@@ -9,7 +10,7 @@ const DEFAULT_POOL_SIZE = 10
 
 /** The depth is not public. It is 1 outside all savepoints. */
 type Runner = QueryRunner & { transactionDepth: number }
-type Driver = DataSource['driver'] & { connectedQueryRunners: QueryRunner[] }
+type Driver = DataSource['driver'] & { connectedQueryRunners: QueryRunner[]; master?: PoolEvents }
 
 /** A runner's transaction. The handler and TypeORM's subscribers share that runner, but only this class can end it. */
 class RunnerTransaction {
@@ -140,6 +141,7 @@ export function typeormAdapter(dataSource: DataSource): Adapter<EntityManager> {
 	return {
 		...plain,
 		transaction,
+		openListener: pgListener(() => (dataSource.driver as Driver).master),
 
 		async queryAlone(statement, session) {
 			let rows: object[] = []

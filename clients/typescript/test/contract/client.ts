@@ -14,6 +14,9 @@ export interface Setup {
 	queue: string
 	concurrency: number
 	timeoutMs?: number
+	pollMs?: number
+	listen?: number | false
+	batchSize?: number
 	lenient?: boolean
 	gates: string
 }

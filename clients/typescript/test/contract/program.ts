@@ -27,7 +27,12 @@ interface Context {
 const setup = JSON.parse(process.argv[2]!) as Setup
 const { connect } = (await import(`./${setup.client}.ts`)) as { connect: (setup: Setup) => Client | Promise<Client> }
 const client = await connect(setup)
-const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry })
+const listenWith = typeof setup.listen === 'number' ? await directAdapter(setup.listen) : setup.listen
+const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry, listenWith })
+
+async function directAdapter(port: number) {
+	return (await connect({ ...setup, port, pooler: false })).adapter
+}
 
 async function runStep(step: Step, context: Context): Promise<void> {
 	await actions[step.do]!(step, context)
@@ -120,13 +125,28 @@ function run(message: Context['message'], tx: unknown, signal: AbortSignal): Pro
 	return runList(attempts[message.attempt - 1] ?? attempts.at(-1)!, { message, tx, signal })
 }
 
+async function runBatch(messages: Context['message'][], tx: unknown, signal: AbortSignal): Promise<void> {
+	print({ batch: messages.map(({ eventId }) => eventId) })
+	for (const message of messages) await run(message, tx, signal)
+}
+
+function work(): library.Worker {
+	const { queue, concurrency, timeoutMs, pollMs, batchSize, lenient } = setup
+	const unwrapCloudEvents = lenient ? true : undefined
+	const options = { concurrency, leaseMs: 10_000, timeoutMs, pollIntervalMs: pollMs, unwrapCloudEvents }
+	const typed = outbox.withEvents<Events>()
+
+	if (!batchSize) return typed.work(queue, { run }, { ...options, otherwise: lenient ? () => {} : undefined })
+	return typed.workInBatches(queue, runBatch, {
+		...options,
+		batchSize,
+		eventTypes: ['run'],
+		ignoreOtherTypes: lenient,
+	})
+}
+
 printTelemetry()
-const worker = outbox.withEvents<Events>().work(setup.queue, { run }, {
-	concurrency: setup.concurrency,
-	leaseMs: 10_000,
-	timeoutMs: setup.timeoutMs,
-	...(setup.lenient && { otherwise() {}, unwrapCloudEvents: true }),
-})
+const worker = work()
 
 await once(process, 'SIGTERM')
 await worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })

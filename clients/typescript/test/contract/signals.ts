@@ -33,8 +33,9 @@ export function printTelemetry(): void {
 		onStart() {},
 		onEnd(span) {
 			const failed = span.status.code === SpanStatusCode.ERROR
+			const links = span.links.map(({ context }) => context.traceId)
 
-			print({ span: span.name, trace: span.spanContext().traceId, failed, attributes: span.attributes })
+			print({ span: span.name, trace: span.spanContext().traceId, failed, attributes: span.attributes, links })
 		},
 		forceFlush: () => Promise.resolve(),
 		shutdown: () => Promise.resolve(),

@@ -1,0 +1,70 @@
+// What becomes of the messages that were received for one handler. A single message is a batch of one.
+import type { OtherMessage } from './events.js'
+import type { GivenBack } from './sql.js'
+import { failure, steeringOf } from './steering.js'
+
+export function untried(messages: OtherMessage[], retryAfterMs?: number): GivenBack[] {
+	return messages.map(message => ({ message, error: null, retryAfterMs }))
+}
+
+function aggregateOf({ aggregateType, aggregateId }: OtherMessage): string {
+	return JSON.stringify([aggregateType, aggregateId])
+}
+
+/**
+ * The caller tries the current part in a transaction, and reports the outcome, until no part is left.
+ * What a call returns must be given back in one statement, or the leases of later messages would look lapsed.
+ */
+export class Batch {
+	private parts: OtherMessage[][]
+
+	constructor(messages: OtherMessage[]) {
+		this.parts = [messages]
+	}
+
+	get current(): OtherMessage[] | undefined {
+		return this.parts[0]
+	}
+
+	committed(): void {
+		this.parts.shift()
+	}
+
+	/** A message of the current part could not be taken. */
+	refused(): GivenBack[] {
+		const part = this.parts.shift()!
+
+		return part.length > 1 ? this.halve(part) : untried([...part, ...this.removeSuccessorsOf(part)])
+	}
+
+	/** An interrupted part is not halved, because each half could hang again. */
+	failed(error: unknown, wasInterrupted: boolean): GivenBack[] {
+		const part = this.parts.shift()!
+		const steering = steeringOf(error)
+		const isRetryAfter = steering !== undefined && !steering.park
+
+		if (part.length > 1 && !wasInterrupted && !isRetryAfter) return this.halve(part)
+		const others = isRetryAfter ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
+		return [...part.map(message => failure(message, error)), ...untried(others, steering?.retryAfterMs)]
+	}
+
+	abandon(): GivenBack[] {
+		return untried(this.parts.splice(0).flat())
+	}
+
+	private halve(part: OtherMessage[]): GivenBack[] {
+		const middle = Math.ceil(part.length / 2)
+
+		this.parts.unshift(part.slice(0, middle), part.slice(middle))
+		return []
+	}
+
+	private removeSuccessorsOf(messages: OtherMessage[]): OtherMessage[] {
+		const aggregates = new Set(messages.map(aggregateOf))
+		const isSuccessor = (message: OtherMessage) => aggregates.has(aggregateOf(message))
+		const successors = this.parts.flat().filter(isSuccessor)
+
+		this.parts = this.parts.map(part => part.filter(each => !isSuccessor(each))).filter(part => part.length > 0)
+		return successors
+	}
+}

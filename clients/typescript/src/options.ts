@@ -1,0 +1,82 @@
+// The options of the class Outbox and its calls.
+import type { Adapter } from './adapter.js'
+import type { Handler, OtherMessage } from './events.js'
+import type { LogEntry, Logger } from './log.js'
+import type { OpenTelemetry } from './tracing.js'
+
+export interface OutboxOptions {
+	/** Gets the failures of workers. The default is `console`. */
+	logger?: Logger | undefined
+	/** Replaces `logger`, for a structured log. It gets each entry with the event's fields and the error's object. */
+	onLog?: ((entry: LogEntry) => unknown) | undefined
+	/**
+	 * The module `@opentelemetry/api`. With it, events carry the active trace, each handler runs in a span and is
+	 * measured, and polls are not traced.
+	 */
+	openTelemetry?: OpenTelemetry | undefined
+	/**
+	 * Workers are woken through one more connection, which has the settings of this adapter's pool, but is not in it.
+	 * By default that is the outbox's own adapter, unless the role or the database has a limit of connections.
+	 * Behind a pooler, pass an adapter that connects directly. With `false`, workers only poll.
+	 */
+	listenWith?: Pick<Adapter<unknown>, 'openListener'> | false | undefined
+}
+
+export interface HandleOptions<Tx> {
+	/**
+	 * Handles the messages whose event type has no handler. `() => {}` ignores them.
+	 * Without it they fail, so that an event waits for the deployment that knows its type.
+	 */
+	otherwise?: Handler<OtherMessage, Tx> | undefined
+	/**
+	 * With true, a structured CloudEvent looks like a binary one: its data is the payload, and its attributes are
+	 * headers. With false, the payload is the whole envelope. So it is without the option, but a warning says so once.
+	 */
+	unwrapCloudEvents?: boolean | undefined
+}
+
+export interface WorkOptions<Tx> extends HandleOptions<Tx> {
+	/**
+	 * The most handlers that run at once, by default 4. The pool needs a connection for each, and one more.
+	 * The worker lowers the number for a smaller pool. With Kysely and Prisma, the adapter must have got that pool.
+	 */
+	concurrency?: number | undefined
+	/**
+	 * How long an idle worker sleeps before it looks for messages again, unless it is woken. By default, that is a
+	 * quarter of its idle time: 100 to 2,000 while it listens, and otherwise 5 to 100.
+	 */
+	pollIntervalMs?: number | undefined
+	/**
+	 * How long a received message can wait for a connection, from 1,000. It does not limit the handler.
+	 * The messages of a killed process return after this time. The default is 30,000.
+	 */
+	leaseMs?: number | undefined
+	/**
+	 * How long a handler may run. Then its transaction is ended, its signal aborts, and the attempt has failed.
+	 * There is no default. Without it, a handler that has run for a minute is logged.
+	 */
+	timeoutMs?: number | undefined
+}
+
+export interface TestOptions<Tx> {
+	/** The transaction in which the test is wrapped, if any. Each handler then runs in a savepoint of it. */
+	transaction?: Tx | undefined
+}
+
+export interface DrainOptions<Tx> extends HandleOptions<Tx>, TestOptions<Tx> {}
+
+export interface BatchOptions<Type extends string> {
+	/** The event types that the handler knows. They decide the type of its messages. */
+	eventTypes: readonly Type[]
+	/** Without it, a message of another type fails, so that it waits for the deployment that knows its type. */
+	ignoreOtherTypes?: boolean | undefined
+	/** The most messages in a batch, from 1 to 1,000. The default is 100. A batch never waits to be filled. */
+	batchSize?: number | undefined
+}
+
+/** `concurrency` and `timeoutMs` apply to whole batches. */
+export interface WorkInBatchesOptions<Type extends string>
+	extends BatchOptions<Type>, Omit<WorkOptions<never>, 'otherwise'> {}
+
+export interface DrainInBatchesOptions<Type extends string, Tx>
+	extends BatchOptions<Type>, Omit<DrainOptions<Tx>, 'otherwise'> {}

@@ -1,0 +1,39 @@
+// The part of the adapter for postgres.js that Drizzle shares. It must not import that package, which can be missing.
+import type postgres from 'postgres'
+import { callbackAdapter, READ_COMMITTED, type Adapter } from './adapter.js'
+import { sizeOf } from './pool.js'
+import { sealPostgres } from './postgres-transaction.js'
+import type { Seal } from './seal.js'
+import { WatchedSession, type Session } from './session.js'
+
+export function pooledAdapter<Types extends Record<string, unknown>>(
+	sql: postgres.Sql<Types>,
+): Adapter<postgres.TransactionSql<Types>> {
+	type Tx = postgres.TransactionSql<Types>
+
+	const adapter = callbackAdapter<Tx>({
+		poolSize: sizeOf(sql),
+		query: async (tx, statement, values) => await tx.unsafe(statement, values),
+		isOutsideTransaction: tx => 'reserve' in tx,
+		inTransaction: <Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) =>
+			sql.begin(tx => work(sealPostgres(tx, session, seal))) as Promise<Result>,
+	})
+
+	return {
+		...adapter,
+
+		// Unlike the BEGIN of sql.begin(), a statement on a reserved connection can be canceled.
+		async queryAlone(statement, session = new WatchedSession()) {
+			const reserved = await sql.reserve()
+
+			try {
+				sealPostgres(reserved, session)
+				const results = await reserved.unsafe<object[][]>(`${READ_COMMITTED}; ${statement}`)
+
+				return results[1]!
+			} finally {
+				reserved.release()
+			}
+		},
+	}
+}
