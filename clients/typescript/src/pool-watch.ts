@@ -1,7 +1,8 @@
 // Finds the connection of a transaction in a pool of node-postgres, so that a silent one can be closed.
 //
-// Kysely and Prisma hide their connections. But the pool shows each one when it lends it, and the transaction has got
-// the one that sends the first BEGIN of its asynchronous context.
+// Kysely and Prisma hide their connections, and TypeORM does until the transaction has begun. But the pool shows each
+// one when it lends it, and the transaction has got the one that sends the first BEGIN of its asynchronous
+// context.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { destroy, textOf, type PgClient, type PoolEvents } from './pool.js'
 import type { Session } from './session.js'
@@ -50,7 +51,7 @@ class PoolWatch {
 	private noteSent(client: PgClient, query: unknown): void {
 		const loan = currentLoan.getStore()
 
-		if (!loan || loan.client || !/^begin$/i.test(textOf(query))) return
+		if (!loan || loan.client || !/^(begin|start transaction)$/i.test(textOf(query))) return
 		loan.client = client
 		this.loans.set(client, loan)
 	}

@@ -114,6 +114,25 @@ function draining(begin: (t: TestContext) => Promise<Fixture>) {
 		assert.deepEqual([await f.effects(), await f.stored('id')], [[], []])
 	})
 
+	it('drains in batches, and throws the error of the guilty message', async t => {
+		const f = await begin(t)
+		const sizes: number[] = []
+		const options = { eventTypes: ['placed', 'paid', 'bad'], batchSize: 3 }
+
+		async function handler(messages: Message[], tx: unknown) {
+			sizes.push(messages.length)
+			for (const message of messages) await f.record(message, tx)
+			if (messages.some(({ eventType }) => eventType === 'bad')) throw new Error('no stock')
+		}
+		await f.put('a/placed', 'a/paid', 'a/placed', 'a/paid')
+		assert.equal(await f.outbox.drainInBatches(f.queue, handler, options), 4)
+		await f.put('b/placed', 'b/bad', 'b/paid')
+		await assert.rejects(f.outbox.drainInBatches(f.queue, handler, options), /no stock/)
+		assert.deepEqual(sizes, [3, 1, 3, 2, 1, 1])
+		assert.deepEqual(await f.effects(), ['a/placed', 'a/paid', 'a/placed', 'a/paid', 'b/placed'])
+		assert.deepEqual(await f.stored('last_error'), ['Error: no stock', null])
+	})
+
 	it('says that a queue is missing', async t => {
 		await assert.rejects((await begin(t)).outbox.drain('missing', {}), /does not exist. Create it in a migration/)
 	})
@@ -158,17 +177,6 @@ function working(url: string, connect: Connect) {
 		assert.deepEqual((await f.effects()).sort(), ['a1', 'a2', 'b1', 'b2'])
 	})
 
-	it('logs a write that comes after its handler has returned', async t => {
-		const f = await begin(t)
-		const kept: unknown[] = []
-
-		await f.put('a/placed')
-		f.work({ placed: (_, tx) => kept.push(tx) })
-		await until(() => f.stored('id'), [])
-		await assert.rejects(async () => f.client.write(kept[0], `${f.queue} late`))
-		assert.match(f.log.join(), /has returned, and a later statement of it was refused/)
-	})
-
 	it('commits a handler whose repository sends BEGIN and COMMIT around its last write', async t => {
 		const f = await begin(t)
 
@@ -204,6 +212,17 @@ async function outlastQueryTimeout(t: TestContext, connect: Connect) {
 	assert.deepEqual(await f.effects(), ['first', 'second'])
 }
 
+async function logLateWrite(t: TestContext, connect: Connect) {
+	const f = await Fixture.begin(t, extensionUrl, connect)
+	const kept: unknown[] = []
+
+	await f.put('a/placed')
+	f.work({ placed: (_, tx) => kept.push(tx) })
+	await until(() => f.stored('id'), [])
+	await assert.rejects(async () => f.client.write(kept[0], `${f.queue} late`))
+	assert.match(f.log.join(), /has returned, and a later statement of it was refused/)
+}
+
 describe('the clients', { concurrency: true }, () => {
 	for (const edition of editions) {
 		for (const [name, connect] of Object.entries(edition.name === 'kit' ? { pg: clients.pg } : clients)) {
@@ -216,6 +235,9 @@ describe('the clients', { concurrency: true }, () => {
 				producing(begin)
 				draining(begin)
 				working(edition.url, connect)
+				if (edition.name !== 'kit') {
+					it('logs a write that comes after its handler has returned', t => logLateWrite(t, connect))
+				}
 				if (edition.name !== 'kit' && !name.includes('postgres')) {
 					it('commits no half of the work after a query_timeout', t => outlastQueryTimeout(t, connect))
 				}

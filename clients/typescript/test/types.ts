@@ -53,6 +53,20 @@ async function events(pool: Pool, tx: PoolClient) {
 	await outbox.drain('billing', { placed(event: { payload: { reason: string } }) {} })
 }
 
+async function batches(outbox: Outbox<Events, PoolClient>) {
+	outbox.workInBatches('billing', (events, tx) => {
+		typeOf(events[0]!.payload).is<{ total: number }>(true)
+		typeOf(tx).is<PoolClient>(true)
+	}, { eventTypes: ['placed'] })
+	await outbox.drainInBatches('billing', events => {
+		for (const event of events) {
+			if (event.eventType === 'cancelled') typeOf(event.payload).is<{ reason: string }>(true)
+		}
+	}, { eventTypes: ['placed', 'cancelled'] })
+	// @ts-expect-error The map lacks this type.
+	outbox.workInBatches('billing', () => {}, { eventTypes: ['paid'] })
+}
+
 function transactions(sql: Sql, kysely: Kysely<Events>, typeorm: DataSource) {
 	typeOf(txOf(postgresAdapter(sql))).is<TransactionSql>(true)
 	typeOf(txOf(kyselyAdapter(kysely, null))).is<Transaction<Events>>(true)

@@ -1,5 +1,5 @@
 import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
-import type { DatabaseConnection, Dialect, Transaction } from 'kysely'
+import type { DatabaseConnection, Dialect, KyselyPlugin, Transaction } from 'kysely'
 import { callbackAdapter, type Adapter } from '../adapter.js'
 import { pgListener } from '../pg-listener.js'
 import { watchPool } from '../pool-watch.js'
@@ -27,8 +27,19 @@ function sealConnection(connection: DatabaseConnection, seal: Seal, session: Ses
 	}
 }
 
+/** Kysely refuses a late query before its connection sees it. This plugin does so earlier, so that it is logged. */
+function refusingLateQueries(seal: Seal): KyselyPlugin {
+	return {
+		transformQuery({ node }) {
+			seal.checkOpen('')
+			return node
+		},
+		transformResult: ({ result }) => Promise.resolve(result),
+	}
+}
+
 /** Returns a Kysely with the plugins of `db`, which runs on this connection, and sends no BEGIN or COMMIT. */
-function onConnection<DB>(db: Kysely<DB>, connection: DatabaseConnection): Kysely<DB> {
+function onConnection<DB>(db: Kysely<DB>, connection: DatabaseConnection, seal: Seal): Kysely<DB> {
 	const executor = db.getExecutor()
 	const dialect: Dialect = {
 		createAdapter: () => executor.adapter,
@@ -37,7 +48,7 @@ function onConnection<DB>(db: Kysely<DB>, connection: DatabaseConnection): Kysel
 		createQueryCompiler: () => executor,
 	}
 
-	return new Kysely<DB>({ dialect, plugins: [...executor.plugins] })
+	return new Kysely<DB>({ dialect, plugins: [...executor.plugins, refusingLateQueries(seal)] })
 }
 
 /** Kysely skips its ROLLBACK for some errors, so it never gets to see the handler's. */
@@ -83,7 +94,7 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 				if (!seal) return work(tx)
 				const connection = await tx.getExecutor().provideConnection(own => Promise.resolve(own))
 
-				return onConnection(db, sealConnection(connection, seal, session)).transaction().execute(work)
+				return onConnection(db, sealConnection(connection, seal, session), seal).transaction().execute(work)
 			}),
 	})
 }

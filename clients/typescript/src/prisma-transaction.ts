@@ -1,0 +1,134 @@
+// A handler's transaction on Prisma.
+//
+// The seal is a proxy around what `$transaction()` passes to its callback. An extension of the client would not do,
+// because its `$transaction()` can bypass a wrapper of the application, or be bypassed by one.
+import { describe } from './errors.js'
+import { CHECK, type Seal } from './seal.js'
+import type { Session } from './session.js'
+
+export interface Transaction {
+	$queryRawUnsafe(statement: string, ...values: string[]): PromiseLike<unknown>
+}
+
+type Call = (...parameters: unknown[]) => unknown
+type Members = Record<string | symbol, unknown>
+
+const RAW = /^\$(query|execute)Raw(Unsafe)?$/
+
+/** The error of node-postgres has no code. */
+function isQueryTimeout(error: unknown): boolean {
+	return describe(error).includes('Query read timeout')
+}
+
+function isModel(value: unknown): value is Members {
+	return typeof (value as Members | null)?.findMany === 'function'
+}
+
+/** Unlike a promise, an operation runs only once it is awaited. */
+function isOperation(value: unknown): value is Members & PromiseLike<unknown> {
+	return (value as Members | null)?.[Symbol.toStringTag] === 'PrismaPromise'
+}
+
+/** Returns the text of a raw query, unless it has parameters. Such a statement cannot end a transaction. */
+function textOf([query, ...values]: unknown[]): string {
+	const texts = typeof query === 'string' ? [query] : ((query as Members | null)?.strings ?? query)
+
+	return values.length === 0 && Array.isArray(texts) && texts.length === 1 ? String(texts[0]) : ''
+}
+
+/** Sees all operations of one transaction. */
+export class Operations {
+	private readonly running = new Set<Promise<unknown>>()
+	/** A method of an extension can return an operation that is watched already. */
+	private readonly watched = new WeakSet<object>()
+	private mayStillRun = false
+
+	constructor(
+		private readonly seal: Seal,
+		private readonly session: Session,
+	) {}
+
+	/** Seals a transaction or one of its models. The methods of an extension get the proxy as `this`. */
+	sealed<Target>(target: Target): Target {
+		const get = (members: Members, name: string | symbol) => {
+			const member = members[name]
+
+			if (typeof name === 'symbol' || name.startsWith('_') || name === 'constructor') return member
+			if (isModel(member)) return this.sealed(member)
+			if (typeof member !== 'function') return member
+			if (RAW.test(name)) return (...parameters: unknown[]) => this.raw(members, name, parameters)
+			if (name === '$transaction') return (...parameters: unknown[]) => this.nest(members, parameters)
+			return (...parameters: unknown[]) => this.watch((member as Call).apply(proxy, parameters))
+		}
+		const proxy = new Proxy(target as Members, { get })
+
+		return proxy as Target
+	}
+
+	/**
+	 * Waits until the connection is idle. An operation can have several statements, and would send the later ones
+	 * behind the ROLLBACK. After a query_timeout, that ROLLBACK would be dropped, and the open transaction reused.
+	 */
+	async finish(tx: Transaction): Promise<void> {
+		await Promise.allSettled(this.running)
+		while (this.mayStillRun) {
+			this.mayStillRun = await tx.$queryRawUnsafe(CHECK).then(() => false, isQueryTimeout)
+		}
+	}
+
+	private nest(tx: Members, [work, ...rest]: unknown[]): unknown {
+		const sealedWork = (inner: unknown) => (work as Call)(this.sealed(inner))
+
+		// The operations of an array run without being awaited.
+		if (typeof work !== 'function') this.seal.noteSent()
+		return (tx.$transaction as Call)(typeof work === 'function' ? sealedWork : work, ...rest)
+	}
+
+	private raw(tx: Members, name: string, parameters: unknown[]): unknown {
+		const text = textOf(parameters)
+		const rewritten = this.seal.rewrite(text)
+
+		if (rewritten === text) return this.watch((tx[name] as Call)(...parameters), text)
+		return this.watch((tx[name.replace(/(Unsafe)?$/, 'Unsafe')] as Call)(rewritten), text)
+	}
+
+	/** `text` is that of a raw query. The other methods of an operation return operations, for its relations. */
+	private watch(operation: unknown, text?: string): unknown {
+		let answer: Promise<unknown> | undefined
+
+		if (!isOperation(operation) || this.watched.has(operation)) return operation
+		const get = (members: Members, name: string | symbol) => {
+			const member = members[name]
+
+			if (name === 'then' || name === 'catch' || name === 'finally') {
+				return (...callbacks: unknown[]) => {
+					answer ??= this.run(operation, text)
+					return (answer[name] as Call).apply(answer, callbacks)
+				}
+			}
+			if (typeof member !== 'function') return member
+			return (...parameters: unknown[]) => this.watch((member as Call).apply(members, parameters))
+		}
+		const proxy = new Proxy<Members>(operation, { get })
+
+		this.watched.add(proxy)
+		return proxy
+	}
+
+	private async run(operation: PromiseLike<unknown>, text: string | undefined): Promise<unknown> {
+		if (text === undefined) this.seal.admit('')
+		else this.seal.checkOpen(text)
+		const answer = Promise.resolve(operation)
+
+		this.running.add(answer)
+		this.seal.noteSent(answer)
+		try {
+			return await this.session.expect(answer)
+		} catch (error) {
+			this.mayStillRun ||= isQueryTimeout(error)
+			throw error
+		} finally {
+			this.running.delete(answer)
+		}
+	}
+}
