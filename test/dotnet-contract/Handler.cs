@@ -20,6 +20,19 @@ internal sealed class Handler(Setup setup, DbContextOptions<Store> options) : IQ
     public Task HandleAsync(Store db, Script payload, QueueMessage message, CancellationToken cancellationToken) =>
         new Run(setup, options, db, message, cancellationToken).AttemptAsync(payload);
 }
+
+internal sealed class BatchHandler(Setup setup, DbContextOptions<Store> options) : IQueueBatchHandler<Store, Script>
+{
+    public async Task HandleAsync(
+        Store db, IReadOnlyList<QueueBatchItem<Script>> batch, CancellationToken cancellationToken)
+    {
+        Output.Print(new { batch = batch.Select(item => item.Message.Id) });
+        foreach (var (script, message) in batch)
+        {
+            await new Run(setup, options, db, message, cancellationToken).AttemptAsync(script);
+        }
+    }
+}
 #endif
 
 // Does the steps of one attempt. Rows and events go through EF Core, and SQL goes around it, as with Dapper.

@@ -1,12 +1,14 @@
 using System.ComponentModel.DataAnnotations;
 using System.ComponentModel.DataAnnotations.Schema;
+using System.Text.Json;
 using Microsoft.EntityFrameworkCore;
 
 namespace Contract;
 
 internal sealed record Setup(
     string Host, int Port, string Database, string User, string Password, bool Pooler, int PoolSize,
-    string Queue, int Concurrency, int? TimeoutMs, bool Lenient, string Gates);
+    string Queue, int Concurrency, int? TimeoutMs, bool Lenient, string Gates,
+    int? PollMs, JsonElement Listen, int? BatchSize);
 
 internal sealed record Script(Step[][] Attempts);
 

@@ -28,6 +28,7 @@ internal sealed class Output : ILoggerProvider, ILogger
             trace = $"{span.TraceId}",
             failed = span.Status == ActivityStatusCode.Error,
             attributes = span.TagObjects.ToDictionary(),
+            links = span.Links.Select(link => $"{link.Context.TraceId}"),
         }),
     };
 

@@ -17,12 +17,39 @@ builder.Services.AddSingleton(setup).AddDbContext<Store>(options => options.UseN
 #if RELEASED
 builder.Services.AddOutboxQueue<Store, Handler>(setup.Queue, setup.Concurrency);
 #else
-builder.Services.AddOutboxQueue<Store>(setup.Queue, queue =>
+if (setup.BatchSize is { } size)
+{
+    builder.Services.AddOutboxBatchQueue<Store, Script, BatchHandler>(setup.Queue, queue =>
+    {
+        Configure(queue);
+        queue.BatchSize = size;
+        queue.IgnoreUnknownTypes = setup.Lenient;
+        queue.On<Script>("run");
+    });
+}
+else
+{
+    builder.Services.AddOutboxQueue<Store>(setup.Queue, queue =>
+    {
+        Configure(queue);
+        queue.IgnoreUnknownTypes = setup.Lenient;
+        queue.On<Script, Handler>("run");
+    });
+}
+
+void Configure(OutboxQueueOptions queue)
 {
     queue.Concurrency = setup.Concurrency;
     queue.Timeout = setup.TimeoutMs is { } timeout ? TimeSpan.FromMilliseconds(timeout) : null;
-    queue.IgnoreUnknownTypes = setup.Lenient;
-    queue.On<Script, Handler>("run");
-});
+    queue.PollInterval = setup.PollMs is { } poll ? TimeSpan.FromMilliseconds(poll) : null;
+    if (setup.Listen.ValueKind == JsonValueKind.False)
+    {
+        queue.Listen = false;
+    }
+    else if (setup.Listen.ValueKind == JsonValueKind.Number)
+    {
+        queue.ListenConnection = _ => new Npgsql.NpgsqlConnection($"{connection};Port={setup.Listen}");
+    }
+}
 #endif
 await builder.Build().RunAsync();

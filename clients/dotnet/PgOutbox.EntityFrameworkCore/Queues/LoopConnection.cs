@@ -1,4 +1,5 @@
 using System.Data;
+using System.Data.Common;
 using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
@@ -14,6 +15,9 @@ internal sealed class LoopConnection(QueueDefinition queue, IServiceScopeFactory
     private QueueSession? kept;
     private bool isDisposed;
 
+    // The connection of the latest query, only to read its settings.
+    public DbConnection? Latest { get; private set; }
+
     // Runs the statements in a transaction of their own, in one round trip, and returns their rows after the commit.
     // The token cancels only the waits before that, because a cancelled commit could lease messages for nobody.
     public async Task<List<object[]>> QueryAsync(string sql, object?[] values, CancellationToken token = default)
@@ -24,7 +28,7 @@ internal sealed class LoopConnection(QueueDefinition queue, IServiceScopeFactory
         {
             ObjectDisposedException.ThrowIf(isDisposed, this);
             var session = kept ?? await QueueSession.OpenAsync(queue, scopes, message: null, token);
-            kept = null;
+            (kept, Latest) = (null, session.Connection);
             var rows = await CommitOrCloseAsync(session, sql, values);
             kept = session;
             return rows;

@@ -4,8 +4,8 @@ using Npgsql;
 
 namespace PgOutbox;
 
-// The transaction that takes a message. The queue's own connection can look at it and end it, while the handler's
-// connection is busy or dead.
+// The transaction that takes a message or a batch. The queue's own connection can look at it and end it, while the
+// handler's connection is busy or dead.
 internal sealed class MessageTransaction(QueueDefinition queue, QueueSession session, LoopConnection loop)
 {
     private const string NotThereToTake = "OBQ01";
@@ -16,12 +16,17 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
         """;
 
     // The advisory lock marks the session, also behind a pooler and if the answer to this statement is lost.
-    private const string TakeSql = """
+    private const string BeforeTakeSql = """
         SELECT pg_backend_pid(), pg_current_xact_id()::text, pg_try_advisory_xact_lock(@p3, @p4)::text,
-               set_config('lock_timeout', '1s', true), outbox.take(@p1, @p2)::text,
-               set_config('lock_timeout', earlier_timeout, true)
-        FROM current_setting('lock_timeout') AS earlier_timeout
+               set_config('lock_timeout', '1s', true)
         """;
+
+    private const string AfterTakeSql = """
+        set_config('lock_timeout', earlier_timeout, true) FROM current_setting('lock_timeout') AS earlier_timeout
+        """;
+
+    private const string TakeSql = $"{BeforeTakeSql}, outbox.take(@p1, @p2)::text, {AfterTakeSql}";
+    private const string TakeManySql = $"{BeforeTakeSql}, outbox.take_many(@p1, @p2)::text, {AfterTakeSql}";
 
     // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
     private const string CheckSql = "SELECT pg_current_xact_id_if_assigned()::text";
@@ -72,14 +77,16 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
         return false;
     }
 
-    // Returns false if the message was no longer there.
-    public async Task<bool> TakeAsync(QueueMessage message)
+    // Returns false if a message was no longer there.
+    public async Task<bool> TakeAsync(QueueMessage[] messages)
     {
         transaction = await session.Db.Database.BeginTransactionAsync();
         try
         {
-            var sql = queue.Options.RefuseSqlCommit ? $"{DeclareSealSql}; {TakeSql}" : TakeSql;
-            var rows = await session.QueryAsync(sql, queue.Name, message.Id, mark.High, mark.Low);
+            var take = queue.HasBatches ? TakeManySql : TakeSql;
+            var sql = queue.Options.RefuseSqlCommit ? $"{DeclareSealSql}; {take}" : take;
+            object ids = queue.HasBatches ? Array.ConvertAll(messages, message => message.Id) : messages[0].Id;
+            var rows = await session.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low);
             onServer = ((int)rows[0][0], (string)rows[0][1]);
             return true;
         }

@@ -10,7 +10,7 @@ namespace PgOutbox;
 public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TContext : DbContext
 {
     private readonly IServiceCollection services;
-    private readonly Dictionary<string, MessageHandler> handlers = [];
+    private readonly Dictionary<string, Func<QueueSession, QueueMessage, CancellationToken, Task>> handlers = [];
 
     internal OutboxQueueBuilder(IServiceCollection services)
     {
@@ -44,8 +44,9 @@ public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TCon
             .HandleAsync((TContext)session.Db, message.Read<TPayload>(json), message, token);
     }
 
-    internal Task DispatchAsync(QueueSession session, QueueMessage message, CancellationToken token)
+    internal Task DispatchAsync(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token)
     {
+        var message = messages[0];
         if (handlers.TryGetValue(message.Type, out var handler))
         {
             return handler(session, message, token);

@@ -1,3 +1,5 @@
+using Npgsql;
+
 namespace PgOutbox;
 
 /// <summary>Says how the messages of a queue are handled.</summary>
@@ -30,4 +32,22 @@ public class OutboxQueueOptions
     /// INDEX CONCURRENTLY waits for running handlers. The default is true for typed handlers, and otherwise false.
     /// </summary>
     public bool RefuseSqlCommit { get; set; }
+
+    /// <summary>
+    /// The sleep between polls, which a notification ends early. By default it grows with the idle time, up to 2
+    /// seconds while the queue listens, and otherwise up to 100 ms.
+    /// </summary>
+    public TimeSpan? PollInterval { get; set; }
+
+    /// <summary>
+    /// Whether notifications wake the worker, by default true. The queues of a database share one connection for that,
+    /// outside the pool.
+    /// </summary>
+    public bool Listen { get; set; } = true;
+
+    /// <summary>
+    /// Returns a direct connection whose settings the listener copies. It need not be open. By default the listener
+    /// copies those of the context, unless they lead to a pooler, or the role or the database has a connection limit.
+    /// </summary>
+    public Func<IServiceProvider, NpgsqlConnection>? ListenConnection { get; set; }
 }

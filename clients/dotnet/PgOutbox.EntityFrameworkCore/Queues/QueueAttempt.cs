@@ -5,9 +5,9 @@ using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
 
-// One attempt at a received message: take(), the handler and its save, in one transaction of a new context.
+// One attempt at a message or a batch: take(), the handler and its save, in one transaction of a new context.
 // The attempt ends with its transaction, whether or not the handler's code stops.
-internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, QueueLog log, QueueMessage message)
+internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, QueueLog log, QueueMessage[] messages)
 {
     private static readonly TimeSpan WatchInterval = TimeSpan.FromSeconds(2);
     private static readonly TimeSpan Grace = TimeSpan.FromSeconds(1);
@@ -23,12 +23,16 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
     // Whether a stop has given up on the handler. That is not the message's failure either.
     public bool IsStopped { get; private set; }
 
-    // Returns false if the message was no longer there. When it throws, its transaction has ended, if the server
+    // Whether the handler still ran at its timeout, or when the server had ended its transaction.
+    public bool HasHung { get; private set; }
+
+    // Returns false if a message was no longer there. When it throws, its transaction has ended, if the server
     // can be reached. The first token cancels the wait for a connection, and the second gives up on the handler.
     public async Task<bool> RunAsync(
         IServiceScopeFactory scopes, CancellationToken beginning, CancellationToken aborting)
     {
-        var session = await QueueSession.OpenAsync(queue, scopes, message, beginning);
+        beginning.ThrowIfCancellationRequested();
+        var session = await QueueSession.OpenAsync(queue, scopes, queue.HasBatches ? null : messages[0], beginning);
         var transaction = new MessageTransaction(queue, session, loop);
         // This is never disposed, because a handler may keep its token. It has no timer.
         var handling = new CancellationTokenSource();
@@ -51,7 +55,7 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
     private async Task TakeAndHandleAsync(
         QueueSession session, MessageTransaction transaction, CancellationToken handling, CancellationToken aborting)
     {
-        var take = transaction.TakeAsync(message);
+        var take = transaction.TakeAsync(messages);
         work = take;
         if (!await take.WaitAsync(QueueSession.Deadline, aborting))
         {
@@ -66,7 +70,7 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
 
         async Task HandleAsync()
         {
-            await seal.RunAsync(() => queue.Handle(session, message, handling), handling);
+            await seal.RunAsync(() => queue.Handle(session, messages, handling), handling);
             await transaction.CommitAsync(handling);
         }
     }
@@ -83,17 +87,19 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
             var age = clock.GetElapsedTime(began);
             if (age >= timeout)
             {
+                HasHung = true;
                 throw new TimeoutException($"The handler has not ended within its timeout of {timeout}.");
             }
             if (age >= Slow && queue.Options.Timeout is null && !isLogged)
             {
                 isLogged = true;
-                log.Slow(message);
+                log.Slow(messages[0]);
             }
             // The answer is read an interval later. So a handler that is about to throw keeps its own error.
             if (isLost.IsCompleted)
             {
-                isLost = await isLost
+                HasHung = await isLost;
+                isLost = HasHung
                     ? throw new InvalidOperationException("The handler still runs, but its transaction has ended.")
                     : transaction.IsLostAsync();
             }

@@ -2,9 +2,11 @@ using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
 
-internal delegate Task MessageHandler(QueueSession session, QueueMessage message, CancellationToken token);
+// Only a batch handler gets more than one message.
+internal delegate Task MessageHandler(
+    QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token);
 
-// What AddOutboxQueue() was given.
+// What AddOutboxQueue() or AddOutboxBatchQueue() was given.
 internal sealed class QueueDefinition(
     string name, OutboxQueueOptions options, Type contextType, IServiceCollection services, MessageHandler handle)
 {
@@ -14,6 +16,11 @@ internal sealed class QueueDefinition(
     public string Name => name;
 
     public OutboxQueueOptions Options => options;
+
+    // This is null unless the queue has a batch handler.
+    public int? BatchSize { get; init; }
+
+    public bool HasBatches => BatchSize is not null;
 
     public Type ContextType => contextType;
 

@@ -44,10 +44,10 @@ public static class QueueExtensions
         var options = new OutboxQueueOptions();
         configure(options);
         services.TryAddScoped<THandler>();
-        return Add(services, queue, options, typeof(TContext), Handle);
+        return Add(services, new(queue, options, typeof(TContext), services, Handle));
 
-        static Task Handle(QueueSession session, QueueMessage message, CancellationToken token) =>
-            session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, message, token);
+        static Task Handle(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
+            session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, messages[0], token);
     }
 
     /// <summary>Handles a queue with a handler for each event type, for as long as the host runs.</summary>
@@ -62,7 +62,36 @@ public static class QueueExtensions
     {
         var builder = new OutboxQueueBuilder<TContext>(services);
         configure(builder);
-        return Add(services, queue, builder, typeof(TContext), builder.DispatchAsync);
+        return Add(services, new(queue, builder, typeof(TContext), services, builder.DispatchAsync));
+    }
+
+    /// <summary>
+    /// Handles a queue in batches, each in one transaction, for as long as the host runs. This needs version 1.7.0 or
+    /// newer in the database.
+    /// </summary>
+    /// <typeparam name="TContext">The context whose database has the queue.</typeparam>
+    /// <typeparam name="TPayload">The type of the payloads, or their common base type.</typeparam>
+    /// <typeparam name="THandler">The handler. It is added as a scoped service, unless it is one already.</typeparam>
+    /// <param name="services">The application's services.</param>
+    /// <param name="queue">The name that outbox.subscribe_queue() was given.</param>
+    /// <param name="configure">Names the event types with On(), and sets the options.</param>
+    /// <exception cref="InvalidOperationException">The queue has a handler already.</exception>
+    public static IServiceCollection AddOutboxBatchQueue<TContext, TPayload, THandler>(
+        this IServiceCollection services, string queue, Action<OutboxBatchQueueBuilder<TPayload>> configure)
+        where TContext : DbContext
+        where THandler : class, IQueueBatchHandler<TContext, TPayload>
+    {
+        var builder = new OutboxBatchQueueBuilder<TPayload>();
+        configure(builder);
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(builder.BatchSize);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(builder.BatchSize, QueueReceiver.LargestBatch);
+        services.TryAddScoped<THandler>();
+        return Add(services, new(queue, builder, typeof(TContext), services, Handle) { BatchSize = builder.BatchSize });
+
+        Task Handle(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
+            builder.Read(messages) is [_, ..] batch
+                ? session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, batch, token)
+                : Task.CompletedTask;
     }
 
     /// <summary>
@@ -87,8 +116,8 @@ public static class QueueExtensions
         services.Configure<QueueServiceOptions>(options => options.IsDisabled = true);
 
     /// <summary>
-    /// For tests: handles the due messages of a queue one after another, and returns their number. If a handler
-    /// throws, the attempt is recorded as failed, and this call throws the same exception.
+    /// For tests: handles the due messages or batches of a queue one after another, and returns the number of messages.
+    /// If a message fails, its attempt is recorded as failed, and this call throws the handler's exception.
     /// </summary>
     /// <param name="services">The services of a host with <see cref="DisableOutboxQueueWorkers"/>.</param>
     /// <param name="queue">The name that AddOutboxQueue() was given.</param>
@@ -112,34 +141,28 @@ public static class QueueExtensions
         var log = new QueueLog(queue, services.GetRequiredService<ILoggerFactory>());
         await using var loop = new LoopConnection(definition, scopes);
         var receiver = new QueueReceiver(definition, loop, log, isTest: true);
+        var dispatcher = new QueueDispatcher(definition, scopes, receiver, log, alarm: null);
         var handled = 0;
-        while (await receiver.ReceiveAsync(1, cancellationToken) is [var message])
+        while (await receiver.ReceiveAsync(places: 1, cancellationToken) is [var delivery])
         {
-            using var telemetry = new QueueTelemetry(queue, message);
-            var attempt = new QueueAttempt(definition, loop, log, message);
-            try
-            {
-                handled += await attempt.RunAsync(scopes, cancellationToken, cancellationToken) ? 1 : 0;
-            }
-            catch (Exception error)
-            {
-                await (attempt.HasBegun && !attempt.IsStopped
-                    ? receiver.GiveBackAsync(message, new Failure(error))
-                    : receiver.GiveBackUntriedAsync(message));
-                throw;
-            }
+            await dispatcher.HandleAsync(delivery, cancellationToken, cancellationToken);
+            handled += delivery.Handled;
         }
         return handled;
     }
 
-    private static IServiceCollection Add(
-        IServiceCollection services, string queue, OutboxQueueOptions options, Type contextType, MessageHandler handle)
+    private static IServiceCollection Add(IServiceCollection services, QueueDefinition definition)
     {
+        var (queue, options) = (definition.Name, definition.Options);
         ArgumentException.ThrowIfNullOrEmpty(queue);
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(options.Concurrency);
         if (options.Timeout is { } timeout)
         {
             ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        }
+        if (options.PollInterval is { } pollInterval)
+        {
+            ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(pollInterval, TimeSpan.Zero);
         }
         if (services.Any(service => service.ImplementationInstance is QueueDefinition other && other.Name == queue))
         {
@@ -147,7 +170,7 @@ public static class QueueExtensions
                 $"The queue \"{queue}\" has a handler already, and each message goes to only one. " +
                 "Give each handler its own queue.");
         }
-        services.AddSingleton(new QueueDefinition(queue, options, contextType, services, handle));
+        services.AddSingleton(definition);
         services.TryAddScoped<ScopedMessage>();
         services.TryAddScoped(provider => provider.GetRequiredService<ScopedMessage>().Message);
         services.AddOptions().AddLogging().TryAddSingleton<QueueService>();

@@ -17,12 +17,34 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
 
     public void CannotReceive(Exception error) => LogCannotReceive(error, queue, error.Message);
 
-    public void Ended(QueueMessage message, bool wasThere) =>
-        LogEnded(queue, message.Id, message.Id, wasThere ? "is handled" : "was no longer there");
+    public void CannotListen(Exception error) => LogCannotListen(error, queue);
 
-    public void Failed(QueueMessage message, Failure failure) => LogFailed(
-        failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning, failure.Error, message.Id,
-        queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
+    public void Ended(QueueMessage[] messages, bool wasThere)
+    {
+        foreach (var message in messages)
+        {
+            LogEnded(queue, message.Id, message.Id, wasThere ? "is handled" : "was no longer there");
+        }
+    }
+
+    public void Halved(QueueMessage[] batch, Failure failure) => LogHalved(failure.Error, queue, batch.Length);
+
+    // A batch gets one entry, with the fields of its first message.
+    public void Failed(QueueMessage[] messages, Failure failure)
+    {
+        var level = failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning;
+        var first = messages[0];
+        if (messages.Length == 1)
+        {
+            LogFailed(level, failure.Error, first.Id,
+                queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId);
+        }
+        else
+        {
+            LogBatchFailed(level, failure.Error,
+                queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId, messages.Length);
+        }
+    }
 
     public void CannotBegin(Exception error) => LogCannotBegin(error, queue, error.Message);
 
@@ -77,4 +99,16 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         "A handler of queue {Queue} has saved an event outside the message's transaction, so a retry repeats it. " +
         "Add events to the handler's own context.")]
     private partial void LogEventOutside(string queue);
+
+    [LoggerMessage(10, LogLevel.Debug, "Queue {Queue} cannot listen, and only polls for now.")]
+    private partial void LogCannotListen(Exception error, string queue);
+
+    [LoggerMessage(11, LogLevel.Debug, "Queue {Queue}: a batch of {Count} messages has failed, and is halved.")]
+    private partial void LogHalved(Exception error, string queue, int count);
+
+    [LoggerMessage(EventId = 12, Message = Attempt + " has failed, with its whole batch of {Count} messages.")]
+    private partial void LogBatchFailed(
+        LogLevel level, Exception error,
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
+        int count);
 }

@@ -10,61 +10,80 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
     // A received message must be taken within this time. After a crash, it waits as long.
     public static readonly TimeSpan Lease = TimeSpan.FromSeconds(10);
 
-    private const int LargestBatch = 1000;
+    public const int LargestBatch = 1000;
 
-    private const string ReceiveSql = """
+    private const string SelectSql = """
         SELECT event_id, coalesce(event_type, ''), coalesce(aggregate_type, ''), coalesce(aggregate_id, ''),
                aggregate_version, coalesce(subject, ''), coalesce(headers::text, '{}'), coalesce(data, ''), attempt
-        FROM outbox.receive(@p1, @p2, @p3)
         """;
+
+    private const string ReceiveSql = $"{SelectSql} FROM outbox.receive(@p1, @p2, @p3)";
+    private const string ReceiveManySql = $"{SelectSql} FROM outbox.receive_many(@p1, @p2, @p3)";
+
+    private const string CanReceiveManySql =
+        "SELECT to_regprocedure('outbox.receive_many(text, integer, interval)') IS NOT NULL";
 
     // Without this, a copy of a template database gives out no messages until it is armed.
     private const string TestingSql = "SET LOCAL outbox.queue_testing = on";
 
-    private const string GiveBackSql = "SELECT outbox.give_back(@p1, @p2, @p3, @p4, @p5)";
-    private const string ParkSql = "SELECT outbox.park_message(@p1, @p2)";
+    // The first @p4 messages have failed.
+    private const string GiveBackSql = """
+        SELECT outbox.give_back(@p1, id, attempt, CASE WHEN n <= @p4 THEN @p5::text END, @p6::interval)
+        FROM unnest(@p2, @p3) WITH ORDINALITY AS given (id, attempt, n)
+        """;
+
+    private const string ParkSql = "SELECT outbox.park_message(@p1, (@p2)[1])";
     private const string CanParkSql = "SELECT to_regprocedure('outbox.park_message(text, uuid)') IS NOT NULL";
 
     private static readonly JsonDocumentOptions AnyDepth = new() { MaxDepth = int.MaxValue };
 
-    public async Task<List<QueueMessage>> ReceiveAsync(int wanted, CancellationToken token)
+    private bool canReceiveMany;
+
+    public LoopConnection Connection => connection;
+
+    // Returns at most one delivery for each place.
+    public async Task<List<Delivery>> ReceiveAsync(int places, CancellationToken token)
     {
         try
         {
-            var sql = isTest ? $"{TestingSql}; {ReceiveSql}" : ReceiveSql;
-            var rows = await connection.QueryAsync(sql, [queue.Name, Math.Min(wanted, LargestBatch), Lease], token);
-            return rows.ConvertAll(ToMessage);
+            if (queue.BatchSize is not { } size)
+            {
+                var messages = await ReceiveAsync(ReceiveSql, Math.Min(places, LargestBatch), token);
+                return messages.ConvertAll(message => new Delivery([message]));
+            }
+            await RequireBatchesAsync(token);
+            return await ReceiveAsync(ReceiveManySql, size, token) is [_, ..] batch ? [new([.. batch])] : [];
         }
         catch (PostgresException error) when (Remedy(error) is { } remedy)
         {
+            canReceiveMany = false;
             throw new InvalidOperationException(remedy, error);
         }
     }
 
-    // The attempt does not count.
-    public Task GiveBackUntriedAsync(QueueMessage message, TimeSpan? retryAfter = null) =>
-        connection.QueryAsync(GiveBackSql, [queue.Name, message.Id, message.Attempt, null, retryAfter]);
-
-    // Records the failure, and does what it asks for.
-    public async Task GiveBackAsync(QueueMessage message, Failure failure)
+    // Records the failure, if there is one, and does what it asks for.
+    public async Task GiveBackAsync(Returns returns)
     {
-        var parks = failure.Parks && await connection.QueryAsync(CanParkSql, []) is [[true]];
+        var (messages, failure) = (returns.All, returns.Failure);
+        var ids = Array.ConvertAll(messages, message => message.Id);
+        var attempts = Array.ConvertAll(messages, message => message.Attempt);
+        var parks = failure is { Parks: true } && await connection.QueryAsync(CanParkSql, []) is [[true]];
         try
         {
-            await RecordAsync(failure.Text);
+            await RecordAsync(failure?.Text);
         }
         catch (PostgresException error) when (error.SqlState == PostgresErrorCodes.UntranslatableCharacter)
         {
-            await RecordAsync(Encoding.ASCII.GetString(Encoding.ASCII.GetBytes(failure.Text)));
+            await RecordAsync(Encoding.ASCII.GetString(Encoding.ASCII.GetBytes(failure!.Text)));
         }
-        if (failure.Parks && !parks)
+        if (failure is { Parks: true } && !parks)
         {
-            log.CannotPark(message);
+            log.CannotPark(messages[0]);
         }
 
-        Task RecordAsync(string text) => connection.QueryAsync(
+        Task RecordAsync(string? text) => connection.QueryAsync(
             parks ? $"{GiveBackSql}; {ParkSql}" : GiveBackSql,
-            [queue.Name, message.Id, message.Attempt, text, failure.RetryAfter]);
+            [queue.Name, ids, attempts, returns.Failed.Length, text, returns.Wait]);
     }
 
     // A value that is no string keeps its JSON, so that no header can stop the queue.
@@ -74,6 +93,25 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
         return document.RootElement.ValueKind == JsonValueKind.Object
             ? document.RootElement.EnumerateObject().ToDictionary(header => header.Name, header => $"{header.Value}")
             : [];
+    }
+
+    private async Task<List<QueueMessage>> ReceiveAsync(string sql, int count, CancellationToken token)
+    {
+        var statements = isTest ? $"{TestingSql}; {sql}" : sql;
+        var rows = await connection.QueryAsync(statements, [queue.Name, count, Lease], token);
+        return rows.ConvertAll(ToMessage);
+    }
+
+    // It asks first, because a call of a missing function would fill the server's log.
+    private async Task RequireBatchesAsync(CancellationToken token)
+    {
+        canReceiveMany = canReceiveMany || await connection.QueryAsync(CanReceiveManySql, [], token) is [[true]];
+        if (!canReceiveMany)
+        {
+            throw new InvalidOperationException(
+                "The database has no outbox, or one that is too old: a batch handler needs version 1.7.0 or newer. " +
+                "Install or update the extension, or run the current kit.");
+        }
     }
 
     private string? Remedy(PostgresException error) => error.SqlState switch

@@ -21,9 +21,8 @@ internal sealed class QueueService(
     private readonly CancellationTokenSource aborting = new();
     private Task work = Task.CompletedTask;
 
-    public IReadOnlyList<QueueWorker> Workers { get; } = options.Value.IsDisabled
-        ? []
-        : [.. queues.Select(queue => new QueueWorker(queue, scopes, new QueueLog(queue.Name, logs)))];
+    public IReadOnlyList<QueueWorker> Workers { get; } =
+        options.Value.IsDisabled ? [] : CreateWorkers(queues, scopes, logs);
 
     public bool IsWorking => !work.IsCompleted;
 
@@ -53,5 +52,12 @@ internal sealed class QueueService(
     {
         stopping.Cancel();
         aborting.Cancel();
+    }
+
+    private static List<QueueWorker> CreateWorkers(
+        IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs)
+    {
+        var listeners = new Listeners(scopes);
+        return [.. queues.Select(queue => new QueueWorker(queue, scopes, listeners, new QueueLog(queue.Name, logs)))];
     }
 }

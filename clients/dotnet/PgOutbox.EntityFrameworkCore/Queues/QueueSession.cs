@@ -19,7 +19,7 @@ internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsy
     // Npgsql cancels a statement of ours after CommandSeconds, and then breaks a silent connection and clears its pool.
     // The cancellation needs a new connection, which can hang too. So nobody waits beyond the Deadline.
     public static readonly TimeSpan Deadline = TimeSpan.FromSeconds(12);
-    private const int CommandSeconds = 8;
+    public const int CommandSeconds = 8;
 
     public IServiceProvider Services => scope.ServiceProvider;
 

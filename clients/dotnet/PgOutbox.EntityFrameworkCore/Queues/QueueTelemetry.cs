@@ -22,29 +22,18 @@ internal sealed class QueueTelemetry : IDisposable
     private readonly Activity? activity;
     private readonly TagList tags;
 
-    // Continues the producer's trace in Activity.Current. A traceparent that cannot be parsed counts as none.
-    public QueueTelemetry(string queue, QueueMessage message)
+    // Sets Activity.Current.
+    public QueueTelemetry(QueueDefinition queue, QueueMessage[] messages)
     {
         tags = new()
         {
             { "messaging.system", "outbox" },
             { "messaging.operation.name", "process" },
             { "messaging.operation.type", "process" },
-            { "messaging.destination.name", queue },
+            { "messaging.destination.name", queue.Name },
         };
-        var isTraced = ActivityContext.TryParse(
-            message.Headers.GetValueOrDefault("traceparent"), message.Headers.GetValueOrDefault("tracestate"),
-            isRemote: true, out var parent);
-        var name = $"process {queue}";
-        activity = Source.StartActivity(name, ActivityKind.Consumer, parent, Source.HasListeners() ? tags : null);
-        if (activity is null && isTraced)
-        {
-            // Nobody records spans, but logs and further events still get the trace's id.
-            activity = new Activity(name) { TraceStateString = parent.TraceState }
-                .SetParentId(parent.TraceId, parent.SpanId, parent.TraceFlags)
-                .Start();
-        }
-        activity?.SetTag("messaging.message.id", $"{message.Id}");
+        var name = $"process {queue.Name}";
+        activity = queue.HasBatches ? StartLinked(name, messages) : StartContinued(name, messages[0]);
     }
 
     // This parent is not sampled, so OpenTelemetry records no span of Npgsql below it.
@@ -52,11 +41,14 @@ internal sealed class QueueTelemetry : IDisposable
         .SetParentId(ActivityTraceId.CreateRandom(), ActivitySpanId.CreateRandom(), ActivityTraceFlags.None)
         .Start();
 
-    // Counts an attempt that has reached its handler.
-    public void Record(Failure? failure)
+    // Counts an attempt that has reached its handler. The messages of a halved batch are counted with its halves.
+    public void Record(int messages, Failure? failure)
     {
         var outcome = tags;
-        Consumed.Add(1, outcome);
+        if (messages > 0)
+        {
+            Consumed.Add(messages, outcome);
+        }
         if (failure is not null)
         {
             outcome.Add("error.type", failure.Type);
@@ -66,4 +58,34 @@ internal sealed class QueueTelemetry : IDisposable
     }
 
     public void Dispose() => activity?.Dispose();
+
+    // A traceparent that cannot be parsed counts as none.
+    private static ActivityContext TraceOf(QueueMessage message) => ActivityContext.TryParse(
+        message.Headers.GetValueOrDefault("traceparent"), message.Headers.GetValueOrDefault("tracestate"),
+        isRemote: true, out var trace) ? trace : default;
+
+    private Activity? StartContinued(string name, QueueMessage message)
+    {
+        var parent = TraceOf(message);
+        var span = Source.StartActivity(name, ActivityKind.Consumer, parent, Source.HasListeners() ? tags : null);
+        if (span is null && parent != default)
+        {
+            // Nobody records spans, but logs and further events still get the trace's id.
+            span = new Activity(name) { TraceStateString = parent.TraceState }
+                .SetParentId(parent.TraceId, parent.SpanId, parent.TraceFlags)
+                .Start();
+        }
+        return span?.SetTag("messaging.message.id", $"{message.Id}");
+    }
+
+    private Activity? StartLinked(string name, QueueMessage[] batch)
+    {
+        if (!Source.HasListeners())
+        {
+            return null;
+        }
+        var links = batch.Select(TraceOf).Where(trace => trace != default).Select(trace => new ActivityLink(trace));
+        return Source.StartActivity(name, ActivityKind.Consumer, parentContext: default, tags, [.. links])
+            ?.SetTag("messaging.batch.message_count", batch.Length);
+    }
 }

@@ -1,25 +1,23 @@
-using System.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 
 namespace PgOutbox;
 
 // The loop of one queue. It receives only as many messages as it can begin at once, so none waits for a slow handler.
-internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, QueueLog log)
+internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, Listeners listeners, QueueLog log)
 {
-    private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(50);
-    private static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
-
+    private readonly Alarm alarm = new(queue.Options.PollInterval);
     private readonly RepeatedError receiveError = new();
-    private readonly RepeatedError beginError = new();
-    private readonly RepeatedError giveBackError = new();
+    private volatile QueueDispatcher? dispatcher;
     private volatile bool isReceiving;
+    private int running;
 
     public string Name => queue.Name;
 
     public HealthCheckResult Health =>
         !isReceiving ? HealthCheckResult.Unhealthy(receiveError.Recent?.Message ?? "The worker is not running.")
-        : beginError.Recent is { } error ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
+        : dispatcher?.RecentBeginError is { } error
+            ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
         : HealthCheckResult.Healthy();
 
     // Returns after "stopping", when the running handlers have ended. "aborting" gives up on them.
@@ -27,48 +25,65 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
     {
         await using var loop = new LoopConnection(queue, scopes);
         var receiver = new QueueReceiver(queue, loop, log);
-        List<Task> running = [];
-        while (!stopping.IsCancellationRequested)
+        dispatcher = new QueueDispatcher(queue, scopes, receiver, log, alarm);
+        Task? listening = null;
+        while (await FreePlacesAsync(least: 1) is var places && !stopping.IsCancellationRequested)
         {
-            running.RemoveAll(handler => handler.IsCompleted);
-            if (running.Count == queue.Options.Concurrency)
+            if (await ReceiveAsync(receiver, places, stopping) is not { } deliveries)
             {
-                await Task.WhenAny(running);
                 continue;
             }
-            var messages = await ReceiveAsync(receiver, queue.Options.Concurrency - running.Count, stopping);
-            foreach (var message in messages)
+            foreach (var delivery in deliveries)
             {
-                running.Add(Task.Run(
-                    () => HandleAsync(loop, receiver, message, stopping, aborting), CancellationToken.None));
+                Interlocked.Increment(ref running);
+                _ = Task.Run(() => HandleAsync(delivery, stopping, aborting), CancellationToken.None);
             }
-            if (messages.Count == 0)
+            if (queue.Options.Listen)
             {
-                // A handler that ends may have made the next message of its aggregate due.
-                await Task.WhenAny([.. running, Task.Delay(PollInterval, stopping)]);
+                // By now the queue is known to exist.
+                listening ??= listeners.KeepListeningAsync(queue, loop, alarm, log, stopping);
+            }
+            if (deliveries.Count == 0)
+            {
+                await alarm.SleepAsync(stopping);
             }
         }
         isReceiving = false;
-        await Task.WhenAll(running);
+        await FreePlacesAsync(least: queue.Options.Concurrency);
     }
 
-    // After a failure, it pauses and returns no messages. Even a missing queue may be only a migration that is late.
-    private async Task<List<QueueMessage>> ReceiveAsync(QueueReceiver receiver, int wanted, CancellationToken stopping)
+    // Waits for free places, and returns their number. It resets the alarm.
+    private async ValueTask<int> FreePlacesAsync(int least)
+    {
+        while (true)
+        {
+            alarm.Reset();
+            var free = queue.Options.Concurrency - Volatile.Read(ref running);
+            if (free >= least)
+            {
+                return free;
+            }
+            await alarm.Rung;
+        }
+    }
+
+    // After a failure, it pauses and returns null. Even a missing queue may be only a migration that is late.
+    private async Task<List<Delivery>?> ReceiveAsync(QueueReceiver receiver, int places, CancellationToken stopping)
     {
         try
         {
-            var messages = await receiver.ReceiveAsync(wanted, stopping);
+            var deliveries = await receiver.ReceiveAsync(places, stopping);
             if (!isReceiving)
             {
                 log.Receiving(queue.Options.Concurrency);
                 receiveError.Forget();
                 isReceiving = true;
             }
-            return messages;
+            return deliveries;
         }
         catch (Exception) when (stopping.IsCancellationRequested)
         {
-            return [];
+            return null;
         }
         catch (Exception error)
         {
@@ -77,90 +92,25 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
                 log.CannotReceive(error);
             }
             isReceiving = false;
-            await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-            return [];
-        }
-    }
-
-    private async Task HandleAsync(
-        LoopConnection loop, QueueReceiver receiver, QueueMessage message,
-        CancellationToken stopping, CancellationToken aborting)
-    {
-        using var telemetry = new QueueTelemetry(queue.Name, message);
-        // A message that waits for a connection must be given back before its lease ends, or it loses an attempt.
-        using var beginning = CancellationTokenSource.CreateLinkedTokenSource(stopping);
-        beginning.CancelAfter(QueueReceiver.Lease / 2);
-        var attempt = new QueueAttempt(queue, loop, log, message);
-        try
-        {
-            var wasThere = await attempt.RunAsync(scopes, beginning.Token, aborting);
-            if (wasThere)
-            {
-                telemetry.Record(failure: null);
-            }
-            log.Ended(message, wasThere);
-        }
-        catch (Exception error) when (attempt.HasBegun && !attempt.IsStopped)
-        {
-            var failure = new Failure(error);
-            telemetry.Record(failure);
-            log.Failed(message, failure);
-            await GiveBackAsync(message, () => receiver.GiveBackAsync(message, failure), stopping);
-        }
-        catch (Exception) when (attempt.IsStopped || stopping.IsCancellationRequested)
-        {
-            await GiveBackAsync(message, () => receiver.GiveBackUntriedAsync(message), stopping);
-        }
-        catch (Exception error)
-        {
-            var cause = error is OperationCanceledException
-                ? new TimeoutException("The wait ran out. The pool may be too small, or handlers block threads.", error)
-                : new Failure(error).Error;
-            if (beginError.IsWorthLogging(cause))
-            {
-                log.CannotBegin(cause);
-            }
-            await GiveBackAsync(message, () => receiver.GiveBackUntriedAsync(message, PauseAfterTrouble), stopping);
-        }
-    }
-
-    // Returns after two tries, because the first may only find that the kept connection is dead. Further tries hold no
-    // place. They end with the length of a lease, by when the message has returned by itself.
-    private async Task GiveBackAsync(QueueMessage message, Func<Task> giveBack, CancellationToken stopping)
-    {
-        if (await TryAsync(giveBack) is null || await TryAsync(giveBack) is not { } error)
-        {
-            return;
-        }
-        _ = KeepTryingAsync();
-        if (giveBackError.IsWorthLogging(error))
-        {
-            log.CannotGiveBack(message, error);
-        }
-
-        async Task KeepTryingAsync()
-        {
-            var clock = Stopwatch.StartNew();
-            do
-            {
-                await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-            }
-            while (await TryAsync(giveBack) is not null
-                && clock.Elapsed < QueueReceiver.Lease
-                && !stopping.IsCancellationRequested);
-        }
-    }
-
-    private static async Task<Exception?> TryAsync(Func<Task> action)
-    {
-        try
-        {
-            await action();
+            await Task.Delay(QueueDispatcher.PauseAfterTrouble, stopping)
+                .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             return null;
         }
-        catch (Exception error)
+    }
+
+    private async Task HandleAsync(Delivery delivery, CancellationToken stopping, CancellationToken aborting)
+    {
+        alarm.NoteActivity();
+        try
         {
-            return error;
+            await dispatcher!.HandleAsync(delivery, stopping, aborting);
+        }
+        finally
+        {
+            // The next message of the aggregate may be due now.
+            Interlocked.Decrement(ref running);
+            alarm.NoteActivity();
+            alarm.Ring();
         }
     }
 }

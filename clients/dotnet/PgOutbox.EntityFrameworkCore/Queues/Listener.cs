@@ -1,0 +1,110 @@
+using System.Collections.Concurrent;
+using System.Diagnostics;
+using Npgsql;
+
+namespace PgOutbox;
+
+// One connection outside the pool, which rings the alarms of its queues when they get messages. It ends with that
+// connection, and nobody waits for it at a stop.
+#pragma warning disable CA1001 // The source has no timer, and a late Add() may still cancel it.
+internal sealed class Listener
+{
+    // The server ends a listener's session after 30 seconds without a call.
+    private static readonly TimeSpan RenewInterval = TimeSpan.FromSeconds(10);
+
+    private readonly NpgsqlConnection connection;
+    private readonly ConcurrentDictionary<string, Alarm> alarms = new();
+    private readonly HashSet<string> forbidden = [];
+    private CancellationTokenSource added = new();
+
+    // The listener opens the connection, and owns it.
+    public Listener(NpgsqlConnection connection, CancellationToken stopping)
+    {
+        this.connection = connection;
+        connection.Notification += (_, notification) => Ring(notification.Channel);
+        Ended = Task.Run(() => RunAsync(stopping), CancellationToken.None);
+    }
+
+    // Fails if the connection could not be opened, and succeeds if it was lost later.
+    public Task Ended { get; }
+
+    public void Add(string queue, Alarm alarm)
+    {
+        alarms[queue] = alarm;
+        Volatile.Read(ref added).Cancel();
+    }
+
+    private void Ring(string channel)
+    {
+        foreach (var (_, alarm) in alarms)
+        {
+            if (alarm.Channel == channel)
+            {
+                alarm.Ring();
+            }
+        }
+    }
+
+    private async Task RunAsync(CancellationToken stopping)
+    {
+        using var untraced = QueueTelemetry.Untraced();
+        await using (connection)
+        {
+            await connection.OpenAsync(stopping);
+            await ListenAsync(stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+    }
+
+    private async Task ListenAsync(CancellationToken stopping)
+    {
+        while (!stopping.IsCancellationRequested)
+        {
+            Interlocked.Exchange(ref added, new());
+            using var interrupted = CancellationTokenSource.CreateLinkedTokenSource(stopping, added.Token);
+            foreach (var (queue, alarm) in alarms)
+            {
+                alarm.Channel = forbidden.Contains(queue) ? null : await RenewAsync(queue);
+            }
+            await ReadNotificationsAsync(interrupted.Token);
+        }
+    }
+
+    // Returns the queue's channel, or null if its worker must poll. A refusal must not cost the other queues theirs.
+    private async Task<string?> RenewAsync(string queue)
+    {
+        await using var command = new NpgsqlCommand("SELECT outbox.listen($1, $2)", connection)
+        {
+            CommandTimeout = QueueSession.CommandSeconds,
+            Parameters = { new() { Value = queue }, new() { Value = (long)connection.ProcessID } },
+        };
+        try
+        {
+            return await command.ExecuteScalarAsync() as string;
+        }
+        catch (PostgresException error) when (connection.State == System.Data.ConnectionState.Open)
+        {
+            // The pool's connections may get their role from an initializer, which a clone does not run.
+            if (error.SqlState == PostgresErrorCodes.InsufficientPrivilege)
+            {
+                forbidden.Add(queue);
+            }
+            return null;
+        }
+    }
+
+    private async Task ReadNotificationsAsync(CancellationToken interrupted)
+    {
+        var clock = Stopwatch.StartNew();
+        try
+        {
+            while ((int)(RenewInterval - clock.Elapsed).TotalMilliseconds is > 0 and var milliseconds)
+            {
+                await connection.WaitAsync(milliseconds, interrupted);
+            }
+        }
+        catch (OperationCanceledException)
+        {
+            // The connection stays usable.
+        }
+    }
+}

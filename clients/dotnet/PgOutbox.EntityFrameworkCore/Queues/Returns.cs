@@ -1,0 +1,17 @@
+namespace PgOutbox;
+
+// The messages that go back in one statement. Otherwise a follower's lease could look lapsed after its predecessor's
+// retry. The attempts of the untried ones don't count.
+internal sealed record Returns(QueueMessage[] Untried, TimeSpan? Wait = null)
+{
+    public QueueMessage[] Failed { get; init; } = [];
+
+    public Failure? Failure { get; init; }
+
+    public QueueMessage[] All => [.. Failed, .. Untried];
+
+    // By this time the messages are due again. Without a chosen wait, it is the longest of outbox.back_off().
+    public TimeSpan DueAfter => Wait ?? (Failed is [var first, ..]
+        ? TimeSpan.FromMilliseconds(Math.Min(50 * Math.Pow(2, first.Attempt), 600_000))
+        : TimeSpan.Zero);
+}
