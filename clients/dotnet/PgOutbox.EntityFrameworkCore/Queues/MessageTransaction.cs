@@ -31,6 +31,9 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
     private const string CheckSql = "SELECT pg_current_xact_id_if_assigned()::text";
 
+    // This can replace that check, because the cursor does not outlive its transaction.
+    private const string CloseSealSql = "CLOSE outbox_seal";
+
     // This has no row if the session is gone.
     private const string StatusSql = "SELECT pg_xact_status(@p2::xid8) FROM pg_stat_get_activity(@p1)";
 
@@ -98,9 +101,11 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
 
     public Task CommitAsync(CancellationToken token) => EndAsync(async () =>
     {
-        var rows = await session.QueryAsync(
-            queue.Options.RefuseSqlCommit ? $"CLOSE outbox_seal; {CheckSql}" : CheckSql);
-        if (!onServer.Id.Equals(rows[0][0]))
+        if (queue.Options.RefuseSqlCommit)
+        {
+            await session.QueryAsync(CloseSealSql);
+        }
+        else if (!onServer.Id.Equals((await session.QueryAsync(CheckSql))[0][0]))
         {
             throw Seal.Ended();
         }
