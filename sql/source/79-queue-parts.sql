@@ -123,6 +123,9 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 COMMENT ON FUNCTION outbox.subscription_states IS 'what the functions from the extension ask of the workers';
 
+-- In version 1.6.0 it stored one message at a time.
+DROP FUNCTION IF EXISTS outbox.store_queued(integer, integer, outbox.message, interval);
+
 -- @from log/reset.sql unused_id
 -- @from consume/subscribe.sql check_subscription own_subscription own_subscriptions managed_subscriptions inbox_of
 -- @from consume/subscribe.sql unsubscribe_for pause_subscription_for resume_subscription_for
@@ -139,7 +142,7 @@ COMMENT ON FUNCTION outbox.subscription_states IS 'what the functions from the e
 -- @from queue/order.sql check_queue_isolation remove_queued stop_handlers empty_queue
 -- @from queue/handle.sql own_queue queue_is_testing back_off fail_queued overdue_error due_reads lease_queued
 -- @from queue/handle.sql most_batch_bytes receive_for take_for give_back_for
--- @from queue/batches.sql lease_runs receive_many_for take_runs take_many_for
+-- @from queue/batches.sql lease_runs receive_many_for lock_runs take_runs take_many_for
 -- @from queue/listen.sql queue_channel listener_lock_key queue_has_listener may_notify wake_queue listen_for
 -- @from queue/fill.sql room_in_queue fill_queue put_message_for
 -- @from queue/subscribe.sql queue_of check_queue_options check_queue_name create_queue change_queue_subject

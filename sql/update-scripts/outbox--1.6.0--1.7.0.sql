@@ -1848,6 +1848,16 @@ COMMENT ON COLUMN outbox.queued_message.subscription IS 'the id of the subscript
 COMMENT ON COLUMN outbox.queued_message.attempts IS 'the attempts that have begun';
 COMMENT ON COLUMN outbox.queued_message.last_error IS 'the text of the last failure';
 COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream has delivered it';
+CREATE OR REPLACE VIEW outbox.queued_parked AS
+SELECT first.subscription, m.id, CASE WHEN m.last_error IS NULL THEN 0 ELSE m.attempts END AS attempts,
+       m.message, m.last_error,
+       greatest(first.failed_at, m.stored_at) AS parked_at
+FROM pg_catalog.unnest(ARRAY(
+         SELECT o.order_key FROM outbox.queued_message o WHERE o.parked AND o.failed_at IS NOT NULL)) parked_key,
+     LATERAL (SELECT o.subscription, o.failed_at FROM outbox.queued_message o WHERE o.order_key = parked_key
+              ORDER BY o.id LIMIT 1) first,
+     LATERAL (SELECT o.id, o.attempts, o.message, o.last_error, o.stored_at FROM outbox.queued_message o
+              WHERE o.order_key = parked_key OFFSET 0) m;
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_parked');
 COMMENT ON COLUMN outbox.queued_parked.parked_at IS 'when the message was parked';
 CREATE OR REPLACE VIEW outbox.queued_failing AS
@@ -2455,8 +2465,81 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_find
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0'), ('owner', 'ALL', 'ask_for_consumers', '1.4.0');
 
+-- ---- sql/update/1.7.0/filling.sql
+
+-- It stored one message at a time.
+DROP FUNCTION outbox.store_queued(integer, integer, outbox.message, interval);
+
 -- ---- sql/install/queue/order.sql
 
+CREATE OR REPLACE FUNCTION outbox.store_queued(
+    queue integer, subscription integer, messages outbox.message[], nats_time timestamptz)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    places record;
+BEGIN
+    WITH given AS MATERIALIZED (
+        SELECT nextval('outbox.parked_message_id_seq') AS id, outbox.order_key(queue, u.m) AS order_key
+        FROM (SELECT unnest(messages) AS m) u
+    ), placed AS (
+        SELECT g.id, g.order_key, previous.id >= g.id AS overtakes, NOT g.is_first OR previous.id IS NOT NULL AS behind,
+               g.is_first AND (previous.id IS NULL OR NOT EXISTS (
+                   SELECT FROM outbox.queued_message o
+                   WHERE o.order_key = g.order_key AND o.id = previous.id AND NOT o.leased
+                   FOR SHARE SKIP LOCKED)) AS is_due
+        FROM (SELECT n.*, n.id = min(n.id) OVER (PARTITION BY n.order_key) AS is_first FROM given n) g
+        LEFT JOIN LATERAL (SELECT o.id FROM outbox.queued_message o WHERE g.is_first AND o.order_key = g.order_key
+                           ORDER BY o.id DESC LIMIT 1) previous ON true
+        ORDER BY g.id
+    )
+    SELECT array_agg(p.id) AS ids, array_agg(p.order_key) AS keys, array_agg(p.is_due) AS are_due,
+           array_agg(p.behind) AS are_behind, bool_or(p.overtakes) AS overtake
+    INTO places FROM placed p;
+    IF places.overtake THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'sequence outbox.parked_message_id_seq was set back',
+            DETAIL = 'A new message would overtake the stored ones of its aggregate.',
+            HINT = 'As a superuser, run SELECT setval(''outbox.parked_message_id_seq'', max(id)) '
+                   'FROM outbox.queued_message;';
+    END IF;
+    INSERT INTO outbox.queued_message (
+        id, order_key, taken_at, stored_at, due_at, behind, event_id, queue, subscription, message)
+    SELECT u.id, u.order_key, u.now - greatest(nats_time - (u.m).published_at, '0'), u.now,
+           CASE WHEN u.is_due THEN u.now END, u.behind, (u.m).event_id, queue, subscription, u.m
+    FROM (SELECT unnest(messages) AS m, unnest(places.ids) AS id, unnest(places.keys) AS order_key,
+                 unnest(places.are_due) AS is_due, unnest(places.are_behind) AS behind, clock_timestamp() AS now) u;
+END $$;
+COMMENT ON FUNCTION outbox.store_queued IS
+'part of outbox.fill_queue(): stores new messages behind those of their aggregates';
+CREATE OR REPLACE FUNCTION outbox.queued_is_first(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    previous record := outbox.queued_predecessor(order_key, id);
+    waited interval := clock_timestamp() - stored_at;
+BEGIN
+    IF previous.id IS NULL THEN
+        RETURN true;
+    END IF;
+    -- A quick handler ends before an update would pay. Behind a slow or failing one, the looks become rarer.
+    IF previous.may_wait OR waited NOT BETWEEN '0' AND '100 ms' THEN
+        IF NOT previous.may_wait THEN
+            -- It may keep the lease of a failed batch. Its take() then still needs a receive() of the first message.
+            PERFORM FROM outbox.queued_message m
+            WHERE m.order_key = order_key AND NOT m.leased AND m.id = (
+                SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key AND o.id < previous.id
+                ORDER BY o.id LIMIT 1)
+            FOR SHARE SKIP LOCKED;
+            previous.may_wait := FOUND;
+        END IF;
+        UPDATE outbox.queued_message m
+        SET due_at = CASE WHEN previous.may_wait THEN NULL
+                          WHEN previous.has_failed THEN clock_timestamp() + greatest(waited / 2, '50 ms')
+                          ELSE clock_timestamp() + least(greatest(waited / 2, '50 ms'), '1 s') END
+        WHERE m.order_key = order_key AND m.id = id;
+    END IF;
+    RETURN false;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.remove_queued(queue integer, order_key bigint, ids bigint[]) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
@@ -2771,36 +2854,43 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.receive_many_for IS 'what outbox.receive_many() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.lock_runs(queue integer, event_ids uuid[]) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (
+        SELECT count(first.id) = count(DISTINCT named.order_key)
+        FROM (SELECT m.* FROM unnest(event_ids) e, LATERAL (
+                  SELECT o.order_key, o.id, o.behind FROM outbox.queued_message o
+                  WHERE o.queue = queue AND o.event_id = e OFFSET 0) m
+              ORDER BY m.id) named
+        LEFT JOIN LATERAL (SELECT o.id FROM outbox.queued_message o
+                           WHERE NOT named.behind AND o.order_key = named.order_key AND o.id = named.id AND o.leased
+                           FOR UPDATE) first ON true);
+END $$;
+COMMENT ON FUNCTION outbox.lock_runs IS
+'part of outbox.take_many(): locks the leased first messages among these, and returns whether each aggregate has one';
 CREATE FUNCTION outbox.take_runs(queue integer, event_ids uuid[]) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    -- An erasure and other handlers also lock an aggregate's messages by rising id.
-    taken_rows tid[] := ARRAY(
-        SELECT locked.ctid
-        FROM (SELECT m.* FROM unnest(event_ids) e, LATERAL (
-                  SELECT o.order_key, o.id FROM outbox.queued_message o
-                  WHERE o.queue = queue AND o.event_id = e OFFSET 0) m
-              ORDER BY m.id) named,
-             LATERAL (SELECT o.ctid FROM outbox.queued_message o
-                      WHERE o.order_key = named.order_key AND o.id = named.id AND o.leased FOR UPDATE) locked);
     runs record;
     run record;
 BEGIN
-    IF cardinality(taken_rows) < cardinality(event_ids) THEN
-        RETURN false;
-    END IF;
     WITH taken AS (
-        DELETE FROM outbox.queued_message m WHERE m.ctid = ANY (taken_rows)
+        DELETE FROM outbox.queued_message m WHERE m.leased AND m.ctid = ANY (ARRAY(
+            SELECT (SELECT o.ctid FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = e)
+            FROM unnest(event_ids) e))
         RETURNING m.order_key, m.id, m.behind, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
     )
     SELECT array_agg(r.order_key) AS keys, array_agg(r.first) AS firsts, array_agg(r.last) AS lasts,
-           array_agg(r.lease_end) AS lease_ends, count(r.first) = count(*) AS have_firsts
+           array_agg(r.lease_end) AS lease_ends,
+           sum(r.count) = cardinality(event_ids) AND count(r.first) = count(*) AS are_all
     INTO runs
-    FROM (SELECT t.order_key, min(t.id) FILTER (WHERE NOT t.behind) AS first, max(t.id) AS last,
+    FROM (SELECT t.order_key, count(*), min(t.id) FILTER (WHERE NOT t.behind) AS first, max(t.id) AS last,
                  max(t.due_at) FILTER (WHERE t.attempts = 1) AS lease_end
           FROM taken t GROUP BY t.order_key) r;
-    IF NOT runs.have_firsts THEN
+    IF runs.are_all IS NOT TRUE THEN
         RETURN false;
     END IF;
     FOR run IN
@@ -2839,7 +2929,7 @@ BEGIN
             DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive_many().';
     END IF;
     PERFORM pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
-    IF NOT outbox.take_runs(q.id, event_ids) THEN
+    IF (CASE WHEN outbox.lock_runs(q.id, event_ids) THEN outbox.take_runs(q.id, event_ids) END) IS NOT TRUE THEN
         RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('these events cannot be taken from queue "%s"', queue),
             DETAIL = 'One is already handled, parked or removed, was not received, or would overtake an earlier one.',
             HINT = 'Roll back, and take fewer of them, in the order in which they were received.';
@@ -2859,7 +2949,7 @@ leaving out an earlier message of their aggregates';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, take_runs, take_many_for}'::name[]), '1.7.0';
+SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, lock_runs, take_runs, take_many_for}'::name[]), '1.7.0';
 
 -- ---- sql/install/queue/listen.sql
 
@@ -2919,6 +3009,28 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/queue/fill.sql
 
+CREATE OR REPLACE FUNCTION outbox.fill_queue(subscription integer, messages outbox.message[], nats_time timestamptz)
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue integer;
+    is_new boolean[];
+    new_messages outbox.message[];
+BEGIN
+    SELECT q.id, outbox.inbox_accept_many(outbox.inbox_of(s), ARRAY(SELECT u.event_id FROM unnest(messages) u))
+    INTO STRICT queue, is_new
+    FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
+    -- The inbox may have forgotten an event that is still stored.
+    new_messages := ARRAY(
+        SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
+        WHERE u.is_new AND NOT EXISTS (
+            SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
+    PERFORM outbox.store_queued(queue, subscription, new_messages, nats_time);
+    UPDATE outbox.queue_room r SET room = r.room - cardinality(new_messages) WHERE r.queue = queue;
+    RETURN cardinality(new_messages);
+END $$;
 CREATE OR REPLACE FUNCTION outbox.put_message_for(
     caller oid, queue text, aggregate_type text, aggregate_id text, event_type text, payload jsonb, event_id uuid,
     headers jsonb, aggregate_version bigint)
@@ -3072,6 +3184,25 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/queue/manage.sql
 
+CREATE OR REPLACE FUNCTION outbox.retry_queued(own integer[], id bigint) RETURNS bigint
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT pg_advisory_xact_lock_shared(outbox.queue_lock_key(outbox.queue_of($1)));
+    WITH chosen AS (
+        SELECT m.order_key, m.id FROM outbox.queued_message m
+        WHERE m.subscription = ANY ($1) AND m.parked AND m.failed_at IS NOT NULL
+          AND ($2 IS NULL OR EXISTS (
+              SELECT FROM outbox.queued_message o WHERE o.order_key = m.order_key AND o.id = $2))
+        ORDER BY m.id FOR UPDATE OF m
+    ), retried AS (
+        UPDATE outbox.queued_message m
+        SET parked = false, behind = false, due_at = clock_timestamp(),
+            failed_at = CASE WHEN m.last_error IS NOT NULL THEN m.failed_at END
+        FROM chosen c WHERE m.order_key = c.order_key AND m.id = c.id
+        RETURNING m.order_key
+    )
+    SELECT count(*) FROM retried r, LATERAL (
+        SELECT FROM outbox.queued_message m WHERE m.order_key = r.order_key OFFSET 0) later
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{retry_queued, discard_queued, rewind_queue, erase_received_for}'::name[]), '1.6.0';
 
@@ -3222,30 +3353,37 @@ BEGIN
     RETURN QUERY
         SELECT 'messages_parked',
                format('queue %s/%s has parked messages: %s', s.stream, s.durable, outbox.capped(count(*))),
-               format(CASE WHEN max(p.attempts) = 0
+               format(CASE WHEN NOT bool_or(p.has_failed)
                       THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
                       ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
                            'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
                            'SELECT outbox.retry_parked(%1$L, %2$L); to give up a failed one instead, run '
                            'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);'
                       END,
-                      s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts > 0))
-        FROM (SELECT m.id, m.attempts FROM outbox.queued_message first, LATERAL (
-                  SELECT o.id, o.attempts FROM outbox.queued_message o WHERE o.order_key = first.order_key OFFSET 0) m
+                      s.stream, s.durable, min(p.id) FILTER (WHERE p.has_failed))
+        FROM (SELECT m.id, m.has_failed FROM outbox.queued_message first, LATERAL (
+                  SELECT o.id, o.last_error IS NOT NULL AS has_failed FROM outbox.queued_message o
+                  WHERE o.order_key = first.order_key OFFSET 0) m
               WHERE first.subscription = s.id AND first.parked AND first.failed_at IS NOT NULL LIMIT 1000) p
         HAVING count(*) > 0;
 END $$;
 CREATE FUNCTION outbox.taken_messages(q outbox.queue, OUT pid integer, OUT event_id uuid, OUT due_at timestamptz)
 RETURNS SETOF record LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT DISTINCT ON (l.pid) l.pid, m.event_id, m.due_at
+    SELECT l.pid, CASE WHEN count(*) = 1 AND bool_or(m.attempts = 1 AND successor.leased) IS NOT TRUE
+                       THEN (array_agg(m.event_id))[1] END,
+           min(m.due_at)
     FROM outbox.subscription s, LATERAL (
-        SELECT o.xmax AS taker, o.event_id, o.due_at, o.leased FROM outbox.queued_message o
+        SELECT o.xmax AS taker, o.order_key, o.id, o.event_id, o.due_at, o.attempts, o.leased
+        FROM outbox.queued_message o
         WHERE o.subscription = s.id AND o.due_at IS NOT NULL ORDER BY o.taken_at LIMIT 1000) m
     JOIN pg_locks l ON l.transactionid = m.taker AND l.mode = 'ExclusiveLock'
+    LEFT JOIN LATERAL (SELECT o.leased FROM outbox.queued_message o WHERE o.order_key = m.order_key AND o.id > m.id
+                       ORDER BY o.id LIMIT 1) successor ON true
     WHERE s.durable = $1.name AND m.leased
-    ORDER BY l.pid, m.due_at
+    GROUP BY l.pid
 $$;
-COMMENT ON FUNCTION outbox.taken_messages IS 'the first message that each open transaction has taken from a queue';
+COMMENT ON FUNCTION outbox.taken_messages IS
+'the message that each open transaction has taken from a queue, and the earliest end of its leases';
 CREATE OR REPLACE FUNCTION outbox.queue_handler_findings(
     q outbox.queue, label text, OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$

@@ -66,37 +66,46 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.receive_many_for IS 'what outbox.receive_many() does, for a caller whose rights it checks';
 
--- If it returns false, the caller must raise an error, which undoes what it has deleted.
+-- Whoever removes or leases later messages locks the first one before. Several are locked by rising id.
+CREATE FUNCTION outbox.lock_runs(queue integer, event_ids uuid[]) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN (
+        SELECT count(first.id) = count(DISTINCT named.order_key)
+        FROM (SELECT m.* FROM unnest(event_ids) e, LATERAL (
+                  SELECT o.order_key, o.id, o.behind FROM outbox.queued_message o
+                  WHERE o.queue = queue AND o.event_id = e OFFSET 0) m
+              ORDER BY m.id) named
+        LEFT JOIN LATERAL (SELECT o.id FROM outbox.queued_message o
+                           WHERE NOT named.behind AND o.order_key = named.order_key AND o.id = named.id AND o.leased
+                           FOR UPDATE) first ON true);
+END $$;
+COMMENT ON FUNCTION outbox.lock_runs IS
+'part of outbox.take_many(): locks the leased first messages among these, and returns whether each aggregate has one';
+
+-- The caller has called lock_runs(). If this returns false, it must raise an error, which undoes the DELETE.
 CREATE FUNCTION outbox.take_runs(queue integer, event_ids uuid[]) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    -- An erasure and other handlers also lock an aggregate's messages by rising id.
-    taken_rows tid[] := ARRAY(
-        SELECT locked.ctid
-        FROM (SELECT m.* FROM unnest(event_ids) e, LATERAL (
-                  SELECT o.order_key, o.id FROM outbox.queued_message o
-                  WHERE o.queue = queue AND o.event_id = e OFFSET 0) m
-              ORDER BY m.id) named,
-             LATERAL (SELECT o.ctid FROM outbox.queued_message o
-                      WHERE o.order_key = named.order_key AND o.id = named.id AND o.leased FOR UPDATE) locked);
     runs record;
     run record;
 BEGIN
-    IF cardinality(taken_rows) < cardinality(event_ids) THEN
-        RETURN false;
-    END IF;
     WITH taken AS (
-        DELETE FROM outbox.queued_message m WHERE m.ctid = ANY (taken_rows)
+        DELETE FROM outbox.queued_message m WHERE m.leased AND m.ctid = ANY (ARRAY(
+            SELECT (SELECT o.ctid FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = e)
+            FROM unnest(event_ids) e))
         RETURNING m.order_key, m.id, m.behind, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
     )
     SELECT array_agg(r.order_key) AS keys, array_agg(r.first) AS firsts, array_agg(r.last) AS lasts,
-           array_agg(r.lease_end) AS lease_ends, count(r.first) = count(*) AS have_firsts
+           array_agg(r.lease_end) AS lease_ends,
+           sum(r.count) = cardinality(event_ids) AND count(r.first) = count(*) AS are_all
     INTO runs
-    FROM (SELECT t.order_key, min(t.id) FILTER (WHERE NOT t.behind) AS first, max(t.id) AS last,
+    FROM (SELECT t.order_key, count(*), min(t.id) FILTER (WHERE NOT t.behind) AS first, max(t.id) AS last,
                  max(t.due_at) FILTER (WHERE t.attempts = 1) AS lease_end
           FROM taken t GROUP BY t.order_key) r;
-    IF NOT runs.have_firsts THEN
+    IF runs.are_all IS NOT TRUE THEN
         RETURN false;
     END IF;
     FOR run IN
@@ -136,7 +145,7 @@ BEGIN
             DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive_many().';
     END IF;
     PERFORM pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
-    IF NOT outbox.take_runs(q.id, event_ids) THEN
+    IF (CASE WHEN outbox.lock_runs(q.id, event_ids) THEN outbox.take_runs(q.id, event_ids) END) IS NOT TRUE THEN
         RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('these events cannot be taken from queue "%s"', queue),
             DETAIL = 'One is already handled, parked or removed, was not received, or would overtake an earlier one.',
             HINT = 'Roll back, and take fewer of them, in the order in which they were received.';
@@ -159,4 +168,4 @@ leaving out an earlier message of their aggregates';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, take_runs, take_many_for}'::name[]), '1.7.0';
+SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, lock_runs, take_runs, take_many_for}'::name[]), '1.7.0';

@@ -43,22 +43,19 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
 DECLARE
     queue integer;
     is_new boolean[];
-    m outbox.message;
-    seen integer := 0;
-    stored integer := 0;
+    new_messages outbox.message[];
 BEGIN
     SELECT q.id, outbox.inbox_accept_many(outbox.inbox_of(s), ARRAY(SELECT u.event_id FROM unnest(messages) u))
     INTO STRICT queue, is_new
     FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
-    FOREACH m IN ARRAY messages LOOP
-        seen := seen + 1;
-        CONTINUE WHEN NOT is_new[seen];
-        IF outbox.store_queued(queue, subscription, m, greatest(nats_time - m.published_at, '0')) THEN
-            stored := stored + 1;
-        END IF;
-    END LOOP;
-    UPDATE outbox.queue_room r SET room = r.room - stored WHERE r.queue = queue;
-    RETURN stored;
+    -- The inbox may have forgotten an event that is still stored.
+    new_messages := ARRAY(
+        SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
+        WHERE u.is_new AND NOT EXISTS (
+            SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
+    PERFORM outbox.store_queued(queue, subscription, new_messages, nats_time);
+    UPDATE outbox.queue_room r SET room = r.room - cardinality(new_messages) WHERE r.queue = queue;
+    RETURN cardinality(new_messages);
 END $$;
 COMMENT ON FUNCTION outbox.fill_queue IS
 'stores the messages that are new to a queue''s inbox, and returns their number. Call outbox.room_in_queue() first';

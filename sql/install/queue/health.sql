@@ -25,16 +25,17 @@ BEGIN
     RETURN QUERY
         SELECT 'messages_parked',
                format('queue %s/%s has parked messages: %s', s.stream, s.durable, outbox.capped(count(*))),
-               format(CASE WHEN max(p.attempts) = 0
+               format(CASE WHEN NOT bool_or(p.has_failed)
                       THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
                       ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
                            'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
                            'SELECT outbox.retry_parked(%1$L, %2$L); to give up a failed one instead, run '
                            'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);'
                       END,
-                      s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts > 0))
-        FROM (SELECT m.id, m.attempts FROM outbox.queued_message first, LATERAL (
-                  SELECT o.id, o.attempts FROM outbox.queued_message o WHERE o.order_key = first.order_key OFFSET 0) m
+                      s.stream, s.durable, min(p.id) FILTER (WHERE p.has_failed))
+        FROM (SELECT m.id, m.has_failed FROM outbox.queued_message first, LATERAL (
+                  SELECT o.id, o.last_error IS NOT NULL AS has_failed FROM outbox.queued_message o
+                  WHERE o.order_key = first.order_key OFFSET 0) m
               WHERE first.subscription = s.id AND first.parked AND first.failed_at IS NOT NULL LIMIT 1000) p
         HAVING count(*) > 0;
 END $$;
@@ -43,17 +44,24 @@ COMMENT ON FUNCTION outbox.queue_failure_findings IS
 
 -- take() deletes a message, so the row's xmax is a transaction on which the handler holds a lock. A savepoint that has
 -- been released no longer has that lock, so a message that was taken in one is not found.
+-- The event is null for a batch, because any of its messages may make the handler hang.
 CREATE FUNCTION outbox.taken_messages(q outbox.queue, OUT pid integer, OUT event_id uuid, OUT due_at timestamptz)
 RETURNS SETOF record LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT DISTINCT ON (l.pid) l.pid, m.event_id, m.due_at
+    SELECT l.pid, CASE WHEN count(*) = 1 AND bool_or(m.attempts = 1 AND successor.leased) IS NOT TRUE
+                       THEN (array_agg(m.event_id))[1] END,
+           min(m.due_at)
     FROM outbox.subscription s, LATERAL (
-        SELECT o.xmax AS taker, o.event_id, o.due_at, o.leased FROM outbox.queued_message o
+        SELECT o.xmax AS taker, o.order_key, o.id, o.event_id, o.due_at, o.attempts, o.leased
+        FROM outbox.queued_message o
         WHERE o.subscription = s.id AND o.due_at IS NOT NULL ORDER BY o.taken_at LIMIT 1000) m
     JOIN pg_locks l ON l.transactionid = m.taker AND l.mode = 'ExclusiveLock'
+    LEFT JOIN LATERAL (SELECT o.leased FROM outbox.queued_message o WHERE o.order_key = m.order_key AND o.id > m.id
+                       ORDER BY o.id LIMIT 1) successor ON true
     WHERE s.durable = $1.name AND m.leased
-    ORDER BY l.pid, m.due_at
+    GROUP BY l.pid
 $$;
-COMMENT ON FUNCTION outbox.taken_messages IS 'the first message that each open transaction has taken from a queue';
+COMMENT ON FUNCTION outbox.taken_messages IS
+'the message that each open transaction has taken from a queue, and the earliest end of its leases';
 
 -- Without pg_read_all_stats, the kit's owner cannot see when a transaction began. It then goes by the due_at of
 -- the handler's message, which lies after the end of its lease.

@@ -54,32 +54,48 @@ END $$;
 COMMENT ON FUNCTION outbox.queued_predecessor IS
 'finds an aggregate''s last message below an id, and says whether a message may wait for its take()';
 
--- The caller holds the queue's row of outbox.queue_room, so the aggregate's last message is visible.
-CREATE FUNCTION outbox.store_queued(queue integer, subscription integer, m outbox.message, age interval)
-RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+-- The caller holds the queue's row of outbox.queue_room, so each aggregate's last message is visible, and nobody else
+-- inserts. Only the first new message of an aggregate looks for a predecessor, in the way of queued_predecessor().
+-- The places are found first, so that no bodies are sorted.
+CREATE FUNCTION outbox.store_queued(
+    queue integer, subscription integer, messages outbox.message[], nats_time timestamptz)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    id bigint := nextval('outbox.parked_message_id_seq');
-    order_key bigint := outbox.order_key(queue, m);
-    previous record := outbox.queued_predecessor(order_key, 9223372036854775807);
-    now timestamptz := clock_timestamp();
+    places record;
 BEGIN
-    IF previous.id >= id THEN
+    WITH given AS MATERIALIZED (
+        SELECT nextval('outbox.parked_message_id_seq') AS id, outbox.order_key(queue, u.m) AS order_key
+        FROM (SELECT unnest(messages) AS m) u
+    ), placed AS (
+        SELECT g.id, g.order_key, previous.id >= g.id AS overtakes, NOT g.is_first OR previous.id IS NOT NULL AS behind,
+               g.is_first AND (previous.id IS NULL OR NOT EXISTS (
+                   SELECT FROM outbox.queued_message o
+                   WHERE o.order_key = g.order_key AND o.id = previous.id AND NOT o.leased
+                   FOR SHARE SKIP LOCKED)) AS is_due
+        FROM (SELECT n.*, n.id = min(n.id) OVER (PARTITION BY n.order_key) AS is_first FROM given n) g
+        LEFT JOIN LATERAL (SELECT o.id FROM outbox.queued_message o WHERE g.is_first AND o.order_key = g.order_key
+                           ORDER BY o.id DESC LIMIT 1) previous ON true
+        ORDER BY g.id
+    )
+    SELECT array_agg(p.id) AS ids, array_agg(p.order_key) AS keys, array_agg(p.is_due) AS are_due,
+           array_agg(p.behind) AS are_behind, bool_or(p.overtakes) AS overtake
+    INTO places FROM placed p;
+    IF places.overtake THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'sequence outbox.parked_message_id_seq was set back',
             DETAIL = 'A new message would overtake the stored ones of its aggregate.',
             HINT = 'As a superuser, run SELECT setval(''outbox.parked_message_id_seq'', max(id)) '
                    'FROM outbox.queued_message;';
     END IF;
-    -- The inbox may have forgotten an event that is still stored.
     INSERT INTO outbox.queued_message (
         id, order_key, taken_at, stored_at, due_at, behind, event_id, queue, subscription, message)
-    VALUES (id, order_key, now - age, now, CASE WHEN NOT previous.may_wait THEN now END,
-            previous.id IS NOT NULL, m.event_id, queue, subscription, m)
-    ON CONFLICT ON CONSTRAINT queued_message_event DO NOTHING;
-    RETURN FOUND;
+    SELECT u.id, u.order_key, u.now - greatest(nats_time - (u.m).published_at, '0'), u.now,
+           CASE WHEN u.is_due THEN u.now END, u.behind, (u.m).event_id, queue, subscription, u.m
+    FROM (SELECT unnest(messages) AS m, unnest(places.ids) AS id, unnest(places.keys) AS order_key,
+                 unnest(places.are_due) AS is_due, unnest(places.are_behind) AS behind, clock_timestamp() AS now) u;
 END $$;
 COMMENT ON FUNCTION outbox.store_queued IS
-'part of outbox.fill_queue(): stores a message behind those of its aggregate, and returns whether it was new';
+'part of outbox.fill_queue(): stores new messages behind those of their aggregates';
 
 -- The caller has locked the message, which is due and behind.
 CREATE FUNCTION outbox.queued_is_first(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
@@ -94,6 +110,15 @@ BEGIN
     END IF;
     -- A quick handler ends before an update would pay. Behind a slow or failing one, the looks become rarer.
     IF previous.may_wait OR waited NOT BETWEEN '0' AND '100 ms' THEN
+        IF NOT previous.may_wait THEN
+            -- It may keep the lease of a failed batch. Its take() then still needs a receive() of the first message.
+            PERFORM FROM outbox.queued_message m
+            WHERE m.order_key = order_key AND NOT m.leased AND m.id = (
+                SELECT o.id FROM outbox.queued_message o WHERE o.order_key = order_key AND o.id < previous.id
+                ORDER BY o.id LIMIT 1)
+            FOR SHARE SKIP LOCKED;
+            previous.may_wait := FOUND;
+        END IF;
         UPDATE outbox.queued_message m
         SET due_at = CASE WHEN previous.may_wait THEN NULL
                           WHEN previous.has_failed THEN clock_timestamp() + greatest(waited / 2, '50 ms')

@@ -68,8 +68,10 @@ COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream ha
 
 -- The planner takes an array for ten elements. Without fresh statistics, it would estimate a join at the square of the
 -- table's size, and spend seconds on compiling the query.
+-- Readers know the guilty message by its attempts. So one that has only shared a failed batch shows none.
 CREATE VIEW outbox.queued_parked AS
-SELECT first.subscription, m.id, m.attempts, m.message, m.last_error,
+SELECT first.subscription, m.id, CASE WHEN m.last_error IS NULL THEN 0 ELSE m.attempts END AS attempts,
+       m.message, m.last_error,
        greatest(first.failed_at, m.stored_at) AS parked_at
 FROM pg_catalog.unnest(ARRAY(
          SELECT o.order_key FROM outbox.queued_message o WHERE o.parked AND o.failed_at IS NOT NULL)) parked_key,

@@ -63,6 +63,10 @@ receive();
 give_back('p/1', 1, q{'no stock'});
 give_back('w/1', 1, 'NULL');
 
+put(qw(r/1 r/2 r/3));
+app(q{SELECT FROM outbox.receive_many('billing', lease => '1 hour')});
+give_back("w/$_", 1, 'NULL') foreach 1, 2;
+
 my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
 $node->command_ok([ 'pg_dump', '-Fc', '-f', $dump, 'postgres' ], 'a dump');
 sql('CREATE DATABASE copy');
@@ -79,8 +83,11 @@ sql('SELECT outbox.arm()');
 is(drain(), 'w/1 w/2 w/3', 'once armed, it handles the stored messages, and new ones behind them');
 is(app('SELECT last_error FROM outbox.own_parked_messages WHERE attempts = 1'), 'no stock', 'so are the parked ones');
 is(put('p/1'), '', 'and so is the inbox');
+sql('UPDATE outbox.queued_message SET due_at = now() WHERE leased AND due_at IS NOT NULL');
+ok(wait_until(30, sub { drain() eq 'w/1 w/2 w/3 r/1 r/2 r/3' }), 'a batch that was leased returns in order');
 use_node($node, 'postgres');
 sql('DROP DATABASE copy WITH (FORCE)');
+app(q{SELECT outbox.erase_received('order', 'r')});
 
 # ------------------------------------------------------------------ failover
 

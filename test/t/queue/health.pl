@@ -80,6 +80,20 @@ is(app(q{SELECT outbox.park_message('billing', id_of('p/1'))}), 't', 'also if an
 is(app(q{SELECT count(*) FROM outbox.own_parked_messages}), 3, 'with their aggregates');
 app(q{SELECT outbox.discard_parked('OUTBOX', 'billing')});
 
+# Any message of a batch may make its handler hang.
+foreach my $batch ([qw(one/1 one/2)], [qw(two/1 three/1)])
+{
+	my $session = app_session();
+
+	put(@$batch);
+	app(q{SELECT FROM outbox.receive_many('billing', lease => '0')});
+	$pid = $session->query_safe('SELECT pg_backend_pid()');
+	$session->query_safe("BEGIN; SELECT outbox.take_many('billing', ARRAY[@{[ join(',', map { id_of($_) } @$batch) ]}])");
+	reason('critical', 'subscription_stopped', "\\(process $pid\\) that [^;]*\$");
+	$session->query_safe('COMMIT');
+	$session->quit;
+}
+
 # A handler that works through a batch within its lease does not hang, however long ago it has received it.
 if (with_kit())
 {

@@ -217,8 +217,9 @@ sub check_queue
 	is(sql(q{SELECT string_agg(name, ' ' ORDER BY name) FROM effects WHERE attempt = 2 AND name !~ '^busy'}),
 		'abandoned/1 parked/1 returned/1 waiting/1', "$way: the attempts before the update count");
 	is(sql(q{SELECT string_agg(r, ' ') FROM unnest('{app, by_hand, auditor}'::text[]) r
-		WHERE has_function_privilege(r, 'outbox.park_message'::regproc, 'EXECUTE')}),
-		'app by_hand', "$way: whoever may receive may park");
+		WHERE (SELECT bool_and(has_function_privilege(r, ('outbox.' || f)::regproc, 'EXECUTE'))
+			FROM unnest('{park_message, receive_many, take_many}'::text[]) f)}),
+		'app by_hand', "$way: whoever may receive may park, and handle batches");
 	is(slurp_file($error_file), '', "$way: no handler meets an error");
 	check_no_crash($node);
 	$node->stop;
