@@ -25,6 +25,9 @@
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 
+/* A queue's worker stores up to this many messages in one transaction. Its row's batch_size is not used. */
+#define FILL_SIZE 500
+
 /* ------------------------------------------------------------ transactions */
 
 /* That of the consumer whose transaction is open. */
@@ -249,7 +252,8 @@ read_subscription(Consumer *consumer)
 	consumer->policy.blocks = DatumGetBool(outbox_spi_value(0, 14));
 	consumer->policy.max_attempts = DatumGetInt32(outbox_spi_value(0, 7));
 	consumer->ack_wait_ms = DatumGetInt32(outbox_spi_value(0, 8));
-	consumer->batch_size = consumer->batch_limit = DatumGetInt32(outbox_spi_value(0, 9));
+	consumer->batch_size = consumer->kind == OUTBOX_CALLS_HANDLER ? DatumGetInt32(outbox_spi_value(0, 9)) : FILL_SIZE;
+	consumer->batch_limit = consumer->batch_size;
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
 }
 

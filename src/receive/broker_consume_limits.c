@@ -77,6 +77,7 @@ broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
 {
 	jsConsumerInfo *info = NULL;
 	jsConsumerConfig wanted;
+	bool is_too_narrow;
 	bool done = true;
 
 	if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
@@ -86,12 +87,13 @@ broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error)
 	wanted.AckWait = (int64_t) ack_wait_ms * 1000000;
 	wanted.MaxAckPending = INT64_C(2) * consumer->config.window;
 	wanted.Description = consumer->config.description;
-	if (wanted.AckWait != info->Config->AckWait || wanted.MaxAckPending != info->Config->MaxAckPending ||
-		broker_consume_names_another(consumer, info))
+	is_too_narrow = within(wanted.MaxAckPending, info->Config->MaxAckPending) < wanted.MaxAckPending;
+	if (wanted.AckWait != info->Config->AckWait || broker_consume_names_another(consumer, info) ||
+		(wanted.MaxAckPending != info->Config->MaxAckPending && !is_too_narrow))
 		done = broker_consume_configure(consumer, &wanted, true, error);
-	else if (!broker_consume_names_us(consumer, info))
+	else if (is_too_narrow || !broker_consume_names_us(consumer, info))
 	{
-		/* A user who may only read a consumer that was made for it goes on without the description. */
+		/* A user who may only read a consumer that was made for it goes on with its window and description. */
 		consumer->may_be_denied = true;
 		(void) broker_consume_configure(consumer, &wanted, true, error);
 		consumer->may_be_denied = false;

@@ -118,10 +118,10 @@ unlike($nats->log_content, qr/Violation/, 'NATS has refused nothing');
 $nats->write_config(authorization => users($permissions =~ s/^.*CONSUMER\S*(?:CREATE|DELETE).*\n//mgr));
 $nats->restart;
 $nats->api('CONSUMER.DELETE.OUTBOX.d', '');
-create_outside($nats, 'OUTBOX', filter_subject => 'outbox.order.>', ack_wait => 2_000_000_000, max_ack_pending => 600);
+create_outside($nats, 'OUTBOX', filter_subject => 'outbox.order.>', ack_wait => 2_000_000_000, max_ack_pending => 100);
 create_rival($node, 'app');
 subscribe('app', 'outbox.order.>');
-goes_on('app', 1, 'with a consumer that was made for it, and that it may not change');
+goes_on('app', 1, 'with a consumer that was made for it, and whose small window it may not change');
 
 check_no_crash($node);
 done_testing();

@@ -116,7 +116,7 @@ sql('UPDATE outbox.queue SET received_at = NULL');
 enqueue(map { 'f' . $_ % 7 . "/$_" } 1 .. 500);
 reason('warning', 'queue_full', 'OUTBOX/billing is full .* max_waiting is 50');
 ok(stored(50), 'a full queue stores no more');
-shows('waiting = 500 AND pending > 0', 'the rest waits in the stream');
+shows('waiting = 500 AND held + pending = 450', 'the rest waits in the stream');
 my $count = sql('SELECT counted_at FROM outbox.queue_room');
 sql('SELECT pg_sleep(2)');
 is(sql('SELECT counted_at FROM outbox.queue_room'), $count, 'without a handler, it is not counted again');
@@ -127,6 +127,15 @@ is( sql(q{SELECT count(*) FROM (SELECT split_part(name, '/', 2)::int - lag(split
 		OVER (PARTITION BY split_part(name, '/', 1) ORDER BY n) AS step FROM effects) s WHERE step <> 7}),
 	0, 'in order');
 healthy('after a full queue');
+
+app("SELECT outbox.subscribe_queue($queue, max_waiting => 1); TRUNCATE effects");
+enqueue(map { "m/$_" } 0 .. 600);
+shows('held = 600', 'a worker holds more than a batch');
+app("SELECT outbox.subscribe_queue($queue, max_waiting => 1000)");
+stored(601);
+cmp_ok(sql('SELECT max(count) FROM (SELECT count(*) FROM outbox.queued_message GROUP BY xmin::text) c'), '>', 100,
+	'hundreds of messages are stored in one transaction');
+app(q{SELECT outbox.erase_received('order', 'm')});
 
 app("SELECT outbox.subscribe_queue($queue, max_waiting => 2, max_attempts => 1); TRUNCATE effects");
 enqueue(qw(g/1 g/2));
@@ -247,14 +256,14 @@ app(q{SELECT outbox.unsubscribe('DIRECT', 'd'); TRUNCATE effects});
 create_outside($nats, 'QUIET', filter_subject => 'quiet.a', max_expires => 300_000_000);
 app(q{SELECT outbox.subscribe_queue('QUIET', 'd', subject => 'quiet.a', max_waiting => 1)});
 shows(q{position IS NOT NULL}, 'a queue with a filter');
-send_events('quiet.a', 1 .. 160);
+send_events('quiet.a', 1 .. 760);
 wait_until(30, sub {
 	my $info = ask($nats, 'CONSUMER.INFO.QUIET.d');
-	return $info->{num_ack_pending} > 151 && $info->{num_waiting} == 0;
+	return $info->{num_ack_pending} > 751 && $info->{num_waiting} == 0;
 });
-send_events('quiet.a', 161 .. 165);
+send_events('quiet.a', 761 .. 765);
 $nats->tool('purge', 'QUIET');
-reason('warning', 'messages_in_doubt', 'QUIET/d may have missed messages between sequences \d+ and 165');
+reason('warning', 'messages_in_doubt', 'QUIET/d may have missed messages between sequences \d+ and 765');
 app(q{SELECT outbox.unsubscribe('QUIET', 'd', forget => true)});
 
 # ------------------------------------------------------------------ partitions
