@@ -7,7 +7,8 @@
 #
 #   put, published     a message has come by put_message(), or has gone to the stream
 #   received           the detail is the attempt
-#   handled            a handler has taken the message
+#   batched            receive_many() has returned these; the detail is their highest attempt
+#   handled            a handler has taken the messages; the detail is "many" if they were given to take_many()
 #   parked             park_message() has parked the message
 #   erased, discarded  the detail is the call's result, and the aggregate or message that it has named, if any
 #   rewound            all is forgotten, and what was published comes again
@@ -17,12 +18,13 @@ package OutboxQueueOracle;
 use strict;
 use warnings;
 
-use List::Util qw(first);
+use List::Util qw(any first uniq);
 
+# It counts the situations that it meets in the hash $reached.
 sub new
 {
-	my ($class, $max_attempts) = @_;
-	my $self = bless { max_attempts => $max_attempts, published => [] }, $class;
+	my ($class, $max_attempts, $reached) = @_;
+	my $self = bless { max_attempts => $max_attempts, published => [], reached => $reached }, $class;
 
 	$self->_rewound;
 	return $self;
@@ -36,13 +38,25 @@ sub remaining { my ($self) = @_; return grep { !$self->{ended}{$_} } @{ $self->{
 # Whether a message of the same aggregate has used up its attempts, or was parked by a call.
 sub may_be_parked { my ($self, $name) = @_; return $self->{exhausted}{ _aggregate($name) } }
 
+# The aggregate's messages that handlers have got and that are still there. Their order is known from then on.
+sub _out { my ($self, $aggregate) = @_; return grep { !$self->{ended}{$_} } @{ $self->{out}{$aggregate} } }
+
+sub _note_runs
+{
+	my ($self, $situation, @aggregates) = @_;
+
+	$self->{reached}{$situation}++ if any { $self->_out($_) > 1 } @aggregates;
+	return;
+}
+
 sub _rewound
 {
 	my ($self) = @_;
 
+	$self->_note_runs('a run is rewound', keys %{ $self->{out} });
 	$self->{arrived} = [ @{ $self->{published} } ];
 	$self->{source} = { map { $_ => 'stream' } @{ $self->{published} } };
-	$self->{$_} = {} foreach qw(ended out exhausted);
+	$self->{$_} = {} foreach qw(ended out later exhausted);
 	return;
 }
 
@@ -66,37 +80,63 @@ sub _published
 }
 
 # The stream and put_message() each have their order, but there is none between them.
+# The message may follow those of its aggregate that are named after it here.
 sub _out_of_turn
 {
-	my ($self, $verb, $name) = @_;
+	my ($self, $verb, $name, @ahead) = @_;
 	my $aggregate = _aggregate($name);
-	my ($source, $out) = ($self->{source}{$name}, $self->{out}{$aggregate} // $name);
+	my %is_ahead = map { $_ => 1 } @ahead;
+	my ($source, $out) = ($self->{source}{$name}, first { !$is_ahead{$_} } $self->_out($aggregate));
 
 	return "$name is $verb, but has not arrived" if !$source;
 	return "$name is $verb after it was $self->{ended}{$name}" if $self->{ended}{$name};
-	return "$name is $verb while $out is out" if $out ne $name && !$self->{ended}{$out};
-	my $next = first { _aggregate($_) eq $aggregate && $self->{source}{$_} eq $source } $self->remaining;
+	return "$name is $verb twice" if $is_ahead{$name};
+	return "$name is $verb while $out is out" if $out && $out ne $name;
+	my $next =
+	  first { _aggregate($_) eq $aggregate && $self->{source}{$_} eq $source && !$is_ahead{$_} } $self->remaining;
 
 	return $next eq $name ? () : "$name is $verb before $next";
 }
 
 sub _received
 {
-	my ($self, $attempt, $name) = @_;
-	my @faults = $self->_out_of_turn('received', $name);
+	my ($self, $attempt, @names) = @_;
+	my (@faults, %runs);
 
-	$self->{out}{ _aggregate($name) } = $name;
-	$self->{exhausted}{ _aggregate($name) } = 1 if $attempt >= $self->{max_attempts};
+	push @faults, "a repeated attempt shares the batch (@names)" if $attempt > 1 && @names > 1;
+	foreach my $name (@names)
+	{
+		my $aggregate = _aggregate($name);
+		my $run = $runs{$aggregate} //= [];
+
+		push @faults, $self->_out_of_turn('received', $name, @$run);
+		$self->{reached}{'a later message comes again, alone'}++ if $attempt > 1 && $self->{later}{$name};
+		$self->{later}{$name} = 1 if @$run;
+		push @$run, $name;
+		$self->{out}{$aggregate} = [ uniq($self->_out($aggregate), $name) ];
+		$self->{exhausted}{$aggregate} = 1 if $attempt >= $self->{max_attempts};
+	}
 	return @faults;
 }
 
+# The names of one call have no order.
 sub _handled
 {
-	my ($self, undef, $name) = @_;
-	my @faults = $self->_out_of_turn('handled', $name);
+	my ($self, $call, @names) = @_;
+	my %is_named = map { $_ => 1 } @names;
+	my @aggregates = uniq(map { _aggregate($_) } @names);
+	my @in_order = grep { $is_named{$_} } map { $self->_out($_) } @aggregates;
+	my @faults;
 
-	push @faults, "$name is handled, but was not received" if ($self->{out}{ _aggregate($name) } // '') ne $name;
-	$self->{ended}{$name} = 'handled';
+	foreach my $name (uniq(@in_order, @names))
+	{
+		push @faults, $self->_out_of_turn('handled', $name);
+		push @faults, "$name is handled, but was not received" if !any { $_ eq $name } @in_order;
+		$self->{ended}{$name} = 'handled';
+	}
+	$self->{reached}{'a run is taken'}++ if @names > @aggregates;
+	$self->{reached}{'a part of a run is taken'}++ if $call && any { $self->_out($_) } @aggregates;
+	$self->{reached}{'take() gets a later message'}++ if !$call && $self->{later}{ $names[0] };
 	return @faults;
 }
 
@@ -105,6 +145,7 @@ sub _parked
 	my ($self, undef, $name) = @_;
 
 	$self->{exhausted}{ _aggregate($name) } = 1;
+	$self->_note_runs('a run is parked or discarded', _aggregate($name));
 	return $self->_out_of_turn('parked', $name);
 }
 
@@ -116,6 +157,8 @@ sub _removed
 	my @new = grep { ($self->{ended}{$_} // 'handled') eq 'handled' } @names;
 	my @faults = @new == $count ? () : "a call says that it has $verb $count, but these are gone: (@new)";
 
+	$self->_note_runs($verb eq 'erased' ? 'a run is erased' : 'a run is parked or discarded',
+		map { _aggregate($_) } @new);
 	foreach my $name (@new)
 	{
 		push @faults, "$name is $verb after it was handled" if $self->{ended}{$name};
@@ -132,6 +175,7 @@ my %RULES = (
 	put => \&_put,
 	published => \&_published,
 	received => \&_received,
+	batched => \&_received,
 	handled => \&_handled,
 	parked => \&_parked,
 	erased => sub { my ($self, @entry) = @_; return $self->_removed('erased', @entry) },

@@ -17,6 +17,9 @@ use Test::More;
 my $FIRST = $ENV{QUEUE_SEED} // 1;
 my $HISTORIES = $ENV{QUEUE_HISTORIES} // 5;
 my @ISOLATIONS = ('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE');
+my @SITUATIONS = (
+	'a run is taken', 'a part of a run is taken', 'take() gets a later message', 'take_many() is refused',
+	'a later message comes again, alone', 'a run is parked or discarded', 'a run is erased', 'a run is rewound');
 
 # ------------------------------------------------------------------ the setup
 # Only this part knows how the product is installed. The rest uses its public calls and views.
@@ -56,6 +59,18 @@ $$;
 CREATE FUNCTION handle(queue text, name text) RETURNS void LANGUAGE sql AS $$
 	SELECT outbox.take(queue, id_of(name));
 	INSERT INTO journal (kind, names) VALUES ('handled', name);
+$$;
+CREATE FUNCTION receive_many(queue text, batch_size integer, lease interval) RETURNS text LANGUAGE sql AS $$
+	WITH batch AS (
+		SELECT attempt, aggregate_id || '/' || event_type AS name FROM outbox.receive_many(queue, batch_size, lease)
+	), entry AS (
+		INSERT INTO journal (kind, detail, names)
+		SELECT 'batched', max(attempt), string_agg(name, ' ') FROM batch HAVING count(*) > 0)
+	SELECT string_agg(name || '#' || attempt, ' ') FROM batch
+$$;
+CREATE FUNCTION handle_many(queue text, names text) RETURNS void LANGUAGE sql AS $$
+	SELECT outbox.take_many(queue, array_agg(id_of(name))) FROM string_to_table(names, ' ') name;
+	INSERT INTO journal (kind, detail, names) VALUES ('handled', 'many', names);
 $$;
 CREATE FUNCTION park(queue text, name text) RETURNS text LANGUAGE sql AS $$
 	INSERT INTO journal (kind, names) SELECT 'parked', name WHERE outbox.park_message(queue, id_of(name))
@@ -104,8 +119,11 @@ sub give_back_steps
 # One transaction for these messages. Its snapshot is older than its first take().
 sub work_steps
 {
-	my ($actor, @messages) = @_;
-	my @takes = map { "SELECT handle('$queue', '" . s/#.*//r . q{')} } @messages;
+	my ($actor, $at_once, @messages) = @_;
+	my @names = map { s/#.*//r } @messages;
+	my @takes = $at_once
+	  ? "SELECT handle_many('$queue', '@{[ shuffle(@names) ]}')"
+	  : map { "SELECT handle('$queue', '$_')" } @names;
 	my @begin = begin($actor, one_of(@ISOLATIONS));
 	my @give_back = map { give_back_steps($_) } @messages;
 
@@ -119,15 +137,40 @@ sub work_steps
 	}, @give_back;
 }
 
+sub single_steps
+{
+	my ($actor, @messages) = @_;
+
+	@messages = shuffle(@messages);
+	return rand() < 0.7 ? work_steps($actor, 0, @messages) : map { work_steps($actor, 0, $_) } @messages;
+}
+
+# A batch is taken whole or in parts. A careless handler leaves a message out, or changes their order.
+sub batch_steps
+{
+	my ($actor, @messages) = @_;
+	my @steps;
+
+	@messages = shuffle(@messages) if rand() < 0.15;
+	splice(@messages, rand(@messages - 1), 1) if @messages > 2 && rand() < 0.3;
+	while (my @part = splice(@messages, 0, one_of(1, 2, 3, 10, 10)))
+	{
+		push @steps, work_steps($actor, rand() < 0.8, @part);
+	}
+	return @steps;
+}
+
 sub handler_plan
 {
 	my ($actor) = @_;
-	my $receive = sprintf(q{SELECT receive('%s', %d, '%d ms')}, $queue, one_of(1, 2, 10, 10), one_of(0, 0, 30));
+	my $in_batches = rand() < $mood{batches};
+	my $receive = sprintf(q{SELECT %s('%s', %d, '%d ms')},
+		$in_batches ? 'receive_many' : 'receive', $queue, one_of($in_batches ? 4 : 1, 2, 10, 10), one_of(0, 0, 30));
 	my @batch;
-	my $keep = sub { @batch = shuffle(split(' ', $actor->{out})); return };
+	my $keep = sub { @batch = split(' ', $actor->{out}); return };
 	my $work = sub {
-		return if $actor->{failed};
-		return rand() < 0.7 && @batch ? work_steps($actor, @batch) : map { work_steps($actor, $_) } @batch;
+		return if $actor->{failed} || !@batch;
+		return $in_batches ? batch_steps($actor, @batch) : single_steps($actor, @batch);
 	};
 
 	@$actor{qw(isolation failed)} = ($ISOLATIONS[0], 0);
@@ -213,6 +256,7 @@ sub on_error
 
 	$seen{"error $code"}++;
 	return if $code eq '25P02' || $code eq '40001' && ($actor->{isolation} // $ISOLATIONS[0]) ne $ISOLATIONS[0];
+	$seen{'take_many() is refused'}++ if $code eq 'OBQ01' && $actor->{last} =~ /handle_many/;
 	return if $actor->{role} eq 'handler' && any { $code eq $_ } qw(OBQ01 22012 3B001);
 	# Across a rewind, two handlers can have the same batch, and take it in opposite orders.
 	return if $code eq '40P01' && all { role_of($actors->actor_of($_)) eq 'handler' } $error->{D} =~ /Process (\d+)/g;
@@ -258,9 +302,12 @@ sub wrong_figures
 }
 
 # Handles all that is due, and names what then is neither handled nor parked.
+# The lease is short, because a later message of a batch that was not given back inherits it.
 sub stranded
 {
-	while (my ($batch) = $actors->ask("SELECT receive('$queue', 100, '1 min')"))
+	my $receive = $mood{batches} ? 'receive_many' : 'receive';
+
+	while (my ($batch) = $actors->ask("SELECT $receive('$queue', 100, '0')"))
 	{
 		$actors->ask(join('; ', map { "SELECT handle('$queue', '" . s/#.*//r . q{')} } split(' ', $batch)));
 	}
@@ -303,9 +350,10 @@ sub play_round
 {
 	my ($in_lockstep, $has_crash) = @_;
 
-	%mood = (failures => one_of(0.1, 0.3, 0.7), pauses => one_of(0, 0, 0, 1));
+	%mood = (failures => one_of(0.1, 0.3, 0.7), pauses => one_of(0, 0, 0, 1), batches => one_of(0, 0.5, 0.9, 0.9));
 	@aggregates = ('a' .. one_of('b', 'c', 'e'));
 	$_->{pace} = one_of(@{ $_->{paces} }) foreach @cast;
+	$actors->ask(join('; ', map { "SELECT put('$queue', '@{[ new_name() ]}')" } 1 .. 15)) if $mood{batches};
 	$actors->take_trace;
 	$actors->play($in_lockstep ? 50 : 300, $in_lockstep);
 	if ($has_crash)
@@ -330,7 +378,7 @@ sub play_history
 	my $max_attempts = one_of(1, 2, 2, 3);
 
 	($queue, $subscription) = ("queue$seed", "'OUTBOX', 'queue$seed'");
-	($oracle, $judged, @put) = (OutboxQueueOracle->new($max_attempts), 0);
+	($oracle, $judged, @put) = (OutboxQueueOracle->new($max_attempts, \%seen), 0);
 	$actors->ask("TRUNCATE journal; SELECT publish('$queue', 'a/" . ++$number . q{')});
 	$actors->ask(
 		"SELECT outbox.subscribe_queue($subscription, subject => 'outbox.$queue.>', max_attempts => $max_attempts)");
@@ -350,11 +398,16 @@ sub play_history
 	return;
 }
 
-foreach my $seed ($FIRST .. $FIRST + $HISTORIES - 1)
+sub unreached { return $HISTORIES < 5 ? () : grep { !$seen{$_} } @SITUATIONS }
+
+# Chance can miss a situation, so up to ten more histories look for it.
+foreach my $count (1 .. $HISTORIES + 10)
 {
-	play_history($seed) if !@faults;
+	last if @faults || $count > $HISTORIES && !unreached();
+	play_history($FIRST + $count - 1);
 }
 note("$_: $seen{$_}") foreach sort keys %seen;
+is(join(', ', unreached()), '', 'the histories reach what can happen to a batch') if !@faults;
 
 check_no_crash($node);
 done_testing();
