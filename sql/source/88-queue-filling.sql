@@ -91,7 +91,7 @@ DECLARE
 BEGIN
     -- A notification does no harm, whoever has the lease. So it needs none of the locks below.
     IF request->>'step' = 'wake' THEN
-        PERFORM set_config('synchronous_commit', 'off', true);
+        PERFORM set_config('synchronous_commit', 'off', true), set_config('lock_timeout', '1s', true);
         PERFORM outbox.wake_queue(request->>'durable');
         RETURN '{}';
     END IF;

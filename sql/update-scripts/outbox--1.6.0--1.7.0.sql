@@ -2959,10 +2959,13 @@ COMMENT ON FUNCTION outbox.queue_channel IS 'the channel of a queue''s notificat
 CREATE FUNCTION outbox.listener_lock_key(queue text) RETURNS bigint LANGUAGE sql IMMUTABLE
 RETURN pg_catalog.hashtextextended('outbox.listen ' || (queue COLLATE "C"), 0);
 COMMENT ON FUNCTION outbox.listener_lock_key IS 'the key of the advisory lock that a queue''s listeners share';
-CREATE FUNCTION outbox.queue_has_listener(queue text) RETURNS boolean LANGUAGE sql VOLATILE
-RETURN CASE WHEN pg_catalog.pg_try_advisory_lock(outbox.listener_lock_key(queue))
-            THEN NOT pg_catalog.pg_advisory_unlock(outbox.listener_lock_key(queue))
-            ELSE true END;
+CREATE FUNCTION outbox.queue_has_listener(queue text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lock_key bigint := outbox.listener_lock_key(queue);
+BEGIN
+    RETURN CASE WHEN pg_try_advisory_lock(lock_key) THEN NOT pg_advisory_unlock(lock_key) ELSE true END;
+END $$;
 COMMENT ON FUNCTION outbox.queue_has_listener IS 'whether another session has called outbox.listen() for a queue';
 CREATE FUNCTION outbox.may_notify() RETURNS boolean LANGUAGE sql VOLATILE
 RETURN pg_catalog.pg_notification_queue_usage() < 0.1;
@@ -3056,7 +3059,8 @@ BEGIN
     m := (coalesce(event_id, gen_random_uuid()), event_type, aggregate_type, aggregate_id, aggregate_version,
           payload, convert_to(coalesce(payload::text, ''), 'UTF8'), coalesce(headers, '{}'), '',
           (SELECT s.stream FROM outbox.subscription s WHERE s.id = q.id), 0, clock_timestamp(), 1);
-    -- A transaction that has notified cannot be prepared.
+    -- A transaction that has notified cannot be prepared. It notifies even if nobody listens yet, because a listener
+    -- may come before the commit.
     IF current_setting('max_prepared_transactions') = '0' AND outbox.may_notify() THEN
         PERFORM pg_notify(outbox.queue_channel(q.name), '');
     END IF;

@@ -218,7 +218,7 @@ record_verdict(Consumer *consumer, ConsumerTry *try)
 {
 	/* Unless the message moves, a crash that loses this record only repeats a try. */
 	if (try->verdict.place == try->history.place && !consumer->follows_death)
-		(void) set_config_option("synchronous_commit", "off", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+		outbox_consumer_skip_flush();
 	if (try->verdict.place == PLACE_MEMORY)
 		outbox_consumer_record_failure(consumer, try);
 	else

@@ -129,7 +129,7 @@ notify_listeners(const Consumer *consumer)
 	{
 		outbox_consumer_begin(consumer, false);
 		outbox_consumer_run_own(&plan, "SELECT outbox.wake_queue($1)", 1, &type, &value);
-		outbox_consumer_commit();
+		outbox_consumer_commit_notification();
 	}
 	PG_CATCH();
 	{

@@ -98,17 +98,27 @@ take_answer(Consumer *consumer, const char *answer)
 	return source->token[0] != '\0' || lose_position(consumer, "the source has another position, subscription or sidecar");
 }
 
-bool
-outbox_consumer_source_send(Consumer *consumer)
+/* Returns NULL once the source has committed the request, and otherwise why it has not. */
+static const char *
+send_request(void)
 {
 	const char *error;
 	int conflicts = 0;
 
-	if (request == NULL)
-		return lose_position(consumer, "this sidecar does not hold the lease of its source");
 	do
 		error = outbox_source_read(conninfo, request);
 	while (error != NULL && outbox_source_has_conflicted() && ++conflicts < MAX_CONFLICTS);
+	return error;
+}
+
+bool
+outbox_consumer_source_send(Consumer *consumer)
+{
+	const char *error;
+
+	if (request == NULL)
+		return lose_position(consumer, "this sidecar does not hold the lease of its source");
+	error = send_request();
 	consumer->source.report_at = Min(consumer->source.report_at, outbox_clock_now() + REPORT_SOON_US);
 	if (error != NULL || outbox_source_rows() == 0)
 		return lose_position(consumer, psprintf("could not reach the queue in the source: %s", error == NULL ? "it gave no answer" : error));
@@ -162,7 +172,7 @@ outbox_consumer_source_wake(Consumer *consumer)
 	if (!consumer->source.has_listener)
 		return NULL;
 	prepare_step(consumer, "wake");
-	return request == NULL ? NULL : outbox_source_read(conninfo, request);
+	return request == NULL ? NULL : send_request();
 }
 
 /* While the stream is quiet, it is the report that finds a source which has gone back. */

@@ -60,15 +60,47 @@ outbox_consumer_begin(const Consumer *consumer, bool locks)
 	leave_unless(SPI_processed > 0, "its subscription was changed or removed");
 }
 
+static void
+commit(void)
+{
+	outbox_transaction_commit(true);
+	pg_atomic_write_u64(alive_at, outbox_clock_now());
+	pgstat_report_activity(STATE_IDLE, NULL);
+}
+
 void
 outbox_consumer_commit(void)
 {
 	SPI_finish();
 	/* Deferred triggers are the handler's work. */
 	outbox_lock_waits_limit(false);
-	outbox_transaction_commit(true);
-	pg_atomic_write_u64(alive_at, outbox_clock_now());
-	pgstat_report_activity(STATE_IDLE, NULL);
+	commit();
+}
+
+void
+outbox_consumer_skip_flush(void)
+{
+	(void) set_config_option("synchronous_commit", "off", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+}
+
+/* The usual limit would end the worker. This one cancels only the commit. */
+void
+outbox_consumer_commit_notification(void)
+{
+	SPI_finish();
+	outbox_lock_waits_limit(false);
+	outbox_consumer_skip_flush();
+	(void) set_config_option("lock_timeout", "1s", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+	outbox_lock_waits_allow_cancel(true);
+	PG_TRY();
+	{
+		commit();
+	}
+	PG_FINALLY();
+	{
+		outbox_lock_waits_allow_cancel(false);
+	}
+	PG_END_TRY();
 }
 
 /* --------------------------------------------- statements of our own */

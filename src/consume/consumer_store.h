@@ -51,6 +51,12 @@ typedef struct ConsumerTry
 extern void outbox_consumer_begin(const Consumer *consumer, bool locks);
 extern void outbox_consumer_commit(void);
 
+/* Lets this transaction commit asynchronously. SQL can't, because outbox_consumer_run_own() undoes its settings. */
+extern void outbox_consumer_skip_flush(void);
+
+/* Commits a transaction that has only notified. It raises an error if it would have to wait long for another NOTIFY. */
+extern void outbox_consumer_commit_notification(void);
+
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
 

@@ -41,11 +41,11 @@ sub find_pooler
 }
 
 # By default each role gets one server connection, so a client inherits whatever the client before it left in the
-# session. The last argument can be { pool_size => N }. Returns the port.
+# session. The last argument can be { pool_size => N, auth_type => 'trust' }. Returns the port.
 sub start_pooler
 {
 	my ($server, $db, @roles) = @_;
-	my $size = ref $roles[-1] ? pop(@roles)->{pool_size} : $pool_size;
+	my %opt = (pool_size => $pool_size, auth_type => 'scram-sha-256', ref $roles[-1] ? %{ pop(@roles) } : ());
 	my $port = PostgreSQL::Test::Cluster::get_free_port();
 	my $dir = PostgreSQL::Test::Utils::tempdir('pgbouncer');
 	my $log = "$PostgreSQL::Test::Utils::log_path/pgbouncer_$port.log";
@@ -59,10 +59,10 @@ $db = host=@{[ $server->host ]} port=@{[ $server->port ]}
 listen_addr = 127.0.0.1
 listen_port = $port
 unix_socket_dir =
-auth_type = scram-sha-256
+auth_type = $opt{auth_type}
 auth_file = $dir/users
 pool_mode = transaction
-default_pool_size = $size
+default_pool_size = $opt{pool_size}
 ignore_startup_parameters = extra_float_digits
 INI
 	push @poolers, IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', find_pooler(), "$dir/pgbouncer.ini" ],

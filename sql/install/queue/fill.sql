@@ -85,7 +85,8 @@ BEGIN
     m := (coalesce(event_id, gen_random_uuid()), event_type, aggregate_type, aggregate_id, aggregate_version,
           payload, convert_to(coalesce(payload::text, ''), 'UTF8'), coalesce(headers, '{}'), '',
           (SELECT s.stream FROM outbox.subscription s WHERE s.id = q.id), 0, clock_timestamp(), 1);
-    -- A transaction that has notified cannot be prepared.
+    -- A transaction that has notified cannot be prepared. It notifies even if nobody listens yet, because a listener
+    -- may come before the commit.
     IF current_setting('max_prepared_transactions') = '0' AND outbox.may_notify() THEN
         PERFORM pg_notify(outbox.queue_channel(q.name), '');
     END IF;

@@ -13,10 +13,14 @@ RETURN pg_catalog.hashtextextended('outbox.listen ' || (queue COLLATE "C"), 0);
 COMMENT ON FUNCTION outbox.listener_lock_key IS 'the key of the advisory lock that a queue''s listeners share';
 
 -- The lock is released at once, because outbox.listen() would wait for it until the caller's commit.
-CREATE FUNCTION outbox.queue_has_listener(queue text) RETURNS boolean LANGUAGE sql VOLATILE
-RETURN CASE WHEN pg_catalog.pg_try_advisory_lock(outbox.listener_lock_key(queue))
-            THEN NOT pg_catalog.pg_advisory_unlock(outbox.listener_lock_key(queue))
-            ELSE true END;
+-- One expression takes and releases it, so that no cancel can come between the two.
+CREATE FUNCTION outbox.queue_has_listener(queue text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lock_key bigint := outbox.listener_lock_key(queue);
+BEGIN
+    RETURN CASE WHEN pg_try_advisory_lock(lock_key) THEN NOT pg_advisory_unlock(lock_key) ELSE true END;
+END $$;
 COMMENT ON FUNCTION outbox.queue_has_listener IS 'whether another session has called outbox.listen() for a queue';
 
 -- The server keeps all notifications that some listener has not read, and every NOTIFY fails once that space is full.
@@ -25,7 +29,8 @@ RETURN pg_catalog.pg_notification_queue_usage() < 0.1;
 COMMENT ON FUNCTION outbox.may_notify IS 'whether the server has ample room for notifications';
 
 -- A transaction that notifies holds a lock of the whole server until its commit is flushed, and every other NOTIFY
--- waits for that. So a filler calls this after the commit of its batch, in a transaction that needs no flush.
+-- waits for that. So a filler calls this after the commit of its batch, in a transaction of its own. That one
+-- must commit asynchronously, and with a lock_timeout, because the application's NOTIFY may have the lock.
 CREATE FUNCTION outbox.wake_queue(queue text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -39,7 +44,8 @@ CREATE FUNCTION outbox.filler_notifies() RETURNS boolean LANGUAGE sql IMMUTABLE 
 COMMENT ON FUNCTION outbox.filler_notifies IS 'true, because the workers have the version of the extension';
 
 -- A pooler tells its clients a process id of its own. Behind it, a LISTEN would stay in a session that others share.
--- A listener that has stopped reading keeps the server's notifications, and can hold back VACUUM. The timeouts end it.
+-- A listener that has stopped reading keeps the server's notifications, and can hold back VACUUM. The timeouts end it:
+-- tcp_user_timeout does so while the server is blocked in sending, where the other two have no effect.
 CREATE FUNCTION outbox.listen_for(caller oid, queue text, pid bigint) RETURNS text
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

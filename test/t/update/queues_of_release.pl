@@ -6,6 +6,7 @@ use strict;
 use warnings;
 
 use OutboxDifferences;
+use OutboxListener;
 use OutboxPsql;
 use OutboxQueue;
 use OutboxRelease;
@@ -192,6 +193,15 @@ sub effects_by_aggregate
 		FROM effects GROUP BY 1})) };
 }
 
+# Returns whether outbox.listen() gives a channel.
+sub can_listen
+{
+	my $listener = OutboxListener->new(socket => $node->host . '/.s.PGSQL.' . $node->port, user => 'app');
+	my $channel = $listener->listen_to('billing');
+
+	return $channel eq 'null' ? 'no' : $channel =~ /^outbox_queue_/ ? 'yes' : "error $channel";
+}
+
 sub check_queue
 {
 	my ($way, $parked) = @_;
@@ -218,8 +228,9 @@ sub check_queue
 		'abandoned/1 parked/1 returned/1 waiting/1', "$way: the attempts before the update count");
 	is(sql(q{SELECT string_agg(r, ' ') FROM unnest('{app, by_hand, auditor}'::text[]) r
 		WHERE (SELECT bool_and(has_function_privilege(r, ('outbox.' || f)::regproc, 'EXECUTE'))
-			FROM unnest('{park_message, receive_many, take_many}'::text[]) f)}),
-		'app by_hand', "$way: whoever may receive may park, and handle batches");
+			FROM unnest('{park_message, receive_many, take_many, listen}'::text[]) f)}),
+		'app by_hand', "$way: whoever may receive may park, handle batches and listen");
+	ok(wait_until(30, sub { can_listen() eq 'yes' }), "$way: a handler can listen");
 	is(slurp_file($error_file), '', "$way: no handler meets an error");
 	check_no_crash($node);
 	$node->stop;
@@ -351,6 +362,7 @@ is(sql($may_read), 'f', 'kit: the update lets a reader see no further payloads')
 sql(q{SELECT outbox.grant_reader('auditor')});
 is(sql($may_read), 't', 'kit: a repeated grant does');
 fills_with_mixed_versions('the old sidecar with a new kit');
+is(can_listen(), 'no', 'kit: listen() declines, because the old sidecar does not notify') if $release eq '1.6.0';
 update_node($sidecar, $installs{sidecar}, 'postgres');
 check_queue('kit', $parked);
 check_no_crash($sidecar);
