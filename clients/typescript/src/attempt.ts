@@ -63,6 +63,8 @@ export class Attempt<Tx> implements Watched {
 			try {
 				await Promise.race([this.failed, transaction])
 			} catch (error) {
+				// postgres.js rejects the transaction as soon as its connection is lost.
+				if (this.isInHandler) this.interrupt(error)
 				await this.awaitEnd(transaction, error)
 			} finally {
 				this.clearTimer()
