@@ -21,8 +21,13 @@ const nextTick = process.nextTick.bind(process)
 export class WatchedSession implements Session {
 	private close: (() => boolean) | undefined
 	private isGivenUp = false
-	private readonly unanswered = new Set<Promise<unknown>>()
+	private unanswered = 0
 	private heardAt = 0
+	private onIdle: (() => void) | undefined
+	private readonly onAnswer = () => {
+		if (--this.unanswered > 0) this.heardAt = performance.now()
+		else this.onIdle?.()
+	}
 
 	constructor(
 		readonly lost: (error: unknown) => void = () => {},
@@ -35,24 +40,18 @@ export class WatchedSession implements Session {
 	}
 
 	expect<Answer>(answer: Promise<Answer>): Promise<Answer> {
-		const onAnswer = () => {
-			this.unanswered.delete(answer)
-			this.heardAt = performance.now()
-		}
-
-		if (this.unanswered.size === 0) this.heardAt = performance.now()
-		this.unanswered.add(answer)
-		answer.then(onAnswer, onAnswer)
+		if (this.unanswered++ === 0) this.heardAt = performance.now()
+		answer.then(this.onAnswer, this.onAnswer)
 		return answer
 	}
 
 	/** Waits until all statements are answered, and the code that has waited for them sends no further one. */
 	async untilIdle(): Promise<void> {
 		do {
-			if (this.unanswered.size > 0) await Promise.allSettled(this.unanswered)
+			if (this.unanswered > 0) await new Promise<void>(resolve => (this.onIdle = resolve))
 			// A tick comes after all reactions of promises.
 			await new Promise(resolve => nextTick(resolve))
-		} while (this.unanswered.size > 0)
+		} while (this.unanswered > 0)
 	}
 
 	/** Is false for an adapter that ignores its session. */
@@ -62,7 +61,7 @@ export class WatchedSession implements Session {
 
 	/** How long a statement has been waiting for the server, or 0. */
 	get silentForMs(): number {
-		return this.unanswered.size === 0 ? 0 : performance.now() - this.heardAt
+		return this.unanswered === 0 ? 0 : performance.now() - this.heardAt
 	}
 
 	/** Closes the connection, and returns whether there was one to close. */
