@@ -274,7 +274,8 @@ wait_for_query($node, 'postgres', 'SELECT EXISTS (TABLE outbox.routing)');
 app(q{SELECT outbox.subscribe_queue('SALES', 'billing', subject => 'sales.*.>')});
 sql(q{SELECT count(outbox.enqueue('sale', i::text, 'made', '{}')) FROM generate_series(1, 20) i});
 stored(20);
-is(sql('SELECT count(*), sum(waiting), min(waiting) > 0 FROM outbox.subscriptions'), '2|20|t',
+ok( wait_for_query($node, 'postgres',
+		'SELECT count(*) = 2 AND sum(waiting) = 20 AND min(waiting) > 0 FROM outbox.subscriptions'),
 	'a new queue follows the route, and each partition shows its own messages');
 app(q{SELECT outbox.pause_subscription('SALES_1', 'billing')});
 is(receive(), '', 'a paused partition pauses the handlers');

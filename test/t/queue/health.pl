@@ -84,11 +84,12 @@ app(q{SELECT outbox.discard_parked('OUTBOX', 'billing')});
 foreach my $batch ([qw(one/1 one/2)], [qw(two/1 three/1)])
 {
 	my $session = app_session();
+	my $ids = join(', ', map { id_of($_) } @$batch);
 
 	put(@$batch);
 	app(q{SELECT FROM outbox.receive_many('billing', lease => '0')});
 	$pid = $session->query_safe('SELECT pg_backend_pid()');
-	$session->query_safe("BEGIN; SELECT outbox.take_many('billing', ARRAY[@{[ join(',', map { id_of($_) } @$batch) ]}])");
+	$session->query_safe("BEGIN; SELECT outbox.take_many('billing', ARRAY[$ids])");
 	reason('critical', 'subscription_stopped', "\\(process $pid\\) that [^;]*\$");
 	$session->query_safe('COMMIT');
 	$session->quit;
