@@ -1,4 +1,4 @@
-// One attempt of a worker at a message or a batch. It ends with its transaction, whether or not the handler's code does.
+// One attempt at a message or a batch. It ends with its transaction, whether or not the handler's code does.
 import { randomInt } from 'node:crypto'
 import { NoAnswer, type Deadlines } from './deadlines.js'
 import { codeOf, IN_FAILED_TRANSACTION } from './errors.js'

@@ -180,7 +180,7 @@ export class QueueWorker<Tx> implements Worker {
 		}
 	}
 
-	/** Returns how much to receive: something for each free lane, and as many single messages as were handled lately. */
+	/** Returns how much to receive: a share for each free lane, and as many single messages as were handled lately. */
 	private wanted(): number {
 		const now = performance.now()
 		const [, oldest = now] = [...this.attempts].find(([attempt]) => !attempt.hasBegun) ?? []
