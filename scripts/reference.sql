@@ -91,14 +91,6 @@ SELECT f.name, pg_temp.sentence(f.comment) AS comment, coalesce(f.arguments, '{}
         FROM functions o WHERE o.name = f.name AND o.only_casts HAVING count(*) > 0) AS overloads
 FROM functions f WHERE NOT f.only_casts;
 
--- The kit has no such view.
-SELECT to_regclass('outbox.health_reasons') IS NOT NULL AS has_reasons, '' AS reasons \gset
-\if :has_reasons
-SELECT string_agg(format('| `%s` | %s | %s |', reason, verdict, pg_temp.cell(meaning)),
-                  E'\n' ORDER BY reason COLLATE "C") AS reasons
-FROM outbox.health_reasons \gset
-\endif
-
 SELECT json_build_object(
     'functions', (SELECT json_object_agg(e.name, e) FROM entries e),
     'relations', (
@@ -106,7 +98,6 @@ SELECT json_build_object(
             'columns', r.columns,
             'comment', pg_temp.sentence(coalesce(r.comment, obj_description(c.reltype, 'pg_type')))))
         FROM relations r JOIN pg_class c USING (oid) WHERE r.columns IS NOT NULL),
-    'reasons', :'reasons',
     'settings', (
         SELECT string_agg(format('| `%s` | %s | %s | %s | %s |', s.name,
                                  CASE WHEN s.boot_val = '' THEN 'none' ELSE pg_temp.amount(s.boot_val, s.unit) END,

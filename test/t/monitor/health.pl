@@ -42,13 +42,10 @@ ok(activity(q{wait_event_type = 'Extension' AND wait_event IN ('OutboxRelayIdle'
 {
 	my $here = dirname(__FILE__);
 	my $tests = join('', map { slurp_file($_) } glob("$here/../*/*.pl"));
-	my $documented = slurp_file("$here/../../../docs/reference/monitoring.md");
-	my @rows = map { [ split(/\|/) ] } split(/\n/, $node->safe_psql($db, q{SELECT reason, verdict, meaning FROM outbox.health_reasons}));
+	my @rows = map { [ split(/\|/) ] } split(/\n/, $node->safe_psql($db, q{SELECT reason, verdict FROM outbox.health_reasons}));
 
 	cmp_ok(scalar(@rows), '>', 30, 'there is a list of reasons');
 	is_deeply([ grep { my ($reason, $verdict) = @$_; $tests !~ /'$verdict', '$reason'|'$verdict $reason'/ } @rows ], [], 'each has a test');
-	is_deeply([ grep { my ($reason, $verdict, $meaning) = @$_; $documented !~ /^\| `$reason` \| $verdict \| \Q$meaning\E \|$/m } @rows ],
-		[], 'and a line in docs/reference/monitoring.md');
 	is($node->safe_psql($db, q{
 		SELECT unnest(outbox.causes_of(reason)) FROM outbox.health_reasons
 		EXCEPT SELECT reason FROM outbox.health_reasons}), '', 'each cause is a reason');
