@@ -1,6 +1,6 @@
 /*
  * complaint.c
- *	  When the words of a trouble that lasts are worth a line in the log.
+ *	  Rate-limits repeated error messages.
  *
  * The same words are said once. Words that change are said again, but at
  * doubling intervals: a peer that fails in two ways by turns would otherwise

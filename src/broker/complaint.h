@@ -1,6 +1,6 @@
 /*
  * complaint.h
- *	  When the words of a trouble that lasts are worth a line in the log.
+ *	  Rate-limits repeated error messages.
  *
  * Pure logic: no clock of its own, no allocation, no PostgreSQL, no NATS.
  */

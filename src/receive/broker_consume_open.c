@@ -307,7 +307,7 @@ find_start_time(BrokerConsumer *consumer, int64_t *start_ns, char *error)
 	return true;
 }
 
-/* The position of who has none, and isn't to get what the stream had at start_at_us. */
+/* Finds the start of a new from_now subscription: behind what the stream had at start_at_us. */
 static bool
 find_start(BrokerConsumer *consumer, char *error)
 {
