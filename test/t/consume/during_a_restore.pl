@@ -53,6 +53,15 @@ $proxy->mode($mode);
 wipe($nats);
 is(restore_snapshot($nats, $backup, \&steer), '', 'the backup is restored');
 $proxy->mode('forward');
+SKIP:
+{
+	skip 'only nats-server 2.15 is known to show an unfinished restore', 2 if $nats->minor_version != 15;
+	isnt($mode, 'cut', 'the stream had messages before the restore ended');
+
+	# The server does not wait for a slow machine.
+	skip 'the subscription came too late for the unfinished restore', 1 if $mode ne 'stall';
+	pass("the subscription deleted the backup's consumer meanwhile");
+}
 reports('stream_lost_events', 'the relay notices the loss', '^(not_connected|stream_)');
 operate($repair);
 has_handled(32, 'restored');

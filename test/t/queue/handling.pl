@@ -250,6 +250,42 @@ sql(($refusal =~ /run (SELECT .*)/)[0]);
 put('a/2');
 is(drain(), 'a/1 a/2', 'the hint repairs it');
 
+# ------------------------------------------------------- polls during a dump
+
+# The dump's snapshot keeps a thousand removed messages in the index. A late writer's message lies among them.
+{
+	my ($dump, $writer, $poller) = map { $node->background_psql('postgres') } 1 .. 3;
+
+	new_queue();
+	put('a/1');
+	flood($node, 1000);
+	$dump->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+	sql('DELETE FROM outbox.queued_message');
+	my $stored_by = $writer->query_safe(
+		q{BEGIN; SELECT clock_timestamp() FROM outbox.put_message('billing', 'order', 'late', '1', '{}')});
+
+	# A bookmark stays 100 ms behind the clock.
+	wait_for_query($node, 'postgres', "SELECT now() - interval '100 ms' > '$stored_by'") or die 'the clock stands still';
+	$poller->query_safe(<<'SQL');
+CREATE FUNCTION pg_temp.reads_of_poll() RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+	before bigint := outbox.due_reads();
+BEGIN
+	PERFORM outbox.receive('billing');
+	RETURN outbox.due_reads() - before;
+END $$;
+SQL
+	my @long = grep { $_ >= 1000 } split(/\n/,
+		$poller->query_safe('SELECT pg_temp.reads_of_poll() FROM generate_series(1, 50)'));
+
+	cmp_ok(scalar(@long), '>', 0, "a session's first poll reads the dead rows");
+	cmp_ok(scalar(@long), '<', 25, 'most later ones go on from its bookmark');
+	$writer->query_safe('COMMIT');
+	ok(wait_until(30, sub { $poller->query_safe(q{SELECT count(*) FROM outbox.receive('billing')}) }),
+		'a message that commits behind the bookmark still comes');
+	$_->quit foreach $dump, $writer, $poller;
+}
+
 check_no_crash($node);
 
 # ------------------------------------------- a handler that crashes the server
