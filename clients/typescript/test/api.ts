@@ -5,6 +5,9 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { Extractor, ExtractorConfig } from '@microsoft/api-extractor'
 
+const TRACE = 'OpenTelemetry: trace: { getTracer(name: string): { startSpan(name: string, options: object, ' +
+	'context: unknown): Span; }; setSpan(context: unknown, span: Span): unknown;'
+
 /** The released lines that have changed, each with its new form. No caller and no implementer may notice. */
 const CHANGED: Record<string, string> = {
 	'Adapter: queryAlone(statement: string): Promise<object[]>;':
@@ -12,6 +15,7 @@ const CHANGED: Record<string, string> = {
 	'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>): Promise<void>;':
 		'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): ' +
 		'Promise<void>;',
+	[`${TRACE} };`]: `${TRACE} getSpanContext?(context: unknown): object | undefined; };`,
 	'Worker_2: stop(options?: { abortAfterMs?: number | undefined; }): Promise<void>;':
 		'Worker_2: stop(options?: StopOptions): Promise<void>;',
 }
