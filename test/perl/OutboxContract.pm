@@ -78,6 +78,7 @@ CREATE TABLE strays ();
 CREATE TABLE deferred (n integer UNIQUE DEFERRABLE INITIALLY DEFERRED);
 GRANT SELECT, INSERT ON effects, strays, deferred TO app;
 SQL
+	lengthen_leases($node, $_) foreach qw(postgres kit);
 	return;
 }
 

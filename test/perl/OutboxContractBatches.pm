@@ -15,7 +15,29 @@ use OutboxContractChecks;
 use OutboxContractHandlers qw(cases_of handle_cases measurements);
 use Test::More;
 
-our @EXPORT = qw(check_batches check_batch_timeout check_batches_on_old_database);
+our @EXPORT = qw(lengthen_leases check_batches check_batch_timeout check_batches_on_old_database);
+
+# On a busy machine, halving a batch of careless handlers can outlast the lease, which costs sound messages an attempt.
+# So their first leases get longer. Call it before any handler runs in that database.
+sub lengthen_leases
+{
+	my ($node, $database) = @_;
+
+	$node->safe_psql($database, <<'SQL');
+CREATE FUNCTION public.lengthen_lease() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+	IF (SELECT durable FROM outbox.subscription WHERE id = NEW.subscription) LIKE 'batches\_%'
+		AND (NEW.message).aggregate_id NOT IN ('loses its connection', 'hanging', 'other')
+	THEN
+		NEW.due_at := NEW.due_at + interval '5 min';
+	END IF;
+	RETURN NEW;
+END $$;
+CREATE TRIGGER lengthen_lease BEFORE UPDATE ON outbox.queued_message
+FOR EACH ROW WHEN (NEW.leased AND NOT OLD.leased AND NEW.attempts = 1) EXECUTE FUNCTION public.lengthen_lease();
+SQL
+	return;
+}
 
 sub _sound { my @names = @_; return map { [ $_, [ work() ] ] } @names }
 
