@@ -133,10 +133,12 @@ sub _begin_silence
 
 sub _check_with_options
 {
-	my $workers = _workers('options', \@places, user => 'unusual', max_attempts => 4,
+	my $workers = _workers('options', \@places, user => 'unusual',
 		options => { timeoutMs => 2000, concurrency => 2, poolSize => 3, lenient => JSON::PP::true });
 
+	# The first handler of a new process can be slow enough to time out several times, so the limit comes later.
 	check_leniency($workers);
+	$_->sql("UPDATE outbox.queue SET max_attempts = 4 WHERE name = '@{[ $_->queue ]}'") foreach @$workers;
 	check_timeout($workers);
 	stop_workers($workers);
 	return;
