@@ -1,4 +1,5 @@
-// Handlers.dll CONNECTION NATS_URL NAME queue CONCURRENCY, or ... NAME direct BATCH: handles events until it is killed.
+// Handlers.dll CONNECTION NATS_URL NAME KIND SIZE: handles events until it is killed.
+// The kinds are queue, batches and direct, as bench/queues/effects.sh describes them.
 using System.Globalization;
 using Microsoft.EntityFrameworkCore;
 using Outbox;
@@ -8,13 +9,13 @@ var (connection, nats, name, kind) = (args[0], args[1], args[2], args[3]);
 var size = int.Parse(args[4], CultureInfo.InvariantCulture);
 var builder = Host.CreateApplicationBuilder();
 builder.Logging.SetMinimumLevel(LogLevel.Warning);
-builder.Services.AddDbContext<DbContext>(options => options.UseNpgsql(connection));
+builder.Services.AddDbContext<Shop>(options => options.UseNpgsql(connection));
 if (kind == "queue")
 {
 #if RELEASED
-    builder.Services.AddOutboxQueue<DbContext, Handler>(name, concurrency: size);
+    builder.Services.AddOutboxQueue<Shop, Handler>(name, concurrency: size);
 #else
-    builder.Services.AddOutboxQueue<DbContext>(name, queue =>
+    builder.Services.AddOutboxQueue<Shop>(name, queue =>
     {
         queue.Concurrency = size;
         queue.Timeout = TimeSpan.FromMinutes(1);
@@ -22,31 +23,82 @@ if (kind == "queue")
     });
 #endif
 }
+#if !RELEASED
+else if (kind == "batches")
+{
+    builder.Services.AddOutboxBatchQueue<Shop, Order, BatchHandler>(name, queue =>
+    {
+        queue.BatchSize = size;
+        queue.Timeout = TimeSpan.FromMinutes(1);
+        queue.On<Order>("placed");
+    });
+}
+#endif
 else
 {
-    builder.Services.AddOutboxConsumer<DbContext, Handler>(
-        new() { Name = name, Subject = "outbox.order.>", Nats = new() { Url = nats }, BatchSize = size });
+    builder.Services.AddOutboxConsumer<Shop, DirectHandler>(new()
+    {
+        Name = name,
+        Subject = "outbox.order.>",
+        Nats = new() { Url = nats },
+        BatchSize = size,
+        SaveOncePerBatch = true,
+    });
 }
 await builder.Build().RunAsync();
 
 internal sealed record Order(decimal Total);
 
-// The function add_revenue() of bench/queues/effects.sh waits, and records the effect.
-internal sealed class Handler : IQueueHandler<DbContext>, IOutboxHandler<DbContext>
+// The function add_revenue() of bench/queues/effects.sh records the effect.
+internal sealed class Shop(DbContextOptions<Shop> options) : DbContext(options)
 {
-    public Task HandleAsync(DbContext db, QueueMessage message, CancellationToken cancellationToken) =>
-        Apply(db, message.Read<Order>());
+    // Consumer.cs calls its handler for each event. This list lets it write a batch in one statement, too.
+    public List<Order> Unsaved { get; } = [];
 
-    public Task HandleAsync(DbContext db, ReceivedEvent received) => Apply(db, received.Read<Order>());
+    public Task ApplyAsync(Order order) => Database.ExecuteSqlAsync($"SELECT add_revenue('dotnet', {order.Total})");
 
-    public static async Task Apply(DbContext db, Order order) =>
-        await db.Database.ExecuteSqlAsync($"SELECT add_revenue('dotnet', {order.Total})");
+    public Task ApplyAsync(IEnumerable<Order> orders)
+    {
+        var totals = orders.Select(order => order.Total).ToArray();
+        return Database.ExecuteSqlAsync($"SELECT add_revenue('dotnet', total) FROM unnest({totals}) AS total");
+    }
+
+    public override async Task<int> SaveChangesAsync(CancellationToken cancellationToken = default)
+    {
+        if (Unsaved.Count > 0)
+        {
+            await ApplyAsync(Unsaved);
+            Unsaved.Clear();
+        }
+        return await base.SaveChangesAsync(cancellationToken);
+    }
 }
 
-#if !RELEASED
-internal sealed class TypedHandler : IQueueHandler<DbContext, Order>
+internal sealed class DirectHandler : IOutboxHandler<Shop>
 {
-    public Task HandleAsync(DbContext db, Order payload, QueueMessage message, CancellationToken cancellationToken) =>
-        Handler.Apply(db, payload);
+    public Task HandleAsync(Shop db, ReceivedEvent received)
+    {
+        db.Unsaved.Add(received.Read<Order>());
+        return Task.CompletedTask;
+    }
+}
+
+#if RELEASED
+internal sealed class Handler : IQueueHandler<Shop>
+{
+    public Task HandleAsync(Shop db, QueueMessage message, CancellationToken cancellationToken) =>
+        db.ApplyAsync(message.Read<Order>());
+}
+#else
+internal sealed class TypedHandler : IQueueHandler<Shop, Order>
+{
+    public Task HandleAsync(Shop db, Order payload, QueueMessage message, CancellationToken cancellationToken) =>
+        db.ApplyAsync(payload);
+}
+
+internal sealed class BatchHandler : IQueueBatchHandler<Shop, Order>
+{
+    public Task HandleAsync(Shop db, IReadOnlyList<QueueBatchItem<Order>> batch, CancellationToken cancellationToken) =>
+        db.ApplyAsync(batch.Select(item => item.Payload));
 }
 #endif

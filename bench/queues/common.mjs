@@ -28,3 +28,17 @@ export function openOutbox(pool, library = { Outbox, pgAdapter }) {
 export function applyEffect(db, payload) {
 	return db.query({ name: 'effect', text: "SELECT add_revenue('bench', $1)", values: [payload.total] })
 }
+
+// A batch has the same effects, in one statement as in examples/node/consumer.js.
+export function applyEffects(db, payloads) {
+	const totals = payloads.map(payload => payload.total)
+
+	return db.query("SELECT add_revenue('bench', total) FROM unnest($1::numeric[]) AS total", [totals])
+}
+
+// It has the same round trips as a transaction of the library.
+export async function withInbox(db, eventId, body) {
+	const [, { rows }] = await db.query(`BEGIN; SELECT outbox.inbox_accept('bench', ${db.escapeLiteral(eventId)})`)
+	if (rows[0].inbox_accept) await body()
+	await db.query('COMMIT')
+}

@@ -4,19 +4,12 @@ import { Logger, run, runMigrations } from 'graphile-worker'
 import { PgBoss } from 'pg-boss'
 import { Outbox } from 'pg-outbox-client-released'
 import { pgAdapter } from 'pg-outbox-client-released/pg'
-import { openOutbox } from './common.mjs'
+import { openOutbox, withInbox } from './common.mjs'
 
 const EVENTS = 'SELECT n, event_id, aggregate, payload FROM events ORDER BY n'
 
 function onEachConnection(pool, concurrency, loop) {
 	return Promise.all(Array.from({ length: concurrency }, async () => loop(await pool.connect())))
-}
-
-// It has the same round trips as a transaction of the library.
-async function withInbox(db, eventId, body) {
-	const [, { rows }] = await db.query(`BEGIN; SELECT outbox.inbox_accept('bench', ${db.escapeLiteral(eventId)})`)
-	if (rows[0].inbox_accept) await body()
-	await db.query('COMMIT')
 }
 
 // This is the baseline, whose messages come from memory.

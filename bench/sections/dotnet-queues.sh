@@ -1,19 +1,30 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# From NATS to the effect in .NET, with a handler that waits: the package's handlers on a queue, and Consumer.cs.
-# With a handler that does not wait, it compares the package with that of the last release.
+# A queue with the package of clients/dotnet. It is compared with the last release, and with Consumer.cs.
 
 # shellcheck source=scripts/dotnet.sh
 . "$WORK/src/scripts/dotnet.sh"
-# shellcheck source=bench/queues/effects.sh
-. "$WORK/src/bench/queues/effects.sh"
+# shellcheck source=bench/queues/rates.sh
+. "$WORK/src/bench/queues/rates.sh"
+# shellcheck source=bench/queues/live.sh
+. "$WORK/src/bench/queues/live.sh"
 
-# This replaces the function of effects.sh, which starts Node. The kind "released" is a queue with the last release.
+# Each build uses one core.
+build_handlers() {
+	local other
+	need_dotnet
+	"$ROOT/test/dotnet-contract/build-released.sh" "$WORK/dotnet-released" "$WORK/src/bench/dotnet-queues" \
+		>"$WORK/dotnet-released.log" 2>&1 &
+	other=$!
+	build_dotnet bench/dotnet-queues
+	wait "$other" || die "the handlers do not compile with release $release: $(tail "$WORK/dotnet-released.log")"
+}
+
+# This replaces the function of effects.sh, which starts Node.
 start_consumer() {
-	local program kind=${1/released/queue}
+	local program connection="Host=127.0.0.1;Port=$PGPORT;Database=$PGDATABASE;Username=postgres"
 	program=$(assembly Handlers)
 	[ "$1" != released ] || program=$WORK/dotnet-released/bin/Handlers/release/Handlers.dll
-	[ "$kind" != queue ] || sql -o /dev/null -c "SELECT outbox.subscribe_queue('OUTBOX', '$durable')"
-	dotnet "$program" "Host=127.0.0.1;Port=$PG_PORT;Username=postgres" "$NATS_URL" "$durable" "$kind" "$2" &
+	dotnet "$program" "$connection" "$NATS_URL" "$durable" "${1/released/queue}" "$2" &
 	consumer=$!
 }
 
@@ -22,52 +33,63 @@ start_consumer() {
 count_round_trips() {
 	local segments
 	begin_run
+	subscribe SHORT ''
 	start_consumer "${@:2}"
-	wait_for_effects $((events / 2))
+	wait_for_effects $((short_backlog / 2))
 	kill -STOP "$consumer"
-	segments=$(ss -HOtinp "dport = :$PG_PORT" | grep "pid=$consumer," | grep -o 'data_segs_out:[0-9]*' |
+	segments=$(ss -HOtinp "dport = :$PGPORT" | grep "pid=$consumer," | grep -o 'data_segs_out:[0-9]*' |
 		awk -F: '{ sum += $2 } END { print sum }')
 	stop_consumer
 	record "$1" "$(sql -c "SELECT round($segments.0 / count(*) - 1, 2) FROM effects")"
 }
 
 run_dotnet_queues() {
-	events=$(pick 1000 10000 30000)
-	direct_events=$(pick 50 300 1000)
-	need_dotnet
-	build_dotnet bench/dotnet-queues
-	read -r release _ <"$ROOT/sql/update/RELEASED"
-	quietly "$ROOT/test/dotnet-contract/build-released.sh" "$WORK/dotnet-released" "$WORK/src/bench/dotnet-queues"
-	fresh_postgres
-	new_database postgres
-	create_effects
-	send_events "$events" "$AGGREGATES"
-	each_round in_turns "from_nats direct 10 $direct_events direct 25" "from_nats queue 10 $events queue 32"
-	each_round in_turns "from_nats released 0 $events released 8" "from_nats tree 0 $events queue 8"
-	count_round_trips released_trips released 8
-	count_round_trips tree_trips queue 8
-	begin_run
-	record_ratios ratio queue direct
-	record_ratios rate_ratio tree released
-	record_ratios trips_ratio tree_trips released_trips
+	short_backlog=$(pick 1000 3000 20000)
+	install_release
+	build_handlers
+	send_backlogs
+	each_round in_turns "${rate_turns[@]:0:2}" \
+		"at tree from_nats released short $short_backlog released $CONCURRENCY" "${rate_turns[@]:2}"
+	at tree count_round_trips released_trips released "$CONCURRENCY"
+	at tree count_round_trips tree_trips queue "$CONCURRENCY"
+	finish_rates
+	record_ratios ratio_library tree_single released
+	record_ratios ratio_trips tree_trips released_trips
+	start_both_versions
+	go_live release released "$CONCURRENCY"
+	go_live tree queue "$CONCURRENCY"
+	measure_idle_servers
+	measure_latency release tree
+}
+
+report_libraries() {
+	printf '\n%s\n\n' "**The two libraries**, on this commit's database."
+	table_head library 'single messages/s' "round trips for a message, without the handler's own"
+	table_row "$release" "$(spread released)" "$(median released_trips 2)"
+	table_row 'this commit, with a typed handler and a timeout' "$(spread tree_single)" "$(median tree_trips 2)"
+	target "rate / the library of $release" ratio_library at_least 0.9
+	target "round trips for a message / the library of $release" ratio_trips at_most 1
 }
 
 report_dotnet_queues() {
 	cat <<-TEXT
 		## dotnet-queues: handlers in .NET
 
-		From NATS to the effect, with [a handler](../docs/dotnet.md#consume) that waits 10 ms and inserts a row. The stream has $events events over $AGGREGATES aggregates.
-		Each round starts a new process. The direct consumer is timed over its first $direct_events events.
-
+		Events have about 256 bytes of JSON. Each [handler](../docs/dotnet.md#consume) uses EF Core, and inserts one row.
+		The rates include the time in which a new process compiles its code, so a warm process is faster.
 	TEXT
-	table_head '' events/s 'of the direct consumer'
-	table_row 'Consumer.cs, with batches of 25' "$(spread direct)" ''
-	table_row 'a queue, with a concurrency of 32' "$(spread queue)" "$(spread ratio 1)"
-	target 'rate from NATS with a handler of 10 ms in .NET / Consumer.cs' ratio at_least 5
-	printf '\n%s\n\n' 'This handler does not wait, and the concurrency is 8. Its own round trip is not counted.'
-	table_head library events/s 'round trips for an event'
-	table_row "$release" "$(spread released)" "$(median released_trips 2)"
-	table_row 'this tree, with a typed handler and a timeout' "$(spread tree)" "$(median tree_trips 2)"
-	target "rate of a queue in .NET / the library of $release" rate_ratio at_least 0.9
-	target "round trips for a message in .NET / the library of $release" trips_ratio at_most 1
+	describe_rates Consumer.cs
+	printf '\n'
+	rates_table
+	report_slow_handlers
+	report_libraries
+	printf '\n%s\n' '**Latency**, from the commit of an event to the commit of its effect.'
+	describe_latency
+	printf '\n'
+	latency_head
+	latency_row "the server and the library of $release" release
+	latency_row 'this commit' tree
+	ratio_row "this commit / $release" ratio
+	latency_targets "$release" ratio 0.25
+	report_idle_servers
 }

@@ -1,11 +1,13 @@
-# shellcheck shell=bash disable=SC2154,SC2034
+# shellcheck shell=bash disable=SC2154,SC2034,SC2119
 # A queue with the library of clients/typescript. It is compared with other job queues, with the direct consumer of
 # examples/node, and with itself under harder conditions. bench/queues/README.md describes the contestants.
 
-# shellcheck source=bench/queues/effects.sh
-. "$WORK/src/bench/queues/effects.sh"
+# shellcheck source=bench/queues/rates.sh
+. "$WORK/src/bench/queues/rates.sh"
+# shellcheck source=bench/queues/live.sh
+. "$WORK/src/bench/queues/live.sh"
 
-CONCURRENCY=8
+FILL_RATE=500
 declare -A settings=()
 
 # fill_queue MESSAGES: waits until the queue of this run has stored so many. The inbox is quicker to count.
@@ -16,17 +18,6 @@ fill_queue() {
 }
 
 # ------------------------------------------------------ from a filled table
-
-# It is compiled inside this tree's library, whose packages it needs.
-install_released_library() {
-	local commit folder=$LIBRARY/released
-	read -r release commit <"$ROOT/sql/update/RELEASED"
-	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
-	mkdir "$folder"
-	git -C "$ROOT" archive "$commit:clients/typescript" | tar -C "$folder" --no-same-owner -xf -
-	quietly "$LIBRARY/node_modules/.bin/tsc" --project "$folder" --noCheck
-	mv "$folder" "$QUEUES/node_modules/pg-outbox-client-released"
-}
 
 # turn SECONDS CONTESTANT [SETTING...]: leaves the result of turn.mjs in $line.
 turn() {
@@ -60,12 +51,13 @@ tune() {
 
 tune_peers() {
 	if [ "$mode" = quick ]; then
-		tune graphile '500 200'
-		tune boss 1000
-	else
-		tune graphile '100 50' '500 200' '2000 500' "$AGGREGATES 1000" "$AGGREGATES 2000"
-		tune boss 500 1000 2000
+		settings=([graphile]='500 200' [boss]=1000)
+		return
 	fi
+	local -a more=()
+	[ "$mode" != large ] || more=("$AGGREGATES 1000" "$AGGREGATES 2000")
+	tune graphile '100 50' '500 200' '2000 500' "${more[@]}"
+	tune boss 500 1000 2000
 }
 
 # from_table CONTESTANT [SETTING...]
@@ -77,22 +69,69 @@ from_table() {
 	record "$1_trips" "$(value_of trips "$line")"
 }
 
-measure_rates() {
-	local sent=$((events / 2))
-	fresh_postgres 'track_commit_timestamp = on'
+measure_from_table() {
+	local name
+	fresh_postgres
 	new_database postgres
 	create_effects
-	send_events "$events" "$AGGREGATES"
+	send_events order "$events" "$AGGREGATES"
 	tune_peers
-	each_round in_turns 'from_table inbox' 'from_table queue' 'from_table released' \
+	rounds=$few_rounds each_round in_turns 'from_table inbox' 'from_table queue' 'from_table released' \
 		"from_table graphile ${settings[graphile]}" "from_table boss ${settings[boss]}"
-	forget_events
-	send_events "$sent" $((AGGREGATES / 2))
-	each_round in_turns "from_nats slow_direct 10 $(pick 50 150 500) direct 25" \
-		"from_nats slow_queue 10 $sent queue 32" "from_nats fast_queue 0 $sent queue $CONCURRENCY" \
-		"from_nats fast_direct 0 $sent direct 25" "from_nats fast_batches 0 $sent direct 500"
-	each_round in_turns "live live_queue $(pick 1 2 6) queue $CONCURRENCY" "live live_direct $(pick 1 2 6) direct 25"
+	for name in inbox graphile boss; do
+		record_ratios "ratio_$name" queue "$name"
+	done
+	# The two libraries are close to each other, so they get further rounds.
+	each_round in_turns 'from_table queue' 'from_table released'
+	record_ratios ratio_released queue released
+	record_ratios ratio_trips queue_trips released_trips
+}
+
+# ---------------------------------------------------------------- from NATS
+
+measure_from_nats() {
+	send_backlogs
+	each_round in_turns "${rate_turns[@]}" "at tree from_nats default_batches order $long_backlog batches 100"
+	# The two versions are closer to each other than the machine's noise, so they get as many rounds again.
+	each_round in_turns "${rate_turns[@]:0:2}"
+	finish_rates
+}
+
+# ---------------------------------------------------------- latency, NOTIFY
+
+measure_live() {
+	local add_job="event_id := gen_random_uuid();
+		PERFORM graphile_worker.add_job('task', json_build_object('event_id', event_id, 'payload', payload))"
+	start_both_versions
+	go_live release released "$CONCURRENCY"
+	go_live tree queue "$CONCURRENCY"
+	measure_idle_servers
+	new_database graphile
+	add_site graphile "$add_job"
+	go_live graphile graphile "$CONCURRENCY"
+	new_database direct
+	add_site direct
+	go_live direct direct 25
+	measure_latency release tree graphile direct
+	record_ratios ratio_graphile_sparse tree_sparse graphile_sparse
+	record_ratios ratio_graphile_steady tree_steady graphile_steady
+}
+
+# time_notify with|without
+time_notify() {
+	local ms
+	ms=$(node "$QUEUES/notify.mjs" "$durable" "$1")
+	record "notify_$1" "$ms"
+}
+
+measure_notify() {
+	sql -c 'CREATE TABLE notes (at timestamptz)'
 	begin_run
+	subscribe OUTBOX 'outbox.order.>'
+	start_traffic "$FILL_RATE"
+	rounds=$((2 * rounds)) each_round in_turns 'time_notify without' 'time_notify with'
+	stop_traffic
+	record_ratios ratio_notify notify_with notify_without
 }
 
 # ------------------------------------------------------------------ buffers
@@ -117,15 +156,15 @@ count_buffers() {
 # buffers_of CASE MESSAGES AGGREGATES [FAILING]
 buffers_of() {
 	local stored=0
-	forget_events
 	begin_run
+	forget_events
 	if [ -n "${4:-}" ]; then
 		stored=$((2 * failing))
-		send_events "$stored" "$failing" "$AGGREGATES"
+		send_events order "$stored" "$failing" "$AGGREGATES"
 		fill_queue "$stored"
 		fail_first_messages
 	fi
-	send_events "$2" "$3"
+	send_events order "$2" "$3"
 	fill_queue $((stored + $2))
 	record "$1_bytes" "$(sql -c "SELECT pg_total_relation_size('outbox.queued_message') / $((stored + $2))")"
 	count_buffers "$1_single" 1
@@ -137,7 +176,8 @@ buffers_of() {
 
 # These are counts, so one round is enough. A vacuum in only some of the cases would distort them.
 measure_buffers() {
-	fresh_postgres "shared_preload_libraries = 'outbox, pg_stat_statements'" 'autovacuum = off'
+	local -x PGHOST PGPORT PGDATABASE
+	fresh_other_postgres buffers "shared_preload_libraries = 'outbox, pg_stat_statements'" 'autovacuum = off'
 	new_database postgres
 	sql -c 'CREATE EXTENSION pg_stat_statements'
 	create_effects
@@ -145,8 +185,7 @@ measure_buffers() {
 	buffers_of backlog $((10 * events)) "$AGGREGATES"
 	buffers_of aggregate "$one_aggregate" 1
 	buffers_of failing "$events" "$AGGREGATES" with_failing
-	begin_run
-	forget_events
+	stop_other_servers
 }
 
 # ------------------------------------------------------------------- health
@@ -155,7 +194,8 @@ measure_buffers() {
 queue_with() {
 	new_database "$1"
 	sql -o /dev/null <<-SQL
-		SELECT outbox.subscribe_queue('OUTBOX', '$1', max_waiting => 2 * $stored_for_health);
+		SELECT outbox.subscribe_queue('OUTBOX', '$1', subject => 'outbox.nothing.>',
+		                              max_waiting => 2 * $stored_for_health);
 		DO \$\$
 		BEGIN
 			FOR stored IN 0 .. $2 - 1 BY 1000 LOOP
@@ -178,36 +218,36 @@ time_health() {
 	record "health_$1" "$(divide 1000 "$tps")"
 }
 
-measure_health() {
+# Buffers are counted and not timed, so another server can fill the queue for health() meanwhile.
+measure_costs() {
+	local filler
+	start_over
 	fresh_postgres 'max_worker_processes = 16'
-	echo 'SELECT * FROM outbox.health()' >"$WORK/health.sql"
 	queue_with empty 0
-	queue_with filled "$stored_for_health"
-	each_round in_turns 'time_health empty' 'time_health filled'
+	queue_with filled "$stored_for_health" &
+	filler=$!
+	measure_buffers
+	wait "$filler"
+	echo 'SELECT * FROM outbox.health()' >"$WORK/health.sql"
+	rounds=$few_rounds each_round in_turns 'time_health empty' 'time_health filled'
+	record_ratios ratio_health health_filled health_empty
 }
 
 # ---------------------------------------------------------------------- run
 
 run_queues() {
-	local name
-	events=$(pick 2000 20000 50000)
-	counted=$(pick 400 4000 4000)
+	events=$(pick 2000 12000 50000)
+	short_backlog=$(pick 1000 4000 20000)
+	counted=$(pick 400 2000 4000)
 	one_aggregate=$(pick 2000 50000 50000)
 	failing=$(pick 1000 10000 10000)
-	stored_for_health=$(pick 10000 1000000 1000000)
+	stored_for_health=$(pick 10000 200000 1000000)
 	install_handlers
-	install_released_library
-	measure_rates
-	measure_buffers
-	measure_health
-	for name in released inbox graphile boss; do
-		record_ratios "ratio_$name" queue "$name"
-	done
-	for name in slow_direct fast_direct fast_batches; do
-		record_ratios "ratio_$name" "${name%_*}_queue" "$name"
-	done
-	record_ratios ratio_trips queue_trips released_trips
-	record_ratios ratio_health health_filled health_empty
+	measure_from_table
+	measure_from_nats
+	measure_live
+	at tree measure_notify
+	measure_costs
 }
 
 version_of() { node -p "require('$QUEUES/package.json').dependencies['$1']"; }
@@ -220,13 +260,15 @@ contestant_row() {
 
 report_from_table() {
 	cat <<-TEXT
-		**From a filled table**, with $CONCURRENCY handlers. Each message has a transaction of its own.
-		The queue's rate leaves out its filling, as the others' rates do.
+
+		**From a filled table** of $events events over $AGGREGATES aggregates, with $CONCURRENCY handlers.
+		Each message has a transaction of its own. The queue's rate leaves out its filling, as the others' rates do.
+		The first two rows have $((few_rounds + rounds)) rounds, and the others have $few_rounds.
 
 	TEXT
 	table_head '' messages/s "PostgreSQL's CPU, us a message" "Node's CPU, us a message" 'queue / this'
 	contestant_row queue queue
-	contestant_row "the same with the library of $release" released
+	contestant_row "the same database with the library of $release" released
 	contestant_row "no queue: the same transactions with only \`inbox_accept()\`" inbox
 	contestant_row "graphile-worker $(version_of graphile-worker) and the inbox, with ${settings[graphile]% *} named \
 queues and batches of ${settings[graphile]#* }" graphile
@@ -245,23 +287,35 @@ queues and batches of ${settings[graphile]#* }" graphile
 }
 
 report_from_nats() {
+	describe_rates '[the Node example](../examples/node/consumer.js)'
+	printf '%s\n\n' "The first two rows have $((2 * rounds)) rounds."
+	rates_table
+	rate_row 'the queue, with its default batches of 100' default_batches
+	report_slow_handlers
+}
+
+report_live() {
+	printf '\n%s\n' '**Latency**, from the commit of an event to the commit of its effect.'
+	describe_latency
+	printf '%s\n\n' 'graphile-worker has no broker to cross, and does not keep the order here.'
+	latency_head
+	latency_row "the server and the library of $release" release
+	latency_row 'this commit' tree
+	ratio_row "this commit / $release" ratio
+	latency_row graphile-worker graphile
+	ratio_row 'this commit / graphile-worker' ratio_graphile
+	latency_row 'the direct consumer' direct
+	latency_targets "$release" ratio 0.25
+	latency_targets graphile-worker ratio_graphile 2.5
+	report_idle_servers
 	cat <<-TEXT
 
-		**From NATS to the effect**, which includes the filling, for half as many events and aggregates.
-		The direct consumer is [the Node example](../examples/node/consumer.js). It handles a batch in one transaction, one message after another.
-		An idle queue is polled every 100 ms.
-
+		**An application's own NOTIFY**, while a queue without handlers is filled with $FILL_RATE messages a second.
+		A transaction with an INSERT and a NOTIFY takes $(spread notify_without 2) ms.
+		If a session listens for the queue, it takes $(spread notify_with 2) ms.
+		The ratio is $(spread ratio_notify 2). Each of $((2 * rounds)) rounds gives the mean of a second.
 	TEXT
-	table_head '' queue 'direct consumer' 'queue / direct consumer'
-	table_row 'messages/s if the handler waits 10 ms; the queue has 32 handlers' "$(spread slow_queue)" \
-		"$(spread slow_direct)" "$(spread ratio_slow_direct 1)"
-	table_row "messages/s if it does not wait; the example's batches of 25" "$(spread fast_queue)" \
-		"$(spread fast_direct)" "$(spread ratio_fast_direct 2)"
-	table_row 'the same, with batches of 500' '' "$(spread fast_batches)" "$(spread ratio_fast_batches 2)"
-	table_row "commit to commit at $LIVE_RATE events/s, median, ms" "$(spread live_queue_p50 1)" \
-		"$(spread live_direct_p50 1)" ''
-	table_row 'the same, p99, ms' "$(spread live_queue_p99 1)" "$(spread live_direct_p99 1)" ''
-	target 'rate from NATS with a handler of 10 ms / the direct consumer' ratio_slow_direct at_least 5
+	target "an application's own NOTIFY commit, with / without a listener" ratio_notify at_most 1.2
 }
 
 buffers_row() {
@@ -297,13 +351,14 @@ report_queues() {
 	cat <<-TEXT
 		## queues: handlers in application code
 
-		A backlog has $events JSON events of about 256 bytes over $AGGREGATES aggregates. Each handler runs in Node $(node -p process.versions.node), and inserts one row.
+		Events have about 256 bytes of JSON.
+		Each handler runs in Node $(node -p process.versions.node), and inserts one row.
 		The queue's handlers use the library for TypeScript.
 		[queues/README.md](queues/README.md) describes the contestants, and how each was tuned.
-
 	TEXT
-	report_from_table
 	report_from_nats
+	report_live
+	report_from_table
 	report_costs
 	plot queues 'Handling a filled table' messages/s queue=queue 'only the inbox=inbox' graphile-worker=graphile pg-boss=boss
 }
