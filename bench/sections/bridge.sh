@@ -399,7 +399,7 @@ run_bridge() {
 	record longest_gap_s "$(highest gap_s)"
 	record most_twice "$(highest twice)"
 	record_ratios ratio_kit kit_us plain_us
-	record_ratios ratio_drain bridge polling
+	record_ratios ratio_polling bridge polling
 	record_ratios ratio_p50 small_p50_ms polling_p50_ms
 }
 
@@ -416,7 +416,7 @@ report_bridge() {
 	table_row 'the extension, without a bridge' "$(spread extension_us)" "$(spread alone)" "$(spread alone_p50_ms 2)"
 	table_row 'a plain table and a polling relay' "$(spread plain_us)" "$(spread polling)" "$(spread polling_p50_ms 2)"
 	table_row 'the kit and the bridge' "$(spread kit_us)" "$(spread bridge)" "$(spread small_p50_ms 2)"
-	table_row 'bridge / polling' "$(spread ratio_kit 2)" "$(spread ratio_drain 2)" "$(spread ratio_p50 2)"
+	table_row 'bridge / polling' "$(spread ratio_kit 2)" "$(spread ratio_polling 2)" "$(spread ratio_p50 2)"
 	cat <<-TEXT
 
 		- If the source keeps published events, the drain reaches $(spread untrimmed) events/s, timed until the source has recorded the last one.
@@ -427,6 +427,6 @@ report_bridge() {
 	target 'a rolling deploy at 500/s, longest gap, s' longest_gap_s at_most 2
 	target 'a rolling deploy at 500/s, events that are stored twice' most_twice at_most 0 0
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
-	target 'drain, bridge / polling' ratio_drain at_least 1
+	target 'drain, bridge / polling' ratio_polling at_least 1
 	report_sidecars
 }
