@@ -36,7 +36,7 @@ function textOf([query, ...values]: unknown[]): string {
 	return values.length === 0 && Array.isArray(texts) && texts.length === 1 ? String(texts[0]) : ''
 }
 
-/** Sees all operations of one transaction. */
+/** Watches the operations of one transaction. An extension or a wrapper can send others, so CHECK is always needed. */
 export class Operations {
 	private readonly running = new Set<Promise<unknown>>()
 	/** A method of an extension can return an operation that is watched already. */
@@ -79,8 +79,6 @@ export class Operations {
 	private nest(tx: Members, [work, ...rest]: unknown[]): unknown {
 		const sealedWork = (inner: unknown) => (work as Call)(this.sealed(inner))
 
-		// The operations of an array run without being awaited.
-		if (typeof work !== 'function') this.seal.noteSent()
 		return (tx.$transaction as Call)(typeof work === 'function' ? sealedWork : work, ...rest)
 	}
 
@@ -121,7 +119,6 @@ export class Operations {
 		const answer = Promise.resolve(operation)
 
 		this.running.add(answer)
-		this.seal.noteSent(answer)
 		try {
 			return await this.session.expect(answer)
 		} catch (error) {

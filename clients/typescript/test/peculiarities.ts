@@ -1,6 +1,7 @@
 // The parts of the seal that one client needs, or that rest on its fields which are not public.
 // clients.test.ts runs these tests one after another, because it has loaded the clients.
 import assert from 'node:assert/strict'
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { it, type TestContext } from 'node:test'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { PrismaPg } from '@prisma/adapter-pg'
@@ -157,6 +158,19 @@ function ofPrisma() {
 
 			return { ...clients.prisma(url), adapter: prismaAdapter(wrapped), close: () => db.$disconnect() }
 		}))
+
+	it('Prisma: notices an SQL error that was caught through the transaction that a wrapper keeps', async t => {
+		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl }) })
+		const kept = new AsyncLocalStorage<Prisma.TransactionClient>()
+		const $transaction = (work: (tx: unknown) => Promise<unknown>, options: object) =>
+			db.$transaction(tx => kept.run(tx, work, tx), options)
+		const adapter = prismaAdapter({ $transaction } as unknown as PrismaClient)
+		const connect = (url: string) => ({ ...clients.prisma(url), adapter, close: () => db.$disconnect() })
+		const outcome = await outcomeOf(t, connect, () => kept.getStore()!.$queryRaw`SELECT 1 / 0`.catch(() => {}))
+
+		assert.deepEqual(outcome.effects, [])
+		assert.match(String(outcome.error), /transaction is aborted|caught SQL error/)
+	})
 
 	it("Prisma: runs an operation only once it is awaited, and keeps the application's extensions", async t => {
 		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl }) })
