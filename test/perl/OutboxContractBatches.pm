@@ -108,6 +108,20 @@ sub _check_halving
 	return;
 }
 
+# Like an upsert of one row, these messages fail only in one transaction.
+sub _check_failing_together
+{
+	my ($workers) = @_;
+	my @names = qw(together/1 together/2);
+	my @steps = (work(), step(sql => 'CREATE TEMP TABLE once () ON COMMIT DROP'));
+
+	$_->put_all(map { [ $_, \@steps ] } @names) foreach @$workers;
+	each_is_done($workers, 'messages that fail only together are handled', @names);
+	eventually($workers, '... and a warning has the error',
+		sub { scalar grep { $_->{log} eq 'warning' && $_->{error} =~ /already exists/ } $_->log_of($names[0]) });
+	return;
+}
+
 sub _check_retry_after
 {
 	my ($workers) = @_;
@@ -190,6 +204,7 @@ sub check_batches
 
 	_check_order($workers);
 	_check_halving($workers);
+	_check_failing_together($workers);
 	_check_retry_after($workers);
 	_check_links($workers);
 	_check_seal($workers);

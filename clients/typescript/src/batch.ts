@@ -17,9 +17,17 @@ function aggregateOf({ aggregateType, aggregateId }: OtherMessage): string {
  */
 export class Batch {
 	private parts: OtherMessage[][]
+	private uncommitted: number
+	private firstFailure: { error: unknown } | undefined
 
 	constructor(messages: OtherMessage[]) {
 		this.parts = [messages]
+		this.uncommitted = messages.length
+	}
+
+	/** The failure of a batch whose messages have all been handled in smaller parts. */
+	get failureOfNoMessage(): { error: unknown } | undefined {
+		return this.uncommitted === 0 ? this.firstFailure : undefined
 	}
 
 	get current(): OtherMessage[] | undefined {
@@ -27,7 +35,7 @@ export class Batch {
 	}
 
 	committed(): void {
-		this.parts.shift()
+		this.uncommitted -= this.parts.shift()!.length
 	}
 
 	/** A message of the current part could not be taken. */
@@ -43,6 +51,7 @@ export class Batch {
 		const steering = steeringOf(error)
 		const isRetryAfter = steering !== undefined && !steering.park
 
+		this.firstFailure ??= { error }
 		if (part.length > 1 && !wasInterrupted && !isRetryAfter) return this.halve(part)
 		const others = isRetryAfter ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
 		return [...part.map(message => failure(message, error)), ...untried(others, steering?.retryAfterMs)]

@@ -55,7 +55,7 @@ function attemptAt(messages: OtherMessage[]): string {
 }
 
 export class QueueLog {
-	/** When each kind of trouble was last logged, by its remedy. */
+	/** When each kind of trouble was last logged. */
 	private readonly loggedAt = new Map<string, number>()
 	private owesRecovery = false
 	private hasWarnedOfEnvelope = false
@@ -73,6 +73,13 @@ export class QueueLog {
 		const text = `${attemptAt([message])} failed: ${describe(error)}${framesOf(error)}`
 
 		this.write('error', text, { ...fieldsOf(message), error })
+	}
+
+	/** Logs at most once a minute. */
+	failedOnlyTogether(messages: OtherMessage[], error: unknown): void {
+		const text = `${attemptAt(messages)} failed, and succeeded in smaller batches: ${describe(error)}`
+
+		if (this.isDue('batch')) this.write('warn', text + framesOf(error), { ...fieldsOf(messages[0]!), error })
 	}
 
 	handlerIsSlow(messages: OtherMessage[]): void {
@@ -109,10 +116,8 @@ export class QueueLog {
 	/** Logs each kind of trouble at most once a minute. */
 	databaseFailed(error: unknown): void {
 		const remedy = remedyFor(error) ?? 'The database failed or cannot be reached.'
-		const now = performance.now()
 
-		if (now - (this.loggedAt.get(remedy) ?? -Infinity) < REPEAT_AFTER_MS) return
-		this.loggedAt.set(remedy, now)
+		if (!this.isDue(remedy)) return
 		this.owesRecovery = true
 		this.write('error', `${remedy} The worker keeps trying. ${describe(error)}`, { error })
 	}
@@ -120,6 +125,14 @@ export class QueueLog {
 	databaseAnswered(): void {
 		if (this.owesRecovery) this.write('warn', 'The worker receives again.')
 		this.owesRecovery = false
+	}
+
+	private isDue(kind: string): boolean {
+		const now = performance.now()
+
+		if (now - (this.loggedAt.get(kind) ?? -Infinity) < REPEAT_AFTER_MS) return false
+		this.loggedAt.set(kind, now)
+		return true
 	}
 
 	private write(level: LogEntry['level'], text: string, fields?: Partial<LogEntry>): void {

@@ -206,6 +206,7 @@ export class QueueWorker<Tx> implements Worker {
 			if (this.waiting.length === 0) this.wake()
 			while (batch.current && !this.stopping) await this.attempt(batch, batch.current, receivedAt)
 			if (batch.current) this.giveBacks.add(batch.abandon())
+			if (batch.failureOfNoMessage) this.log.failedOnlyTogether(messages, batch.failureOfNoMessage.error)
 		}
 		this.lanes--
 		this.pace.noteActivity()

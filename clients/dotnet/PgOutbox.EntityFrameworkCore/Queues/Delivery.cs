@@ -10,7 +10,12 @@ internal sealed class Delivery(QueueMessage[] messages)
     // The parts that are neither handled nor given back, in order.
     private List<QueueMessage[]> waiting = [messages];
 
+    public QueueMessage[] Messages { get; } = messages;
+
     public int Handled { get; set; }
+
+    // The first error that had a part halved.
+    public Exception? HalvedBy { get; set; }
 
     public TimeSpan Age => Stopwatch.GetElapsedTime(receivedAt);
 

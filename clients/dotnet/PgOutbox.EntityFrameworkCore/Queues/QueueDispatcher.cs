@@ -11,6 +11,7 @@ internal sealed class QueueDispatcher(
     public static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
 
     private readonly RepeatedError beginError = new();
+    private readonly RepeatedError batchError = new();
     private readonly RepeatedError giveBackError = new();
 
     public Exception? RecentBeginError => beginError.Recent;
@@ -28,6 +29,11 @@ internal sealed class QueueDispatcher(
                 await GiveBackAsync(new(delivery.RemoveAll()), stopping);
             }
             await AttemptAsync(delivery, part, stopping, aborting);
+        }
+        if (delivery.HalvedBy is { } error && delivery.Handled == delivery.Messages.Length
+            && batchError.IsWorthLogging(error))
+        {
+            log.FailedOnlyTogether(delivery.Messages, error);
         }
     }
 
@@ -86,6 +92,7 @@ internal sealed class QueueDispatcher(
         {
             telemetry.Record(messages: 0, failure);
             log.Halved(part, failure);
+            delivery.HalvedBy ??= failure.Error;
             delivery.Halve(part);
             return null;
         }

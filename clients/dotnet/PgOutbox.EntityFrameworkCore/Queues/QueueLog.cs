@@ -46,6 +46,13 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         }
     }
 
+    public void FailedOnlyTogether(QueueMessage[] messages, Exception error)
+    {
+        var first = messages[0];
+        LogFailedOnlyTogether(error,
+            queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId, messages.Length);
+    }
+
     public void CannotBegin(Exception error) => LogCannotBegin(error, queue, error.Message);
 
     public void CannotGiveBack(QueueMessage message, Exception error) =>
@@ -109,6 +116,13 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     [LoggerMessage(EventId = 12, Message = Attempt + " has failed, with its whole batch of {Count} messages.")]
     private partial void LogBatchFailed(
         LogLevel level, Exception error,
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
+        int count);
+
+    [LoggerMessage(13, LogLevel.Warning,
+        Attempt + " has failed in a batch of {Count} messages, which have all succeeded in smaller batches.")]
+    private partial void LogFailedOnlyTogether(
+        Exception error,
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
         int count);
 }
