@@ -191,7 +191,7 @@ sub _check_versions
 	_check_alone(\&check_batches_on_old_database, 'old_batches', \@first, database => 'old',
 		options => { batchSize => 10 });
 	_check_alone(\&check_old_database, 'old', \@first, database => 'old');
-	_check_alone(\&check_plain_work, 'released', \@places, command => $released_command);
+	_check_alone(\&check_plain_work, 'released', \@places, command => $released_command) if $released_command;
 	return;
 }
 

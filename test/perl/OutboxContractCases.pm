@@ -17,6 +17,12 @@ my %cannot_pass = (
 		'sends several statements' => 'SQL that follows `ROLLBACK` in the same command',
 		'has the isolation of its role' => 'READ COMMITTED' });
 
+# A library that is newer than 1.6.0 refuses an event without a transaction.
+$cannot_pass{$_}{'accepts an event without a transaction'} = 'Python refuses'
+  foreach qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django);
+$cannot_pass{$_}{'sends several statements'} = 'a write that follows `ROLLBACK` in the same text'
+  foreach qw(psycopg psycopg_async asyncpg sqlalchemy django);
+
 sub cannot_pass { my ($client) = @_; return %{ $cannot_pass{$client} // {} } }
 
 # step(KIND), step(KIND => TEXT) or step(KIND => STEP, STEP...)

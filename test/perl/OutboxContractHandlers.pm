@@ -179,12 +179,43 @@ sub _check_log_and_traces
 	return;
 }
 
+sub _refuses_outside
+{
+	my ($worker) = @_;
+	my %cannot_pass = cannot_pass($worker->client);
+
+	return $cannot_pass{'accepts an event without a transaction'};
+}
+
+sub _check_accepted_outside
+{
+	my ($workers) = @_;
+	my $warnings = sub { scalar grep { $_->{log} eq 'warning' && $_->{text} =~ /transaction/ } $_->lines('log') };
+	my %before = map { $_ => $warnings->() } @$workers;
+
+	$_->put('outside/1', [ (step(enqueue_outside => 'issued')) x 2 ]) foreach @$workers;
+	eventually($workers, 'events without a transaction are accepted', sub { $_->have_left('outside/1') });
+	each_is($workers, '... and stored', sub { $_->effects_of('outside') }, 'nothing, 2 events');
+	each_is($workers, '... with one warning', sub { $warnings->() - $before{$_} }, 1);
+	return;
+}
+
+sub _check_refused_outside
+{
+	my ($workers) = @_;
+
+	$_->put('outside/1', [ step(enqueue_outside => 'issued') ], []) foreach @$workers;
+	eventually($workers, 'an event without a transaction is refused',
+		sub { $_->have_left('outside/1') && grep { $_->{error} =~ /transaction/ } $_->log_of('outside/1') });
+	each_is($workers, '... and not stored', sub { $_->effects_of('outside') }, 'nothing, 0 events');
+	return;
+}
+
 # The log, traces and metrics.
 sub check_signals
 {
 	my ($workers) = @_;
 	my $trace = '0af7651916cd43dd8448eb211c80319c';
-	my $outside = [ (step(enqueue_outside => 'issued')) x 2 ];
 
 	foreach my $worker (@$workers)
 	{
@@ -203,14 +234,8 @@ sub check_signals
 
 		return $failed > 0 && $failed < @durations;
 	});
-
-	my $warnings = sub { scalar grep { $_->{log} eq 'warning' && $_->{text} =~ /transaction/ } $_->lines('log') };
-	my %before = map { $_ => $warnings->() } @$workers;
-
-	$_->put('outside/1', $outside) foreach @$workers;
-	eventually($workers, 'events without a transaction are accepted', sub { $_->have_left('outside/1') });
-	each_is($workers, '... and stored', sub { $_->effects_of('outside') }, 'nothing, 2 events');
-	each_is($workers, '... with one warning', sub { $warnings->() - $before{$_} }, 1);
+	_check_accepted_outside([ grep { !_refuses_outside($_) } @$workers ]);
+	_check_refused_outside([ grep { _refuses_outside($_) } @$workers ]);
 	return;
 }
 

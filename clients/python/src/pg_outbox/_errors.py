@@ -1,0 +1,70 @@
+"""The library's exceptions, and what it reads from those of others."""
+
+import math
+import re
+from collections.abc import Iterator
+from datetime import timedelta
+
+ALREADY_TAKEN = "OBQ01"
+INSUFFICIENT_PRIVILEGE = "42501"
+LOCK_NOT_AVAILABLE = "55P03"
+QUERY_CANCELED = "57014"
+SERIALIZATION_FAILURE = "40001"
+
+# give_back() allows a year of PostgreSQL's intervals, and keeps 1,000 characters.
+_LONGEST_WAIT = 360 * 86400.0
+_LONGEST_TEXT = 1000
+_UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
+
+
+class RetryAfter(Exception):
+    """Raise it to choose the wait before the next attempt. This attempt counts, so the last one parks the message."""
+
+    def __init__(self, wait: float | timedelta, reason: str = "") -> None:
+        seconds = wait.total_seconds() if isinstance(wait, timedelta) else float(wait)
+        if math.isnan(seconds):
+            raise ValueError("the wait of RetryAfter is not a number")
+        self.seconds = min(max(seconds, 0.0), _LONGEST_WAIT)
+        super().__init__(reason or f"retry in {self.seconds:g} seconds")
+
+
+class Park(Exception):
+    """Raise it to park the message at once, if no retry can help. With outbox 1.6.0, it is an ordinary failure."""
+
+
+class OutsideTransaction(RuntimeError):
+    """A call was refused, because it would not be part of the transaction that it belongs to."""
+
+
+class Unusable(Exception):
+    """The database cannot serve this queue until somebody acts."""
+
+
+def _causes_of(error: BaseException, depth: int = 10) -> Iterator[BaseException]:
+    """Yields the error, the members of a group, and what they were raised from."""
+    yield error
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    for cause in (*members, error.__cause__):
+        if cause is not None and depth > 0:
+            yield from _causes_of(cause, depth - 1)
+
+
+def steering_of(error: BaseException) -> RetryAfter | Park | None:
+    return next((cause for cause in _causes_of(error) if isinstance(cause, RetryAfter | Park)), None)
+
+
+def sqlstate_of(error: BaseException) -> str | None:
+    """Returns the SQLSTATE of a driver's error, also if a framework has wrapped it."""
+    for cause in _causes_of(error):
+        if code := getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None):
+            return str(code)
+    return None
+
+
+def describe(error: BaseException) -> str:
+    """Returns a text that PostgreSQL can store, whatever the error is."""
+    try:
+        text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    except BaseException:
+        text = type(error).__name__
+    return _UNSTORABLE.sub("?", text[:_LONGEST_TEXT])

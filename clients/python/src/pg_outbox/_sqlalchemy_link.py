@@ -1,0 +1,156 @@
+"""Runs an attempt in a transaction of SQLAlchemy, and keeps the handler's session there."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection, Engine, Transaction, event
+from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.orm import Session
+from sqlalchemy.util import greenlet_spawn
+
+from ._attempt import Attempt, Stage
+from ._driver import driver_of
+from ._link import Handle, Link
+from ._scope import current_attempt, is_outside
+from ._sql import SEAL, UNSEAL
+
+T = TypeVar("T")
+
+
+def _place_of(bind: Engine | Connection) -> object:
+    url = bind.engine.url
+    return url.host, url.port, url.database
+
+
+class _HeldListeners:
+    """Stands in for a session's listeners of after_commit, because its commit() only flushes."""
+
+    def __init__(self, listeners: Any) -> None:
+        self._listeners = listeners
+
+    def __call__(self, session: Session) -> None:
+        pass
+
+    def for_modify(self, _: object) -> Any:
+        return self._listeners
+
+
+class SqlalchemyLink(Link):
+    def __init__(self, connection: Connection, sessions: Any, *, is_owned: bool) -> None:
+        super().__init__(driver_of(connection.connection.driver_connection), is_owned=is_owned)
+        self.connection = connection
+        self._sessions = sessions
+        self._transaction: Transaction
+        self._run_listeners: Callable[[], None] | None = None
+
+    @classmethod
+    def open(cls, engine: Engine, sessions: Any) -> "SqlalchemyLink":
+        """It bypasses the application's pool, which may be full, or hold sockets from before a fork."""
+        connection = Connection(engine, engine.pool.recreate().connect())
+        link = cls(connection, sessions, is_owned=True)
+        connection.detach()
+        return link
+
+    async def begin(self, sql: str) -> None:
+        def begin() -> None:
+            self._transaction = self.connection.begin() if self.is_owned else self.connection.begin_nested()
+            # SQLAlchemy sends BEGIN only with a statement of its own.
+            self.connection.exec_driver_sql(SEAL)
+
+        await self._call(begin)
+        await self.driver.execute(sql)
+
+    async def lend(self, attempt: Attempt, handle: Handle) -> None:
+        factory = getattr(self._sessions, "session_factory", self._sessions)
+        session = factory(join_transaction_mode="rollback_only")
+        blocking = getattr(session, "sync_session", session)
+        self._bind(blocking, attempt)
+        self._hold_listeners(blocking)
+        # A scoped_session must give this session to whoever asks for one.
+        registry = getattr(self._sessions, "registry", None)
+        before = registry() if registry and registry.has() else None
+        if registry:
+            registry.set(session)
+        try:
+            await handle(session)
+            await self._call(blocking.commit)
+        finally:
+            if registry and before:
+                registry.set(before)
+            elif registry:
+                registry.clear()
+
+    async def commit(self) -> None:
+        await self.driver.execute(UNSEAL)
+        await self._call(self._transaction.commit)
+
+    async def after_commit(self) -> None:
+        run_listeners, self._run_listeners = self._run_listeners, None
+        if run_listeners:
+            await self._call(run_listeners)
+
+    async def roll_back(self) -> None:
+        if self._transaction.is_active:
+            await self._call(self._transaction.rollback)
+
+    async def close(self) -> None:
+        await super().close()
+        # The driver must not be closed under a running statement.
+        if getattr(self.driver.connection, "closed", True):
+            with suppress(Exception):
+                await self._call(self.connection.invalidate)
+
+    async def _call(self, work: Callable[[], T]) -> T:
+        return await greenlet_spawn(work) if self.connection.dialect.is_async else work()
+
+    def _bind(self, session: Any, attempt: Attempt) -> None:
+        """Flask-SQLAlchemy, the option binds and routing sessions all ignore the attribute bind."""
+        session.bind = self.connection
+        usual_bind = session.get_bind
+
+        def get_bind(*arguments: Any, **options: Any) -> Any:
+            bind = usual_bind(*arguments, **options)
+            if _place_of(bind) != _place_of(self.connection):
+                return bind
+            attempt.check()
+            return self.connection
+
+        session.get_bind = get_bind
+
+    def _hold_listeners(self, session: Any) -> None:
+        listeners = session.dispatch.after_commit.for_modify(session.dispatch)
+        session.dispatch.after_commit = _HeldListeners(listeners)
+
+        def run_listeners() -> None:
+            try:
+                listeners(session)
+            finally:
+                session.close()
+
+        self._run_listeners = run_listeners
+
+
+def _guard(bind: Engine | Connection) -> None:
+    attempt = current_attempt.get()
+    if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
+        return
+    if bind is attempt.link.connection:
+        attempt.check()
+        return
+    is_allowed = attempt.stage >= Stage.COMMITTED or is_outside.get()
+    if not is_allowed and _place_of(bind) == _place_of(attempt.link.connection):
+        attempt.refuse("use the handler's session, or allow a second one with pg_outbox.outside()")
+
+
+@event.listens_for(Engine, "before_cursor_execute")
+def _before_statement(connection: Connection, *_: object) -> None:
+    _guard(connection)
+
+
+@event.listens_for(Session, "before_attach")
+def _before_add(session: Session, row: object) -> None:
+    """A row in a second session that is never flushed would be lost without a statement."""
+    if current_attempt.get():
+        with suppress(UnboundExecutionError):
+            _guard(session.get_bind(type(row)))

@@ -1,0 +1,77 @@
+"""Events and queues for asyncpg. A handler gets the event and a connection."""
+
+from collections.abc import Awaitable, Callable
+from typing import Unpack
+from uuid import UUID
+
+from asyncpg import Connection
+
+from . import _sql
+from ._asyncpg import Asyncpg
+from ._attempt import Attempt
+from ._lent import Lent, unwrap
+from ._link import DriverLink, Handle, Link
+from ._queue import BaseQueue
+from ._scope import refuse_event
+from ._sql import Id, MessageOptions, Options
+
+__all__ = ["AsyncQueue", "aenqueue"]
+
+
+async def aenqueue(
+    connection: Connection,
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    **options: Unpack[Options],
+) -> UUID:
+    """Adds an event to the connection's transaction, and returns its id."""
+    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    driver = Asyncpg(unwrap(connection, Connection))
+    if not driver.is_in_transaction():
+        refuse_event("call it inside connection.transaction()")
+    return UUID((await driver.fetch(statement))[0][0])
+
+
+class _Link(DriverLink):
+    async def lend(self, attempt: Attempt, handle: Handle) -> None:
+        """asyncpg must know of the transaction, or it refuses the handler's transaction() and cursor()."""
+        # A test's connection can be a pool's proxy.
+        connection = getattr(self.driver.connection, "_con", self.driver.connection)
+        outer = connection._top_xact
+        connection._top_xact = outer or connection.transaction()
+        try:
+            await super().lend(attempt, handle)
+        finally:
+            connection._top_xact = outer
+
+
+class AsyncQueue(BaseQueue):
+    """A queue with async handlers. `connect` opens a new connection, which the worker keeps and closes."""
+
+    _is_async = True
+
+    def __init__(
+        self, name: str, connect: Callable[[], Awaitable[Connection]], *, ignore_unknown: bool = False
+    ) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self._open = connect
+
+    async def deliver(
+        self,
+        connection: Connection,
+        aggregate_type: str,
+        aggregate_id: Id,
+        event_type: str,
+        payload: object,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        await self._deliver(_Link(Asyncpg(connection), Lent, is_owned=False), statement)
+
+    async def _connect(self) -> Link:
+        driver = Asyncpg(unwrap(await self._open(), Connection))
+        await driver.use_autocommit()
+        return _Link(driver, Lent, is_owned=True)

@@ -1,0 +1,63 @@
+"""Events and queues for Django, on psycopg or psycopg2. A handler gets only the event, and runs inside atomic()."""
+
+from typing import Unpack
+from uuid import UUID
+
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+
+from . import _sql
+from ._django_link import DjangoLink
+from ._link import Link
+from ._queue import BaseQueue
+from ._scope import refuse_event
+from ._sql import Id, MessageOptions, Options
+from ._steps import finish
+
+__all__ = ["Queue", "enqueue"]
+
+# The management command runs these.
+_queues: list["Queue"] = []
+
+
+def enqueue(
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    *,
+    using: str = DEFAULT_DB_ALIAS,
+    **options: Unpack[Options],
+) -> UUID:
+    """Adds an event to the transaction of the surrounding atomic(), and returns its id."""
+    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    # The blocks of a TestCase must not hide a missing one.
+    blocks = connections[using].atomic_blocks
+    if transaction.get_autocommit(using) or (blocks and all(block._from_testcase for block in blocks)):
+        refuse_event("call it inside transaction.atomic()")
+    with connections[using].cursor() as cursor:
+        cursor.execute(statement.with_placeholders("%s"), statement.values)
+        return UUID(cursor.fetchone()[0])
+
+
+class Queue(BaseQueue):
+    """A queue in the database `using`. Define it once, and import it wherever a handler needs it."""
+
+    def __init__(self, name: str, *, using: str = DEFAULT_DB_ALIAS, ignore_unknown: bool = False) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self.using = using
+        _queues.append(self)
+
+    def deliver(
+        self, aggregate_type: str, aggregate_id: Id, event_type: str, payload: object, **options: Unpack[MessageOptions]
+    ) -> None:
+        """For a test: handles this event now, on the test's connection, and raises the handler's error."""
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        finish(self._deliver(DjangoLink(connections[self.using], is_owned=False), statement))
+
+    async def _connect(self) -> Link:
+        wrapper = connections.create_connection(self.using)
+        options = {name: value for name, value in wrapper.settings_dict["OPTIONS"].items() if name != "pool"}
+        wrapper.settings_dict = wrapper.settings_dict | {"OPTIONS": options, "AUTOCOMMIT": True}
+        # The connection has a thread of its own, in which the ORM finds it.
+        connections[self.using] = wrapper
+        return DjangoLink(wrapper, is_owned=True)

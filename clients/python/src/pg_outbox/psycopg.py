@@ -1,0 +1,145 @@
+"""Events and queues for psycopg 3. A handler gets the event and a connection."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, NoReturn, Unpack
+from uuid import UUID
+
+from psycopg import AsyncConnection, Connection
+
+from . import _sql
+from ._driver import Driver
+from ._lent import Lent, unwrap
+from ._link import DriverLink, Link
+from ._psycopg import AsyncPsycopg, Psycopg
+from ._queue import BaseQueue
+from ._scope import refuse_event
+from ._sql import Id, MessageOptions, Options
+from ._steps import finish
+
+__all__ = ["AsyncQueue", "Queue", "aenqueue", "enqueue"]
+
+_ROLLBACK = "a handler cannot roll back and go on: raise an exception, or use connection.transaction()"
+
+
+def enqueue(
+    connection: Connection[Any],
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    **options: Unpack[Options],
+) -> UUID:
+    """Adds an event to the connection's transaction, and returns its id."""
+    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    return finish(_enqueue(Psycopg(unwrap(connection, Connection)), statement))
+
+
+async def aenqueue(
+    connection: AsyncConnection[Any],
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    **options: Unpack[Options],
+) -> UUID:
+    """Adds an event to the connection's transaction, and returns its id."""
+    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    return await _enqueue(AsyncPsycopg(unwrap(connection, AsyncConnection)), statement)
+
+
+async def _enqueue(driver: Driver, statement: _sql.Statement) -> UUID:
+    if driver.connection.autocommit and not driver.is_in_transaction():
+        refuse_event("call it inside connection.transaction()")
+    return UUID((await driver.fetch(statement))[0][0])
+
+
+class _LentConnection(Lent):
+    """The worker commits, so commit() and the end of a with block do nothing."""
+
+    __slots__ = ()
+
+    def commit(self) -> None:
+        self._attempt.check()
+
+    def rollback(self) -> NoReturn:
+        self._attempt.refuse(_ROLLBACK)
+
+    def __enter__(self) -> "_LentConnection":
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind:
+            self._attempt.doom(_ROLLBACK)
+
+
+class _LentAsyncConnection(Lent):
+    __slots__ = ()
+
+    async def commit(self) -> None:
+        self._attempt.check()
+
+    async def rollback(self) -> NoReturn:
+        self._attempt.refuse(_ROLLBACK)
+
+    async def __aenter__(self) -> "_LentAsyncConnection":
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind:
+            self._attempt.doom(_ROLLBACK)
+
+
+class Queue(BaseQueue):
+    """A queue with blocking handlers. `connect` opens a new connection, which the worker keeps and closes."""
+
+    def __init__(self, name: str, connect: Callable[[], Connection[Any]], *, ignore_unknown: bool = False) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self._open = connect
+
+    def deliver(
+        self,
+        connection: Connection[Any],
+        aggregate_type: str,
+        aggregate_id: Id,
+        event_type: str,
+        payload: object,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        finish(self._deliver(DriverLink(Psycopg(connection), _LentConnection, is_owned=False), statement))
+
+    async def _connect(self) -> Link:
+        driver = Psycopg(unwrap(self._open(), Connection))
+        await driver.use_autocommit()
+        return DriverLink(driver, _LentConnection, is_owned=True)
+
+
+class AsyncQueue(BaseQueue):
+    """A queue with async handlers. `connect` opens a new connection, which the worker keeps and closes."""
+
+    _is_async = True
+
+    def __init__(
+        self, name: str, connect: Callable[[], Awaitable[AsyncConnection[Any]]], *, ignore_unknown: bool = False
+    ) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self._open = connect
+
+    async def deliver(
+        self,
+        connection: AsyncConnection[Any],
+        aggregate_type: str,
+        aggregate_id: Id,
+        event_type: str,
+        payload: object,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        await self._deliver(DriverLink(AsyncPsycopg(connection), _LentAsyncConnection, is_owned=False), statement)
+
+    async def _connect(self) -> Link:
+        driver = AsyncPsycopg(unwrap(await self._open(), AsyncConnection))
+        await driver.use_autocommit()
+        return DriverLink(driver, _LentAsyncConnection, is_owned=True)

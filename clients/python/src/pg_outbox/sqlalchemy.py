@@ -1,0 +1,137 @@
+"""Events and queues for SQLAlchemy 2. A handler gets the event and a session, whose commit() only flushes."""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Unpack
+from uuid import UUID
+
+from sqlalchemy import Connection, Engine, text
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import greenlet_spawn
+
+from . import _sql
+from ._link import Link
+from ._queue import BaseQueue
+from ._scope import refuse_event
+from ._sql import Id, MessageOptions, Options
+from ._sqlalchemy_link import SqlalchemyLink
+from ._steps import finish
+
+if TYPE_CHECKING:
+    # This module needs greenlet, which a blocking application may lack.
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session, async_sessionmaker
+
+__all__ = ["AsyncQueue", "Queue", "aenqueue", "enqueue"]
+
+
+def enqueue(
+    session: Session | scoped_session[Any] | Connection,
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    **options: Unpack[Options],
+) -> UUID:
+    """Flushes the session, adds an event to its transaction, and returns the event's id."""
+    if isinstance(session, Connection):
+        connection = session
+    elif isinstance(session, Session | scoped_session):
+        # The aggregate's row is locked first, so its events are in the order of its changes.
+        session.flush()
+        connection = session.connection()
+    else:
+        raise TypeError(f"expected a Session or a Connection, but got {type(session).__name__}")
+    if getattr(connection.connection.dbapi_connection, "autocommit", False):
+        refuse_event("use a session without AUTOCOMMIT")
+    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    values = {f"p{number}": value for number, value in enumerate(statement.values, 1)}
+    return UUID(connection.execute(text(statement.with_placeholders(":p{}")), values).scalar_one())
+
+
+async def aenqueue(
+    session: "AsyncSession | async_scoped_session[Any] | AsyncConnection",
+    aggregate_type: str,
+    aggregate_id: Id,
+    event_type: str,
+    payload: object,
+    **options: Unpack[Options],
+) -> UUID:
+    """Flushes the session, adds an event to its transaction, and returns the event's id."""
+    own: Any = session() if callable(session) else session
+    event_id: UUID = await own.run_sync(enqueue, aggregate_type, aggregate_id, event_type, payload, **options)
+    return event_id
+
+
+def _engine_of(sessions: Any) -> Engine:
+    session = getattr(sessions, "session_factory", sessions)()
+    engine: Engine = getattr(session, "sync_session", session).get_bind().engine
+    return engine
+
+
+def _link_of_test(session: Session | scoped_session[Any], sessions: Any) -> Link:
+    session.flush()
+    session.expire_all()
+    return SqlalchemyLink(session.connection(), sessions, is_owned=False)
+
+
+class Queue(BaseQueue):
+    """A queue with blocking handlers, in the database that `sessions` is bound to."""
+
+    def __init__(
+        self, name: str, sessions: sessionmaker[Any] | scoped_session[Any], *, ignore_unknown: bool = False
+    ) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self._sessions = sessions
+        self._engine: Engine | None = None
+        # Flask-SQLAlchemy knows its engine only in an application's context, which the worker's threads may lack.
+        with suppress(Exception):
+            self._engine = _engine_of(sessions)
+
+    def deliver(
+        self,
+        session: Session | scoped_session[Any],
+        aggregate_type: str,
+        aggregate_id: Id,
+        event_type: str,
+        payload: object,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """For a test: handles this event now, in the session's transaction, and raises the handler's error."""
+        link = _link_of_test(session, self._sessions)
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        finish(self._deliver(link, statement))
+
+    async def _connect(self) -> Link:
+        return SqlalchemyLink.open(self._engine or _engine_of(self._sessions), self._sessions)
+
+
+class AsyncQueue(BaseQueue):
+    """A queue with async handlers, in the database that `sessions` is bound to."""
+
+    _is_async = True
+
+    def __init__(
+        self,
+        name: str,
+        sessions: "async_sessionmaker[Any] | async_scoped_session[Any]",
+        *,
+        ignore_unknown: bool = False,
+    ) -> None:
+        super().__init__(name, ignore_unknown=ignore_unknown)
+        self._sessions = sessions
+
+    async def deliver(
+        self,
+        session: "AsyncSession",
+        aggregate_type: str,
+        aggregate_id: Id,
+        event_type: str,
+        payload: object,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """For a test: handles this event now, in the session's transaction, and raises the handler's error."""
+        link = await session.run_sync(_link_of_test, self._sessions)
+        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        await self._deliver(link, statement)
+
+    async def _connect(self) -> Link:
+        return await greenlet_spawn(SqlalchemyLink.open, _engine_of(self._sessions), self._sessions)

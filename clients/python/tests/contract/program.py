@@ -1,0 +1,69 @@
+"""The library's program for the common suite. test/t/libraries/README.md says what it must do."""
+
+import asyncio
+import importlib
+import json
+import os
+import signal
+import sys
+from typing import Any
+
+import signals
+from steps import Script, run_async, run_blocking
+
+from pg_outbox import Event, Worker
+
+
+def register(queue: Any, client: Any, options: dict[str, Any]) -> None:
+    def blocking(event: Event[Script], *handle: Any) -> None:
+        run_blocking(client(*handle), [event], options["gates"])
+
+    def blocking_batch(events: list[Event[Script]], *handle: Any) -> None:
+        signals.emit(batch=[str(event.id) for event in events])
+        run_blocking(client(*handle), events, options["gates"])
+
+    async def concurrent(event: Event[Script], handle: Any) -> None:
+        await run_async(client(handle), [event], options["gates"])
+
+    async def concurrent_batch(events: list[Event[Script]], handle: Any) -> None:
+        signals.emit(batch=[str(event.id) for event in events])
+        await run_async(client(handle), events, options["gates"])
+
+    if "batchSize" in options:
+        queue.on_batch("run", size=options["batchSize"])(concurrent_batch if client.is_async else blocking_batch)
+    else:
+        queue.on("run")(concurrent if client.is_async else blocking)
+
+
+def url_of(options: dict[str, Any], port: int) -> str:
+    return "postgresql://{user}:{password}@{host}:{port}/{database}".format_map(options | {"port": port})
+
+
+def worker_of(options: dict[str, Any]) -> Worker:
+    family, _, variant = options["client"].partition("_")
+    module = importlib.import_module(f"with_{family}")
+    client = module.AsyncClient if variant == "async" or family == "asyncpg" else module.Client
+    queue = client.create_queue(options | {"url": url_of(options, options["port"])}, options.get("lenient", False))
+    register(queue, client, options)
+    listen = options.get("listen", True)
+    return Worker(
+        queue,
+        concurrency=options["concurrency"],
+        grace=1,
+        timeout=options.get("timeoutMs", 0) / 1000 or None,
+        poll_interval=options.get("pollMs", 0) / 1000 or None,
+        listen=listen if isinstance(listen, bool) else url_of(options, listen),
+    )
+
+
+async def serve(worker: Worker) -> None:
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    async with worker:
+        await stop.wait()
+    # An orderly exit would wait for the handlers that hang.
+    os._exit(0)
+
+
+signals.install()
+asyncio.run(serve(worker_of(json.loads(sys.argv[1]))))

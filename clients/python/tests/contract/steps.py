@@ -1,0 +1,183 @@
+"""Does what a payload says. With a blocking client, the coroutines never suspend, and branches are threads."""
+
+import asyncio
+import os
+import signal
+import threading
+import time
+from collections.abc import Coroutine
+from concurrent import futures
+from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from signals import emit
+
+from pg_outbox import Event, Park, RetryAfter, cancelled
+from pg_outbox._steps import finish
+
+INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
+
+
+@dataclass
+class Step:
+    do: str
+    text: str = ""
+    steps: list["Step"] = field(default_factory=list)
+
+
+@dataclass
+class Script:
+    attempts: list[list[Step]]
+
+
+class Unreadable(Exception):
+    def __str__(self) -> str:
+        raise SystemExit("this error has no text")
+
+
+class Threads:
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251
+
+    async def await_cancel(self) -> None:
+        cancelled(wait=3600)
+
+    def start(self, steps: Coroutine[Any, Any, None]) -> futures.Future[None]:
+        outcome = futures.Future()
+
+        def run() -> None:
+            try:
+                outcome.set_result(finish(steps))
+            except Exception as error:
+                outcome.set_exception(error)
+
+        threading.Thread(target=copy_context().run, args=[run], daemon=True).start()
+        return outcome
+
+    async def gather(self, branches: list[futures.Future[None]]) -> None:
+        for branch in futures.as_completed(branches):
+            branch.result()
+
+
+class Tasks:
+    sleep = staticmethod(asyncio.sleep)
+
+    def __init__(self) -> None:
+        self.cancellation = asyncio.Event()
+
+    async def await_cancel(self) -> None:
+        await self.cancellation.wait()
+
+    def start(self, steps: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(steps)
+        running.add(task)
+        task.add_done_callback(running.discard)
+        return task
+
+    async def gather(self, branches: list[asyncio.Task[None]]) -> None:
+        await asyncio.gather(*branches)
+
+
+# The event loop keeps only weak references to its tasks.
+running: set[asyncio.Task[None]] = set()
+
+
+@dataclass
+class Run:
+    client: Any
+    branches: Threads | Tasks
+    event: Event[Script]
+    gates: Path
+
+    async def all_of(self, steps: list[Step]) -> None:
+        for step in steps:
+            await self.one(step)
+
+    async def one(self, step: Step) -> None:
+        match step.do:
+            case "write" | "add":
+                await getattr(self.client, step.do)(self.row(step.text))
+            case "sql":
+                await self.client.sql(step.text)
+            case "commit" | "rollback" | "reconnect":
+                await getattr(self.client, step.do)()
+            case "repository":
+                await self.client.repository(lambda: self.all_of(step.steps))
+            case "enqueue" | "enqueue_outside":
+                await getattr(self.client, step.do)("invoice", self.event.aggregate_id, step.text, {})
+            case "try" | "list" | "all" | "detach" | "wait" | "hang" | "await_cancel":
+                await self.flow(step)
+            case "note":
+                self.note(step.text)
+            case "exit":
+                os.kill(os.getpid(), signal.SIGKILL)
+            case _:
+                raise error_of(step)
+
+    async def flow(self, step: Step) -> None:
+        match step.do:
+            case "try":
+                for each in step.steps:
+                    with suppress(Exception):
+                        await self.one(each)
+            case "list":
+                await self.all_of(step.steps)
+            case "all":
+                await self.branches.gather([self.branches.start(self.one(each)) for each in step.steps])
+            case "detach":
+                self.branches.start(self.one(Step("try", steps=[Step("list", steps=step.steps)])))
+            case "wait":
+                while not (self.gates / step.text).exists():
+                    await self.branches.sleep(0.05)
+            case "hang":
+                await self.branches.sleep(86400)
+            case "await_cancel":
+                await self.branches.await_cancel()
+                self.note("cancelled")
+                raise asyncio.CancelledError
+
+    def row(self, name: str) -> dict[str, Any]:
+        event = self.event
+        where = {"queue": self.client.queue_name, "aggregate": event.aggregate_id}
+        return where | {"event": event.id, "attempt": event.attempt, "name": name}
+
+    def note(self, text: str) -> None:
+        emit(note=text, event=str(self.event.id), attempt=self.event.attempt)
+
+
+def error_of(step: Step) -> Exception:
+    match step.do:
+        case "fail":
+            return RuntimeError(step.text.replace("<nul>", "\0").replace("<surrogate>", "\ud83d"))
+        case "fail_oddly":
+            return Unreadable()
+        case "retry_after":
+            return RetryAfter(int(step.text) / 1000)
+        case "park":
+            return Park(step.text)
+    return ValueError(f"unknown step {step.do}")
+
+
+async def _run(client: Any, branches: Threads | Tasks, events: list[Event[Script]], gates: str) -> None:
+    for event in events:
+        attempts = event.payload.attempts
+        await Run(client, branches, event, Path(gates)).all_of(attempts[min(event.attempt, len(attempts)) - 1])
+
+
+def run_blocking(client: Any, events: list[Event[Script]], gates: str) -> None:
+    finish(_run(client, Threads(), events, gates))
+
+
+async def run_async(client: Any, events: list[Event[Script]], gates: str) -> None:
+    """The steps have a task of their own, so that only await_cancel learns of a cancellation."""
+    tasks = Tasks()
+    task = tasks.start(_run(client, tasks, events, gates))
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            tasks.cancellation.set()
+    task.result()

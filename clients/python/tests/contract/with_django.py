@@ -1,0 +1,83 @@
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+
+import django
+from django.conf import settings
+from django.db import close_old_connections, connections, models, transaction
+
+from pg_outbox.django import Queue, enqueue
+
+
+@cache
+def effects():
+    """A model can be defined only after django.setup()."""
+
+    class Effect(models.Model):
+        n = models.BigAutoField(primary_key=True)
+        queue = models.TextField()
+        aggregate = models.TextField()
+        event = models.UUIDField()
+        attempt = models.IntegerField()
+        name = models.TextField()
+
+        class Meta:
+            app_label = "contract"
+            db_table = "effects"
+
+    return Effect.objects
+
+
+class Client:
+    """The handle is the connection of the handler's thread. A branch takes it along, or it would have a second one."""
+
+    is_async = False
+
+    @classmethod
+    def create_queue(cls, options, ignore_unknown):
+        database = {name.upper(): options[name] for name in ("host", "port", "user", "password")}
+        database |= {"ENGINE": "django.db.backends.postgresql", "NAME": options["database"]}
+        settings.configure(DATABASES={"default": database}, LOGGING_CONFIG=None)
+        django.setup()
+        effects()
+        cls.queue_name = options["queue"]
+        return Queue(cls.queue_name, ignore_unknown=ignore_unknown)
+
+    def __init__(self):
+        self._connection = connections["default"]
+
+    def connection(self):
+        connections["default"] = self._connection
+        return self._connection
+
+    async def write(self, row):
+        self.connection()
+        effects().create(**row)
+
+    add = write
+
+    async def sql(self, text):
+        with self.connection().cursor() as cursor:
+            cursor.execute(text)
+
+    async def commit(self):
+        self.connection().commit()
+
+    async def rollback(self):
+        self.connection().rollback()
+
+    async def reconnect(self):
+        close_old_connections()
+        self.connection().close()
+        self.connection().connect()
+
+    async def repository(self, work):
+        with transaction.atomic():
+            await work()
+
+    async def enqueue(self, *event):
+        self.connection()
+        enqueue(*event)
+
+    async def enqueue_outside(self, *event):
+        with ThreadPoolExecutor() as executor:
+            executor.submit(enqueue, *event).result()

@@ -1,0 +1,118 @@
+"""The blocking client is on psycopg2, and the other on asyncpg."""
+
+from uuid import UUID
+
+from sqlalchemy import create_engine, insert
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+
+from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
+
+AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Effect(Base):
+    __tablename__ = "effects"
+
+    n: Mapped[int] = mapped_column(primary_key=True)
+    queue: Mapped[str]
+    aggregate: Mapped[str]
+    event: Mapped[UUID]
+    attempt: Mapped[int]
+    name: Mapped[str]
+
+
+def engine_of(create, driver, options):
+    return create(options["url"].replace(":", f"+{driver}:", 1), pool_size=options["poolSize"], max_overflow=0)
+
+
+class Client:
+    is_async = False
+
+    @classmethod
+    def create_queue(cls, options, ignore_unknown):
+        cls.queue_name, cls.engine = options["queue"], engine_of(create_engine, "psycopg2", options)
+        return Queue(cls.queue_name, sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
+
+    def __init__(self, session):
+        self.session = session
+
+    async def write(self, row):
+        self.session.flush()
+        self.session.execute(insert(Effect).values(row))
+
+    async def add(self, row):
+        self.session.add(Effect(**row))
+
+    async def sql(self, text):
+        self.session.connection().exec_driver_sql(text)
+
+    async def commit(self):
+        self.session.commit()
+
+    async def rollback(self):
+        self.session.rollback()
+
+    async def reconnect(self):
+        self.session.rollback()
+        self.session.connection()
+
+    async def repository(self, work):
+        with self.session.begin_nested():
+            await work()
+        self.session.commit()
+
+    async def enqueue(self, *event):
+        enqueue(self.session, *event)
+
+    async def enqueue_outside(self, *event):
+        with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:
+            enqueue(connection, *event)
+
+
+class AsyncClient:
+    is_async = True
+
+    @classmethod
+    def create_queue(cls, options, ignore_unknown):
+        cls.queue_name, cls.engine = options["queue"], engine_of(create_async_engine, "asyncpg", options)
+        return AsyncQueue(cls.queue_name, async_sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
+
+    def __init__(self, session):
+        self.session = session
+
+    async def write(self, row):
+        await self.session.flush()
+        await self.session.execute(insert(Effect).values(row))
+
+    async def add(self, row):
+        self.session.add(Effect(**row))
+
+    async def sql(self, text):
+        await (await self.session.connection()).exec_driver_sql(text)
+
+    async def commit(self):
+        await self.session.commit()
+
+    async def rollback(self):
+        await self.session.rollback()
+
+    async def reconnect(self):
+        await self.session.rollback()
+        await self.session.connection()
+
+    async def repository(self, work):
+        async with self.session.begin_nested():
+            await work()
+        await self.session.commit()
+
+    async def enqueue(self, *event):
+        await aenqueue(self.session, *event)
+
+    async def enqueue_outside(self, *event):
+        async with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:
+            await aenqueue(connection, *event)
