@@ -5,6 +5,7 @@ from typing import Unpack
 from uuid import UUID
 
 from asyncpg import Connection
+from asyncpg.connection import _ConnectionProxy
 
 from . import _sql
 from ._asyncpg import Asyncpg
@@ -32,6 +33,12 @@ async def aenqueue(
     if not driver.is_in_transaction():
         refuse_event("call it inside connection.transaction()")
     return UUID((await driver.fetch(statement))[0][0])
+
+
+class _LentConnection(Lent, _ConnectionProxy):  # type: ignore[misc]
+    """asyncpg's own isinstance() accepts only a connection or one of its proxies."""
+
+    __slots__ = ()
 
 
 class _Link(DriverLink):
@@ -69,9 +76,9 @@ class AsyncQueue(BaseQueue):
     ) -> None:
         """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
         statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
-        await self._deliver(_Link(Asyncpg(connection), Lent, is_owned=False), statement)
+        await self._deliver(_Link(Asyncpg(connection), _LentConnection, is_owned=False), statement)
 
     async def _connect(self) -> Link:
         driver = Asyncpg(unwrap(await self._open(), Connection))
         await driver.use_autocommit()
-        return _Link(driver, Lent, is_owned=True)
+        return _Link(driver, _LentConnection, is_owned=True)

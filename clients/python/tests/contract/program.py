@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from typing import Any
+from urllib.parse import quote
 
 import signals
 from steps import Script, run_async, run_blocking
@@ -36,7 +37,8 @@ def register(queue: Any, client: Any, options: dict[str, Any]) -> None:
 
 
 def url_of(options: dict[str, Any], port: int) -> str:
-    return "postgresql://{user}:{password}@{host}:{port}/{database}".format_map(options | {"port": port})
+    changed = {"port": port, "password": quote(options["password"])}
+    return "postgresql://{user}:{password}@{host}:{port}/{database}".format_map(options | changed)
 
 
 def worker_of(options: dict[str, Any]) -> Worker:
