@@ -1,0 +1,164 @@
+"""The command pg-outbox, and Django's command outbox_worker, each as a process of its own."""
+
+import os
+import signal
+import subprocess
+import sys
+from uuid import uuid4
+
+import psycopg
+import pytest
+
+HANDLERS = """
+import os, sys
+import psycopg
+from pg_outbox.psycopg import Queue
+
+billing = Queue(os.environ["QUEUE"], psycopg.connect)
+empty = Queue(os.environ["QUEUE"], psycopg.connect)
+
+@billing.on("placed")
+def bill(event, connection):
+    print("began", event.aggregate_id, flush=True)
+    sys.stdin.readline()
+"""
+SETTINGS = """
+import os
+
+INSTALLED_APPS = ["pg_outbox", "shop", "mail"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}}
+"""
+SHOP = """
+import os
+from pg_outbox.django import Queue
+
+billing = Queue(os.environ["QUEUE"])
+billing.on("placed")(lambda event: print("shop", event.aggregate_id))
+"""
+MAIL = """
+from shop.outbox_handlers import billing
+
+billing.on("paid")(lambda event: print("mail", event.aggregate_id))
+"""
+PG_OUTBOX = ("-m", "pg_outbox")
+MANAGE = ("-m", "django", "outbox_worker", "--settings=settings", "--until-idle")
+
+
+class Project:
+    """A folder with handlers, and a queue of its own."""
+
+    def __init__(self, folder, connection):
+        self.folder, self.connection, self.queue = folder, connection, f"q{uuid4().hex}"
+        connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s)", [self.queue])
+        files = {"handlers": HANDLERS, "settings": SETTINGS, "shop/outbox_handlers": SHOP, "mail/outbox_handlers": MAIL}
+        for name, text in files.items():
+            self.write(name, text)
+
+    def write(self, module, text):
+        path = self.folder / f"{module}.py"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+
+    def put(self, aggregate_id, event_type="placed"):
+        query = "SELECT outbox.put_message(%s, 'order', %s, %s, '{}')"
+        self.connection.execute(query, [self.queue, aggregate_id, event_type])
+
+    def attempts(self):
+        query = "SELECT attempts FROM outbox.queued_message m JOIN outbox.queue q ON q.id = m.queue WHERE q.name = %s"
+        return [attempts for (attempts,) in self.connection.execute(query, [self.queue])]
+
+    def start(self, *arguments, **variables):
+        environment = os.environ | {"QUEUE": self.queue} | variables
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        return subprocess.Popen([sys.executable, *arguments], cwd=self.folder, env=environment, text=True, **pipes)
+
+    def run(self, *arguments, **variables):
+        process = self.start(*arguments, **variables)
+        output, _ = process.communicate()
+        return process.returncode, output
+
+
+@pytest.fixture
+def project(tmp_path):
+    with psycopg.connect(autocommit=True) as connection:
+        yield Project(tmp_path, connection)
+
+
+def test_until_idle_handles_all_that_is_due(project):
+    for _ in range(3):
+        project.put("1")
+    assert project.run(*PG_OUTBOX, "handlers:billing", "--until-idle") == (0, "began 1\n" * 3)
+    assert project.attempts() == []
+
+
+def test_sigterm_finishes_the_running_handler(project):
+    project.put("1")
+    with project.start(*PG_OUTBOX, "handlers:billing", "--grace=600") as process:
+        assert process.stdout.readline() == "began 1\n"
+        process.send_signal(signal.SIGTERM)
+        assert process.communicate() == ("", None)
+    assert (process.returncode, project.attempts()) == (0, [])
+
+
+def test_a_handler_that_outlasts_the_grace_loses_no_attempt(project):
+    project.put("1")
+    with project.start(*PG_OUTBOX, "handlers:billing", "--grace=0") as process:
+        assert process.stdout.readline() == "began 1\n"
+        process.send_signal(signal.SIGTERM)
+        process.wait()
+    assert (process.returncode, project.attempts()) == (0, [0])
+
+
+def test_the_command_exits_once_too_many_threads_hang(project):
+    project.write("few", "from pg_outbox import _loop\n_loop._MAX_HANGING = 1\nfrom handlers import billing")
+    project.put("1")
+    with project.start(*PG_OUTBOX, "few:billing", "--timeout=0.1", "--concurrency=1") as process:
+        assert "go on after their end" in process.stdout.read()
+    assert process.returncode == 1
+
+
+@pytest.mark.parametrize(
+    ("path", "words"),
+    [
+        ("handlers", "such as shop.handlers:billing"),
+        ("shpo.handlers:billing", 'no module "shpo.handlers"'),
+        ("handlers:biling", "billing, empty"),
+        ("handlers:empty", "has no handler"),
+    ],
+)
+def test_a_wrong_path_gets_one_line(project, path, words):
+    code, output = project.run(*PG_OUTBOX, path)
+    assert (code, output.count("\n")) == (1, 1)
+    assert words in output
+
+
+def test_a_missing_queue_gets_advice(project):
+    code, output = project.run(*PG_OUTBOX, "handlers:billing", "--until-idle", QUEUE="missing")
+    assert (code, output.count("\n")) == (1, 1)
+    assert "subscribe_queue()" in output
+
+
+def test_a_worker_without_a_grant_logs_advice_and_goes_on(project):
+    role = f"r{uuid4().hex}"
+    project.connection.execute(f"CREATE ROLE {role} LOGIN")
+    project.put("1")
+    with project.start(*PG_OUTBOX, "handlers:billing", PGUSER=role) as process:
+        assert "grant_consumer()" in process.stdout.readline()
+        project.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
+        project.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [project.queue, role])
+        assert "began 1\n" in process.stdout
+        process.terminate()
+
+
+def test_django_finds_the_handlers_of_each_application(project):
+    project.put("1")
+    project.put("1", "paid")
+    assert project.run(*MANAGE) == (0, "shop 1\nmail 1\n")
+
+
+def test_django_refuses_an_unknown_queue_and_one_that_is_defined_twice(project):
+    code, output = project.run(*MANAGE, "biling")
+    assert (code, project.queue in output) == (1, True)
+    project.write("mail/outbox_handlers", SHOP)
+    code, output = project.run(*MANAGE)
+    assert (code, "twice" in output) == (1, True)

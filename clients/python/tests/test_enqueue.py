@@ -1,0 +1,91 @@
+"""enqueue() passes all its options, and belongs to the caller's transaction."""
+
+import os
+from datetime import UTC, datetime
+from uuid import uuid4
+
+import psycopg
+import pytest
+
+from pg_outbox import OutsideTransaction, outside
+from pg_outbox.psycopg import aenqueue, enqueue
+
+
+def stored(connection, event_id):
+    query = "SELECT to_jsonb(e) FROM outbox.events e WHERE event_id = %s"
+    return [event for (event,) in connection.execute(query, [event_id])]
+
+
+def test_all_options_reach_the_event():
+    options = {
+        "headers": {"tenant": "a%s{}"},
+        "aggregate_version": 2**40,
+        "subject": "outbox.special",
+        "priority": 1,
+        "content_type": "application/vnd.shop+json",
+        "dataschema": "https://example.org/placed",
+    }
+    times = {"occurred_at": datetime(2020, 1, 2, tzinfo=UTC), "not_before": datetime(2020, 3, 4, tzinfo=UTC)}
+    event_id = uuid4()
+    with psycopg.connect() as connection:
+        for on_conflict in "error", "return":
+            more = {"event_id": event_id, "on_conflict": on_conflict}
+            assert enqueue(connection, "order", 7, "placed", {"n": 2**80}, **options, **times, **more) == event_id
+            connection.commit()
+        (event,) = stored(connection, event_id)
+    assert {name: event[name] for name in options} == options
+    assert {name: datetime.fromisoformat(event[name]) for name in times} == times
+    assert (event["aggregate_id"], event["payload"]) == ("7", {"n": 2**80})
+
+
+def test_a_rollback_takes_the_event_along():
+    with psycopg.connect() as connection:
+        event_id = enqueue(connection, "order", 7, "placed", {})
+        connection.rollback()
+        assert not stored(connection, event_id)
+
+
+def test_an_event_without_a_transaction_needs_outside():
+    with psycopg.connect(autocommit=True) as connection:
+        with pytest.raises(OutsideTransaction):
+            enqueue(connection, "order", 7, "placed", {})
+        with outside():
+            assert stored(connection, enqueue(connection, "order", 7, "placed", {}))
+
+
+@pytest.mark.parametrize(
+    ("aggregate_id", "options"), [(None, {}), (7, {"priorty": 1}), (7, {"not_before": datetime(2030, 1, 1)})]
+)
+def test_a_mistake_is_refused_before_any_statement(aggregate_id, options):
+    with psycopg.connect() as connection:
+        with pytest.raises((TypeError, ValueError)):
+            enqueue(connection, "order", aggregate_id, "placed", {}, **options)
+        assert connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+
+
+async def test_the_other_kind_of_connection_is_refused():
+    async with await psycopg.AsyncConnection.connect() as connection:
+        with pytest.raises(TypeError):
+            enqueue(connection, "order", 7, "placed", {})
+        assert await aenqueue(connection, "order", 7, "placed", {})
+
+
+async def test_asyncpg_takes_a_connection_of_a_pool_but_not_the_pool():
+    asyncpg = pytest.importorskip("asyncpg")
+    from pg_outbox.asyncpg import aenqueue
+
+    async with asyncpg.create_pool(host=os.environ["PGHOST"], min_size=1) as pool:
+        with pytest.raises(TypeError):
+            await aenqueue(pool, "order", 7, "placed", {})
+        async with pool.acquire() as connection, connection.transaction():
+            assert await aenqueue(connection, "order", 7, "placed", {})
+
+
+def test_an_event_carries_the_current_trace():
+    from opentelemetry import trace
+
+    span = trace.NonRecordingSpan(trace.SpanContext(0xAB, 0xCD, is_remote=False))
+    with psycopg.connect() as connection, trace.use_span(span):
+        event_id = enqueue(connection, "order", 7, "placed", {})
+        connection.commit()
+        assert f"00-{0xAB:032x}-{0xCD:016x}-00" in str(stored(connection, event_id))
