@@ -3,7 +3,7 @@
 #   make install LINK_PREFIX=                 without links to the commands in /usr/local
 #   make TEST_POINTS=1                        with the pause points that test/t/ uses
 #   make WERROR=1                             warnings are errors
-#   make dist                                 archives of the last commit
+#   make dist                                 archives and the Python wheel of the last commit
 
 EXTENSION = outbox
 EXTVERSION = $(shell sed -n "s/^default_version *= *'\(.*\)'/\1/p" outbox.control)
@@ -127,6 +127,7 @@ dist:
 	TZ=UTC git archive --format=zip --prefix=$(RELEASE)/ -o $(RELEASE).zip HEAD
 	git -c tar.umask=0022 archive --format=tar --prefix=$(RELEASE)/ HEAD | gzip -9n >$(RELEASE).tar.gz
 	sha256sum $(RELEASE).zip $(RELEASE).tar.gz
+	scripts/dist-python
 .PHONY: dist
 
 # TAP tests find their modules in test/perl/, and talk to NATS through a tool of ours.

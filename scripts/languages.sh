@@ -2,7 +2,7 @@
 # OUTBOX_TEST_WITHOUT names the languages whose tests a run leaves out, on a machine that lacks their packages.
 # scripts/test sources this file.
 
-LANGUAGES=(dotnet typescript)
+LANGUAGES=(dotnet python typescript)
 IFS=', ' read -r -a LEFT_OUT <<<"${OUTBOX_TEST_WITHOUT:-}"
 
 is_left_out() { [[ " ${LEFT_OUT[*]} " == *" $1 "* ]]; }
@@ -15,10 +15,15 @@ check_left_out_languages() {
 	done
 }
 
-# has_language FILE LANGUAGE: whether a TAP file tests that language. TypeScript has all that needs packages from npm.
+# has_language FILE LANGUAGE: whether a TAP file tests that language. TypeScript has all that needs packages from npm,
+# and Python all that needs its environments from conda-forge.
 has_language() {
 	[[ $1 != "$2"/* && $1 != "libraries/$2.pl" ]] || return 0
-	[ "$2" = typescript ] && grep -qE '^needs_npm|\bnpm_folder\(' "$ROOT/test/t/$1"
+	case $2 in
+		python) grep -q '^needs_python' "$ROOT/test/t/$1" ;;
+		typescript) grep -qE '^needs_npm|\bnpm_folder\(' "$ROOT/test/t/$1" ;;
+		*) return 1 ;;
+	esac
 }
 
 # without_left_out RUN...: prints those of the TAP runs that stay.

@@ -33,12 +33,14 @@ my @all = tests_without('');
 my %stays = map { $_ => 1 } tests_without('typescript');
 my @without_both = tests_without('dotnet,typescript');
 
-like("@all", qr{ $_/}, "a run has the tests of $_") foreach qw(dotnet typescript);
+like("@all", qr{ $_/}, "a run has the tests of $_") foreach qw(dotnet python typescript);
 is_deeply([ tests_without('dotnet') ], [ grep { !m{^(?:libraries/)?dotnet\b} } @all ], 'it can leave out dotnet alone');
 is_deeply([ grep { /typescript/ } keys %stays ], [], '... or typescript');
 ok(!$stays{'manual/mikro_orm.pl'}, '... with the other files that need npm');
 ok($stays{$_}, "... but not $_") foreach qw(lint dotnet/queues.pl manual/pages.pl);
 is_deeply(\@without_both, [ grep { $stays{$_} && !/dotnet/ } @all ], '... or both');
+is_deeply([ grep { /python/ || /^(.*\.pl)/ && slurp_file("$root/test/t/$1") =~ /^needs_pytho[n]/m } tests_without('python') ],
+	[], '... or python, with the other files that need its environments');
 
 # These words make scripts/test install npm, fetch Node.js, and build the C#. The brackets keep them out of this file.
 my @needing = grep { slurp_file("$root/test/t/$_") =~ /^needs_np[m]|NEWER_NODE_BI[N]|OutboxDotne[t]/m }
@@ -47,7 +49,7 @@ is_deeply(\@needing, [], 'no file that stays needs npm or .NET');
 
 my ($code, $out) = run_without('dotnet,cobol', "$root/scripts/test", '--list');
 is($code, 1, 'an unknown language is refused');
-like($out, qr/"cobol".* dotnet typescript$/, '... with the known ones');
+like($out, qr/"cobol".* dotnet python typescript$/, '... with the known ones');
 
 ($code, $out) = run_without('dotnet', "$root/scripts/test", 'dotnet');
 is($code, 1, 'so is a run of which no file stays');
