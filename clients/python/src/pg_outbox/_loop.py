@@ -169,7 +169,7 @@ class Loop:
         if was_idle and self._settings.until_idle:
             self._conclude(None)
         sleep = self._pace.sleep(polled_at, is_listening=self._listener.is_listening)
-        return min(sleep, _MAX_WAIT / 2) if self._give_backs else sleep
+        return min(sleep, _MAX_WAIT / 2) if self._give_backs or self._watchdog.has_sessions_to_end else sleep
 
     async def _give_back(self) -> None:
         if self.stop_at is not None or time.monotonic() - self._received_at > _MAX_WAIT:

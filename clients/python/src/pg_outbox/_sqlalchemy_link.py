@@ -74,6 +74,8 @@ class SqlalchemyLink(Link):
             registry.set(session)
         try:
             await handle(session)
+            # The listeners of after_commit can still read the rows, as they can after a usual commit.
+            blocking.expire_on_commit = False
             await self._call(blocking.commit)
         finally:
             if registry and before:

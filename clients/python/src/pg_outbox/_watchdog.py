@@ -18,6 +18,8 @@ from ._log import Log
 
 _INTERVAL = 2.0
 _SLOW = 60.0
+# An idle session ends by itself when its connection closes. That spares the server's log an entry.
+_TIME_TO_END = 0.25
 
 
 class Watchdog:
@@ -38,7 +40,8 @@ class Watchdog:
         self._logged_as_slow: WeakSet[Attempt] = WeakSet()
         self._missed: set[Attempt] = set()
         """The attempts whose lock the last look has not found."""
-        self._to_end: set[int] = set()
+        self._to_end: dict[int, float] = {}
+        """The lock keys of the sessions that must end, each with its time."""
 
     async def run(self) -> NoReturn:
         while True:
@@ -52,11 +55,15 @@ class Watchdog:
 
     def condemn(self, attempt: Attempt) -> None:
         """A closed connection does not stop a running statement, so end_sessions() will end this attempt's session."""
-        self._to_end.add(attempt.lock_key)
+        self._to_end[attempt.lock_key] = time.monotonic() + (0 if attempt.was_interrupted else _TIME_TO_END)
+
+    @property
+    def has_sessions_to_end(self) -> bool:
+        return bool(self._to_end)
 
     async def end_sessions(self) -> None:
         """The keys stay until the call succeeds, unless it never will."""
-        if not (keys := list(self._to_end)):
+        if not (keys := [key for key, due_at in self._to_end.items() if due_at <= time.monotonic()]):
             return
         try:
             await self._control.fetch(_sql.end_sessions(keys))
@@ -64,7 +71,8 @@ class Watchdog:
             if sqlstate_of(error) != INSUFFICIENT_PRIVILEGE:
                 raise
             self._log.cannot_end_session(error)
-        self._to_end.difference_update(keys)
+        for key in keys:
+            self._to_end.pop(key, None)
 
     def _older_than(self, seconds: float) -> list[Attempt]:
         limit = time.monotonic() - seconds

@@ -101,7 +101,13 @@ class Queue(BaseQueue):
         finish(self._deliver(link, statement))
 
     async def _connect(self) -> Link:
-        return SqlalchemyLink.open(self._engine or _engine_of(self._sessions), self._sessions)
+        try:
+            engine = _engine_of(self._sessions)
+        except Exception:
+            if self._engine is None:
+                raise
+            engine = self._engine
+        return SqlalchemyLink.open(engine, self._sessions)
 
 
 class AsyncQueue(BaseQueue):
