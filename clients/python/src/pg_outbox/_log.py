@@ -43,7 +43,7 @@ class Log:
         for message in attempt.messages:
             context.run(self._about, message, level, f"{outcome}: {describe(error)}", error)
         if not is_planned:
-            with suppress(Exception):
+            with suppress(BaseException):
                 context.run(_telemetry.report, error)
 
     def handler_is_slow(self, attempt: Attempt) -> None:
@@ -80,11 +80,11 @@ class Log:
             "aggregate_id": message.aggregate_id,
         }
         template = 'queue "%s": attempt %d at event %s (%s of %s %s) %s'
-        # An application's filter can raise.
-        with suppress(Exception):
+        # An application's filter can raise, and an error's __str__() can raise anything.
+        with suppress(BaseException):
             logger.log(level, template, *fields.values(), text, exc_info=error, extra=fields)
 
     def _write(self, level: int, text: str, error: BaseException | None = None) -> None:
         fields = {"queue": self._queue}
-        with suppress(Exception):
+        with suppress(BaseException):
             logger.log(level, 'the worker of queue "%s" %s', self._queue, text, exc_info=error, extra=fields)

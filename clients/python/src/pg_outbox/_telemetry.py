@@ -103,7 +103,7 @@ class Observation:
         if error is not None:
             self._span.set_attributes(failure)
             self._span.set_status(api.trace.StatusCode.ERROR)
-            with suppress(Exception):
+            with suppress(BaseException):
                 self._span.record_exception(error)
         self._span.end()
         if has_begun:

@@ -27,7 +27,7 @@ class Log(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         fields = {name: vars(record)[field] for field, name in FIELDS.items() if field in vars(record)}
         if record.exc_info:
-            with suppress(Exception):
+            with suppress(SystemExit):
                 fields["error"] = str(record.exc_info[1])
         emit(log="error" if record.levelno >= logging.ERROR else "warning", text=record.getMessage(), **fields)
 

@@ -4,6 +4,7 @@ from functools import cache
 import django
 from django.conf import settings
 from django.db import close_old_connections, connections, models, transaction
+from steps import INSERT
 
 from pg_outbox.django import Queue, enqueue
 
@@ -28,7 +29,7 @@ def effects():
 
 
 class Client:
-    """The handle is the connection of the handler's thread. A branch takes it along, or it would have a second one."""
+    """The handle is the connection of the handler's thread. A branch uses its cursor, because the ORM opens another."""
 
     is_async = False
 
@@ -43,39 +44,36 @@ class Client:
         return Queue(cls.queue_name, ignore_unknown=ignore_unknown)
 
     def __init__(self):
-        self._connection = connections["default"]
-
-    def connection(self):
-        connections["default"] = self._connection
-        return self._connection
+        self.connection = connections["default"]
 
     async def write(self, row):
-        self.connection()
-        effects().create(**row)
+        if connections["default"] is self.connection:
+            effects().create(**row)
+        else:
+            self.connection.cursor().execute(INSERT.format("%s, %s, %s, %s, %s"), list(row.values()))
 
     add = write
 
     async def sql(self, text):
-        with self.connection().cursor() as cursor:
+        with self.connection.cursor() as cursor:
             cursor.execute(text)
 
     async def commit(self):
-        self.connection().commit()
+        self.connection.commit()
 
     async def rollback(self):
-        self.connection().rollback()
+        self.connection.rollback()
 
     async def reconnect(self):
         close_old_connections()
-        self.connection().close()
-        self.connection().connect()
+        self.connection.close()
+        self.connection.connect()
 
     async def repository(self, work):
         with transaction.atomic():
             await work()
 
     async def enqueue(self, *event):
-        self.connection()
         enqueue(*event)
 
     async def enqueue_outside(self, *event):
