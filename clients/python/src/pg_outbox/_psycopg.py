@@ -4,7 +4,8 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
-from psycopg.pq import TransactionStatus
+from psycopg.errors import error_from_result
+from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
 from ._driver import Driver, Rows
@@ -38,7 +39,12 @@ class Psycopg(_Base):
         return cls(Connection.connect(url))
 
     async def execute(self, sql: str) -> None:
-        self._cursor.execute(sql, prepare=False)
+        """A cursor would hand the interpreter's lock to other threads several times for each statement."""
+        encoding = self.connection.info.encoding
+        with self.connection.lock:
+            result = self.connection.pgconn.exec_(sql.encode(encoding))
+        if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
+            raise error_from_result(result, encoding)
 
     async def fetch(self, statement: Statement) -> Rows:
         return self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False).fetchall()

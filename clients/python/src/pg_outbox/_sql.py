@@ -104,7 +104,6 @@ SEAL = "DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handl
 UNSEAL = "CLOSE outbox_seal"
 
 ALLOW_TESTING = "SET LOCAL outbox.queue_testing = on"
-LEASE = "10 s"
 
 
 def _literal(text: str) -> str:
@@ -138,12 +137,13 @@ def _with_lock_timeout(milliseconds: int) -> str:
 
 
 def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
-    """Its rows have the fields of a Message."""
+    """Its rows have the fields of a Message. A batch's lease must also last while the batch is halved."""
+    function, lease = ("receive_many", "60 s") if as_batch else ("receive", "10 s")
     sql = f"""
         SELECT event_id::text, event_type, aggregate_type, aggregate_id, aggregate_version, subject, attempt,
             coalesce(headers, jsonb_build_object())::text, payload::text,
             CASE WHEN payload IS NULL THEN encode(data, 'hex') END
-        FROM outbox.{"receive_many" if as_batch else "receive"}({{}}, {{}}::integer, '{LEASE}')
+        FROM outbox.{function}({{}}, {{}}::integer, '{lease}')
         {_with_lock_timeout(1000)}"""
     return Statement(sql, [queue, str(count)])
 
