@@ -85,6 +85,9 @@ class SqlalchemyLink(Link):
 
     async def commit(self) -> None:
         await self.driver.execute(UNSEAL)
+        if not self.is_owned:
+            # The guard would take the RELEASE of a test's savepoint for a late statement of the handler.
+            current_attempt.set(None)
         await self._call(self._transaction.commit)
 
     async def after_commit(self) -> None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from uuid import UUID
 
 from sqlalchemy import Connection, Engine, text
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
@@ -62,8 +63,17 @@ async def aenqueue(
 
 
 def _engine_of(sessions: Any) -> Engine:
-    session = getattr(sessions, "session_factory", sessions)()
-    engine: Engine = getattr(session, "sync_session", session).get_bind().engine
+    """Without a default engine, it is the only one of `binds`."""
+    factory = getattr(sessions, "session_factory", sessions)
+    session = factory()
+    try:
+        engine: Engine = getattr(session, "sync_session", session).get_bind().engine
+    except UnboundExecutionError:
+        binds = getattr(factory, "kw", {}).get("binds") or {}
+        engines = {getattr(bind, "sync_engine", bind).engine for bind in binds.values()}
+        if len(engines) != 1:
+            raise
+        (engine,) = engines
     return engine
 
 
