@@ -39,7 +39,11 @@ class Psycopg(_Base):
         return cls(Connection.connect(url))
 
     async def execute(self, sql: str) -> None:
-        """A cursor would hand the interpreter's lock to other threads several times for each statement."""
+        if not self.connection.autocommit:
+            # Only a cursor sends the BEGIN that may be due.
+            self._cursor.execute(sql, prepare=False)
+            return
+        # A cursor would hand the interpreter's lock to other threads several times for each statement.
         encoding = self.connection.info.encoding
         with self.connection.lock:
             result = self.connection.pgconn.exec_(sql.encode(encoding))

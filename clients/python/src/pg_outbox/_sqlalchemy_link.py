@@ -48,6 +48,8 @@ class SqlalchemyLink(Link):
     def open(cls, engine: Engine, sessions: Any) -> "SqlalchemyLink":
         """It bypasses the application's pool, which may be full, or hold sockets from before a fork."""
         connection = Connection(engine, engine.pool.recreate().connect())
+        if getattr(connection.connection.dbapi_connection, "autocommit", False):
+            connection.execution_options(isolation_level="READ COMMITTED")
         link = cls(connection, sessions, is_owned=True)
         connection.detach()
         return link
