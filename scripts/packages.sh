@@ -256,7 +256,8 @@ find_pythons() {
 		ruff=0.16 mypy=2.3 hatchling pip)
 	local newest=(python=3.14 django=6 sqlalchemy=2.0)
 	[ -z "${OLDEST_PYTHON_BIN:-}" ] && command -v micromamba >/dev/null || return 0
-	if conda_create oldest-python "${both[@]}" "${oldest[@]}" && conda_create newest-python "${both[@]}" "${newest[@]}"; then
+	if conda_create oldest-python "${both[@]}" "${oldest[@]}" &&
+		conda_create newest-python "${both[@]}" "${newest[@]}"; then
 		export OLDEST_PYTHON_BIN=$WORK/conda/oldest-python/bin NEWEST_PYTHON_BIN=$WORK/conda/newest-python/bin
 	else
 		go_on_without 'the environments for Python'

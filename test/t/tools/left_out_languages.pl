@@ -39,8 +39,9 @@ is_deeply([ grep { /typescript/ } keys %stays ], [], '... or typescript');
 ok(!$stays{'manual/mikro_orm.pl'}, '... with the other files that need npm');
 ok($stays{$_}, "... but not $_") foreach qw(lint dotnet/queues.pl manual/pages.pl);
 is_deeply(\@without_both, [ grep { $stays{$_} && !/dotnet/ } @all ], '... or both');
-is_deeply([ grep { /python/ || /^(.*\.pl)/ && slurp_file("$root/test/t/$1") =~ /^needs_pytho[n]/m } tests_without('python') ],
-	[], '... or python, with the other files that need its environments');
+my @python =
+  grep { /python/ || /^(.*\.pl)/ && slurp_file("$root/test/t/$1") =~ /^needs_pytho[n]/m } tests_without('python');
+is_deeply(\@python, [], '... or python, with the other files that need its environments');
 
 # These words make scripts/test install npm, fetch Node.js, and build the C#. The brackets keep them out of this file.
 my @needing = grep { slurp_file("$root/test/t/$_") =~ /^needs_np[m]|NEWER_NODE_BI[N]|OutboxDotne[t]/m }
