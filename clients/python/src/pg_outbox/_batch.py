@@ -28,9 +28,17 @@ class Batch:
 
     def __init__(self, messages: list[Message]) -> None:
         self.parts = [messages]
+        self.first_message = messages[0]
+        self._uncommitted = len(messages)
+        self._first_error: BaseException | None = None
+
+    @property
+    def error_of_no_message(self) -> BaseException | None:
+        """The error of a batch whose messages have all been handled in smaller parts."""
+        return self._first_error if self._uncommitted == 0 else None
 
     def committed(self) -> None:
-        del self.parts[0]
+        self._uncommitted -= len(self.parts.pop(0))
 
     def refused(self) -> list[GivenBack]:
         """A message of the first part could not be taken."""
@@ -40,6 +48,8 @@ class Batch:
     def failed(self, error: BaseException, *, was_interrupted: bool) -> list[GivenBack]:
         """An interrupted part is not halved, because each half could hang again."""
         part = self.parts.pop(0)
+        if self._first_error is None:
+            self._first_error = error
         steering = steering_of(error)
         seconds = steering.seconds if isinstance(steering, RetryAfter) else None
         if len(part) > 1 and not was_interrupted and seconds is None:

@@ -99,6 +99,8 @@ class Lane:
                 return
             self._batch.committed()
             self._setup.pace.note_handled()
+            if (error := self._batch.error_of_no_message) is not None:
+                self._setup.log.failed_only_together(self._batch.first_message, error)
 
     async def _supervise(self, line: Line[Link]) -> Attempt | None:
         """Returns the attempt that has failed, or None if no work is left."""

@@ -1,6 +1,7 @@
 """The entries that a worker writes to the logger "pg_outbox"."""
 
 import logging
+import math
 import time
 from contextlib import suppress
 
@@ -31,6 +32,7 @@ class Log:
     def __init__(self, queue: str) -> None:
         self._queue = queue
         self._failed_at: float | None = None
+        self._failed_together_at = -math.inf
         # By default, dictConfig() and fileConfig() disable every logger that exists.
         logger.disabled = False
 
@@ -45,6 +47,13 @@ class Log:
         if not is_planned:
             with suppress(BaseException):
                 context.run(_telemetry.report, error)
+
+    def failed_only_together(self, first: Message, error: BaseException) -> None:
+        now = time.monotonic()
+        if now - self._failed_together_at > _REPEAT_AFTER:
+            self._failed_together_at = now
+            text = f"was in a batch that failed as a whole, and succeeded in smaller parts: {describe(error)}"
+            self._about(first, logging.WARNING, text, error)
 
     def handler_is_slow(self, attempt: Attempt) -> None:
         for message in attempt.messages:
