@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Any
 
 import asyncpg
-import producer
+import plain_producer as producer
 from sqlalchemy.ext.asyncio import create_async_engine
 
 

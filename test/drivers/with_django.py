@@ -4,7 +4,7 @@ import os
 from typing import Any
 
 from django.db import NotSupportedError, transaction
-from producer import OutboxEvent
+from plain_producer import OutboxEvent
 
 
 def event(n: int, event_type: str = "kept") -> Any:

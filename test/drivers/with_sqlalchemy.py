@@ -2,7 +2,7 @@
 import uuid
 from typing import Any
 
-from producer import OutboxEvent, engine
+from plain_producer import OutboxEvent, engine
 from sqlalchemy import func, insert, literal, select
 from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Session

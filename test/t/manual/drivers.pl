@@ -44,11 +44,11 @@ system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d)
 # ------------------------------------------------------------------- examples
 
 my %producer = (
-	django => [ $python, "$examples/django/producer.py" ],
+	django => [ $python, "$examples/django/plain_producer.py" ],
 	drizzle => [ 'node', "$drizzle/producer.mjs" ],
 	go => ["$go/producer"],
 	jdbc => [ @compiled, 'Producer' ],
-	sqlalchemy => [ $python, "$examples/sqlalchemy/producer.py" ],
+	sqlalchemy => [ $python, "$examples/sqlalchemy/plain_producer.py" ],
 );
 my $id = 0;
 

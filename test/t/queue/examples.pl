@@ -19,7 +19,7 @@ use Test::More;
 # These are the places of Debian's packages, which scripts/test installs.
 my ($python, $jdbc, $gopath) = qw(/usr/bin/python3 /usr/share/java/postgresql.jar /usr/share/gocode);
 my @missing = grep { !-e } $jdbc, '/usr/bin/go', "$gopath/src/github.com/lib/pq",
-  map { "/usr/lib/python3/dist-packages/$_" } qw(psycopg psycopg2 sqlalchemy django);
+  '/usr/lib/python3/dist-packages/psycopg';
 plan skip_all => "no @missing" if @missing;
 plan skip_all => 'no Rails (Debian: ruby-railties, ruby-activerecord, ruby-pg)'
   if system(q{ruby -e '%w[railties activerecord pg].each { |name| gem name }' 2>/dev/null}) != 0;
@@ -31,24 +31,14 @@ my $dir = PostgreSQL::Test::Utils::tempdir('handlers');
 my @go = ('env', 'GO111MODULE=off', "GOPATH=$gopath", "GOCACHE=$dir/cache", '/usr/bin/go');
 my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
 
-# Returns the change of a Python example with which its work can swallow an SQL error.
-sub swallowing
-{
-	my ($work, $order, $statement) = @_;
-	my @lines = ("if $order != 'swallows':", "    $work", 'else:', '    try:', "        $statement",
-		'    except Exception:', '        pass');
-
-	return { $work => join("\n" . ' ' x 12, @lines) };
-}
-
 # Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of test/drivers,
 # and let the environment give the deadline and the timeouts.
 my %source = (
-	python =>
-	  [ 'handler.py', swallowing('handle(db, message)', 'message.aggregate_id', 'db.execute("SELECT 1 / 0")') ],
-	django => [ 'handler.py', swallowing('handle(order_id, json.loads(payload))', 'order_id', 'sql("SELECT 1 / 0")') ],
-	sqlalchemy => [ 'handler.py',
-		swallowing('handle(session, message)', 'message.aggregate_id', 'session.execute(text("SELECT 1 / 0"))') ],
+	python => [ 'handler.py', {
+		'import psycopg' => "import careless\nimport psycopg",
+		'handle(tx, message.aggregate_id, order)' => 'careless.run(tx, message, lambda id: handle(tx, id, order))',
+		'SECONDS = 30' => 'SECONDS = int(os.environ["DEADLINE"])',
+		'execute(BEGIN)' => 'execute(BEGIN.replace("25", os.environ["TIMEOUT"]))' } ],
 	rails => [ 'app/handlers/invoice_handler.rb', {
 		q{handle(message['aggregate_id'], JSON.parse(message['payload']))} =>
 		  q{Careless.run(message) { |id| handle(id, JSON.parse(message['payload'])) }},
@@ -97,33 +87,33 @@ sub build
 		return [ 'env', '-C', $copy, qw(bin/rails runner),
 			'Invoice; handler = InvoiceHandler.new; ENV["IN_THREAD"] ? Thread.new { handler.run }.join : handler.run' ];
 	}
+	system_or_bail('cp', "$drivers/careless.py", $copy);
 	return [ $python, "$copy/$file" ];
 }
 
 my %command = map { $_ => build($_) } keys %source;
 
-# The mistakes that each example survives, with the error that it records. The Python examples have no seal.
+# The mistakes that each example survives, with the error that it records.
 my $has_ended = qr/must not commit|outbox_seal|rolled back|has ended/;
-my %of_any = (swallows => qr/transaction is aborted/);
-my %of_sealed = (
-	%of_any,
+my %of_any = (
+	swallows => qr/transaction is aborted/,
 	(map { $_ => $has_ended } qw(commits_by_sql repeats_commit rolls_back rolls_back_by_sql)),
 	(map { $_ => qr/before.+after/ } qw(fails_with_nul fails_with_half_a_character)),
-	commits => qr/must not commit|a planned failure/,
 	leaves_thread => qr/a planned failure/,
 	panics => qr/a planned panic/);
+my %with_commit = (%of_any, commits => qr/must not commit|a planned failure/);
 my %mistakes = (
-	(map { $_ => \%of_any } qw(python django sqlalchemy)),
-	rails => { %of_sealed, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
-	jdbc => { %of_sealed, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) },
-	go => \%of_sealed);
+	python => { %of_any, rolls_back => qr/Rollback/ },
+	rails => { %with_commit, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
+	jdbc => { %with_commit, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) },
+	go => \%with_commit);
 
 # The harmless habits of the work, which no seal may refuse.
 my %habits = (
+	python => ['works_in_thread'],
 	rails => ['reads_in_thread'],
 	jdbc => [qw(turns_off_auto_commit compares_connections)],
 	go => ['waits_for_goroutines']);
-my %is_sealed = map { $_ => 1 } qw(rails jdbc go);
 
 # -------------------------------------------------------------------- helpers
 
@@ -406,17 +396,14 @@ sub check_example
 {
 	my ($name) = @_;
 	my $in_full = $edition->{name} eq 'extension';
-	my $first = $in_full && $is_sealed{$name} ? test_deadline($name) : start_handler($name, 'IN_THREAD=1');
+	my $first = $in_full ? test_deadline($name) : start_handler($name, 'IN_THREAD=1');
 
 	%order_of = ();
 	test_mistakes($mistakes{$name});
 	test_stack_of_panic($first) if $name eq 'go';
-	if ($is_sealed{$name})
-	{
-		test_habits($habits{$name});
-		test_late_writes();
-		test_odd_payloads();
-	}
+	test_habits($habits{$name});
+	test_late_writes();
+	test_odd_payloads();
 	my @others = $in_full ? map { start_handler($name) } 1 .. 2 : ();
 	test_failing_event();
 	if ($in_full)
@@ -475,25 +462,12 @@ sub test_breakpoint_in_rails_test
 	return;
 }
 
-# The tests of the Rails example need its migrations, so t/manual/rails.pl runs them.
-sub test_django_tests
-{
-	$edition->{nats}->stop;
-	my (undef, undef, $report) =
-	  run_example('invoicing', 'env', '-C', "$examples/django", $python, qw(-m unittest test_handler));
-
-	like($report, qr/^Ran 2 tests .*^OK$/ms, "the Django example's tests pass without NATS");
-	is(sql('SELECT (SELECT count(*) FROM invoices), count(*) FROM outbox.queued_message'), '0|0', 'they leave nothing');
-	return;
-}
-
 sub check_edition
 {
 	prepare(@_);
 	subtest($_, \&check_example, $_) foreach sort keys %command;
 	subtest('consuming.md', \&test_manual_loop);
 	test_breakpoint_in_rails_test() if $edition->{name} eq 'extension';
-	test_django_tests();
 	return;
 }
 
