@@ -417,15 +417,19 @@ run_dump(int argc, char **argv)
 	int			silent_ms = 0;
 	natsSubscription *sub = NULL;
 	natsMsg    *msg = NULL;
+	jsOptions	js_options;
 	jsSubOptions sub_options;
 	jsErrCode	jserr = 0;
 
 	if (info->State.Msgs == 0)
 		return 0;
+	/* A filter over many subjects can take a busy server longer than the usual five seconds. */
+	jsOptions_Init(&js_options);
+	js_options.Wait = SILENCE_MS;
 	jsSubOptions_Init(&sub_options);
 	sub_options.Stream = argv[0];
 	sub_options.Ordered = true;
-	check(js_SubscribeSync(&sub, js, filter, NULL, &sub_options, &jserr), jserr, "read stream", argv[0]);
+	check(js_SubscribeSync(&sub, js, filter, &js_options, &sub_options, &jserr), jserr, "read stream", argv[0]);
 	check(natsSubscription_SetPendingLimits(sub, -1, -1), 0, "read stream", argv[0]);
 
 	for (bool more = true; more;)
