@@ -4,7 +4,7 @@ import secrets
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from contextlib import AsyncExitStack
 from contextvars import Context, copy_context
 from enum import IntEnum
 from functools import partial
@@ -115,9 +115,9 @@ class Attempt:
         self._advance(Stage.ENDED)
 
     async def _handle(self, link: Link) -> None:
-        with ExitStack() as hooks:
+        async with AsyncExitStack() as hooks:
             self.context = copy_context()
-            self._handlers.enter_hooks(hooks, self.messages)
+            await self._handlers.enter_hooks(hooks, self.messages)
             self.context = copy_context()
             try:
                 await link.lend(self, partial(self._handlers.call, self.messages))

@@ -3,14 +3,14 @@
 import inspect
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from functools import partial
 from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from ._event import Event, Message
 from ._payload import JsonOrBytes
 
-Hook = Callable[[Any], AbstractContextManager[object]]
+Hook = Callable[[Any], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
 
 
 class _Handler(NamedTuple):
@@ -45,12 +45,18 @@ class Handlers:
             self._by_type[aggregate_type, event_type] = handler
         self.batch_size = batch_size
 
-    def enter_hooks(self, stack: ExitStack, messages: Sequence[Message]) -> None:
+    async def enter_hooks(self, stack: AsyncExitStack, messages: Sequence[Message]) -> None:
         if not self.hooks or not (known := self._known(messages)):
             return
         events = [message.to_event(JsonOrBytes) for message, _ in known]
         for hook in self.hooks:
-            stack.enter_context(hook(events if self.batch_size else events[0]))
+            manager = hook(events if self.batch_size else events[0])
+            if isinstance(manager, AbstractContextManager):
+                stack.enter_context(manager)
+            elif self.is_async:
+                await stack.enter_async_context(manager)
+            else:
+                raise TypeError("a hook of this queue must return a blocking context manager")
 
     async def call(self, messages: Sequence[Message], *arguments: object) -> None:
         if not (known := self._known(messages)):

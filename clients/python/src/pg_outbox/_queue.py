@@ -56,7 +56,7 @@ class BaseQueue(ABC):
     def around(self, hook: AnyHook) -> AnyHook:
         """Registers a context manager that surrounds each handler, in its thread or task and in its transaction.
 
-        It gets the event, or a batch's list, with a payload that is not validated.
+        It gets the event, or a batch's list, with a payload that is not validated. On an AsyncQueue, it may be async.
         """
         self._handlers.hooks.append(hook)
         return hook
