@@ -1,13 +1,15 @@
 """A worker beside Flask-SQLAlchemy, scoped sessions, listeners, replicas and gunicorn."""
 
 import os
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 from sqlalchemy import create_engine, event, func, select
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Base, Effect
 
-from pg_outbox.sqlalchemy import Queue
+from pg_outbox.sqlalchemy import AsyncQueue, Queue
 
 
 @pytest.fixture
@@ -59,6 +61,87 @@ def test_after_commit_runs_once_after_the_real_commit(shop, engine):
     event.listen(sessions, "after_commit", lambda session: seen.append(shop.effects()))
     check_all_or_nothing(shop, sessions, lambda given: given)
     assert seen == [["works"]]
+
+
+def test_a_handler_can_listen_for_the_commit_of_its_session(shop, engine):
+    seen = []
+
+    def listened_to(session):
+        event.listen(session, "after_commit", lambda session: seen.append(shop.effects()), once=True)
+        return session
+
+    check_all_or_nothing(shop, sessionmaker(engine), listened_to)
+    assert seen == [["works"]]
+
+
+def test_a_tenant_does_not_reach_the_next_event(shop, engine):
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        if event.aggregate_id == "tenant":
+            session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
+        session.add(Effect(name=event.aggregate_id))
+
+    shop.put("tenant", "public")
+    shop.work(queue)
+    assert shop.effects() == ["public"]
+    assert shop.connection.execute(f"SELECT name FROM {shop.queue}.effects").fetchall() == [("tenant",)]
+
+
+def test_closing_a_session_with_uncommitted_writes_fails_the_attempt(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        with suppress(ValueError), session:
+            session.scalars(select(Effect)).all()
+            if event.aggregate_id == "reads":
+                return
+            with session.begin_nested():
+                session.add(Effect(name=event.aggregate_id))
+            if event.aggregate_id == "discards":
+                raise ValueError
+            session.commit()
+            session.scalars(select(Effect)).all()
+
+    shop.put("commits", "reads", "discards")
+    shop.work(queue)
+    assert shop.effects() == ["commits"]
+    assert list(shop.errors()) == ["discards"]
+    assert "closed" in shop.errors()["discards"]
+
+
+def test_a_repository_finds_the_dialect_of_an_async_session(shop):
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://")))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        session.add(Effect(name=session.bind.dialect.name))
+
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == ["postgresql"]
+
+
+def test_around_can_be_async(shop):
+    queue, seen = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://"))), []
+
+    @queue.around
+    @asynccontextmanager
+    async def hook(event):
+        seen.append("before")
+        yield
+        seen.append("after")
+
+    @queue.on("placed")
+    async def handle(event, session):
+        seen.append("handler")
+
+    shop.put("1")
+    shop.work(queue)
+    assert (seen, shop.errors()) == (["before", "handler", "after"], {})
 
 
 def test_a_replica_does_not_see_the_writes_of_the_handler(shop, engine, other_database):

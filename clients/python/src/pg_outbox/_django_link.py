@@ -11,9 +11,7 @@ from ._attempt import Attempt
 from ._driver import driver_of
 from ._link import Handle, Link
 from ._scope import is_outside
-from ._sql import SEAL, UNSEAL
-
-_WRITES = ("INSERT", "UPDATE", "DELETE")
+from ._sql import SEAL, UNSEAL, is_write
 
 
 class DjangoLink(Link):
@@ -94,7 +92,7 @@ class DjangoLink(Link):
 
     def _guard_other_aliases(self, attempt: Attempt, stack: ExitStack) -> None:
         def refuse_writes(execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
-            if str(sql).lstrip()[:6].upper() in _WRITES and not is_outside.get():
+            if is_write(str(sql)) and not is_outside.get():
                 attempt.refuse("this write is for another database: pass using= to Queue, or use pg_outbox.outside()")
             return execute(sql, *arguments)
 

@@ -106,6 +106,11 @@ UNSEAL = "CLOSE outbox_seal"
 ALLOW_TESTING = "SET LOCAL outbox.queue_testing = on"
 
 
+def is_write(sql: str) -> bool:
+    """It knows the statements that an ORM writes with."""
+    return sql.lstrip()[:6].upper() in ("INSERT", "UPDATE", "DELETE")
+
+
 def _literal(text: str) -> str:
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 

@@ -6,14 +6,14 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, Transaction, event
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from ._attempt import Attempt, Stage
 from ._driver import driver_of
 from ._link import Handle, Link
 from ._scope import current_attempt, is_outside
-from ._sql import SEAL, UNSEAL
+from ._sql import SEAL, UNSEAL, is_write
 
 T = TypeVar("T")
 
@@ -23,23 +23,38 @@ def _place_of(bind: Engine | Connection) -> object:
     return url.host, url.port, url.database
 
 
+def _async_proxy_of(connection: Connection) -> object:
+    """Returns what AsyncSession.connection() would, but begins no transaction of the session."""
+    # This module needs greenlet, which a blocking application may lack.
+    from sqlalchemy.ext.asyncio import AsyncConnection
+
+    return AsyncConnection._retrieve_proxy_for_target(connection)
+
+
 class _HeldListeners:
     """Stands in for a session's listeners of after_commit, because its commit() only flushes."""
 
-    def __init__(self, listeners: Any) -> None:
+    def __init__(self, listeners: Any, link: "SqlalchemyLink") -> None:
         self._listeners = listeners
+        self._link = link
 
     def __call__(self, session: Session) -> None:
-        pass
+        if not session.in_nested_transaction():
+            self._link.has_open_writes = False
 
-    def for_modify(self, _: object) -> Any:
-        return self._listeners
+    def __getattr__(self, name: str) -> Any:
+        """A handler can add and remove listeners."""
+        return getattr(self._listeners, name)
 
 
 class SqlalchemyLink(Link):
     def __init__(self, connection: Connection, sessions: Any, *, is_owned: bool) -> None:
         super().__init__(driver_of(connection.connection.driver_connection), is_owned=is_owned)
         self.connection = connection
+        self.session: Session | None = None
+        """The running handler's session."""
+        self.has_open_writes = False
+        """Whether the handler has written since its last commit()."""
         self._sessions = sessions
         self._transaction: Transaction
         self._run_listeners: Callable[[], None] | None = None
@@ -68,7 +83,11 @@ class SqlalchemyLink(Link):
         session = factory(join_transaction_mode="rollback_only")
         blocking = getattr(session, "sync_session", session)
         self._bind(blocking, attempt)
+        if session is not blocking:
+            session.bind = _async_proxy_of(self.connection)
         self._hold_listeners(blocking)
+        self.session, self.has_open_writes = blocking, False
+        options = self.connection.get_execution_options()
         # A scoped_session must give this session to whoever asks for one.
         registry = getattr(self._sessions, "registry", None)
         before = registry() if registry and registry.has() else None
@@ -80,6 +99,9 @@ class SqlalchemyLink(Link):
             blocking.expire_on_commit = False
             await self._call(blocking.commit)
         finally:
+            self.session = None
+            # An option such as schema_translate_map must not reach the next event. No public call removes one.
+            self.connection._execution_options = options
             if registry and before:
                 registry.set(before)
             elif registry:
@@ -127,7 +149,7 @@ class SqlalchemyLink(Link):
 
     def _hold_listeners(self, session: Any) -> None:
         listeners = session.dispatch.after_commit.for_modify(session.dispatch)
-        session.dispatch.after_commit = _HeldListeners(listeners)
+        session.dispatch.after_commit = _HeldListeners(listeners, self)
 
         def run_listeners() -> None:
             try:
@@ -138,12 +160,13 @@ class SqlalchemyLink(Link):
         self._run_listeners = run_listeners
 
 
-def _guard(bind: Engine | Connection) -> None:
+def _guard(bind: Engine | Connection, statement: str = "") -> None:
     attempt = current_attempt.get()
     if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
         return
     if bind is attempt.link.connection:
         attempt.check()
+        attempt.link.has_open_writes |= is_write(statement)
         return
     is_allowed = attempt.stage >= Stage.COMMITTED or is_outside.get()
     if not is_allowed and _place_of(bind) == _place_of(attempt.link.connection):
@@ -151,8 +174,18 @@ def _guard(bind: Engine | Connection) -> None:
 
 
 @event.listens_for(Engine, "before_cursor_execute")
-def _before_statement(connection: Connection, *_: object) -> None:
-    _guard(connection)
+def _before_statement(connection: Connection, cursor: object, statement: str, *_: object) -> None:
+    _guard(connection, statement)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
+    """A usual session's close() discards its writes. Here they would be committed."""
+    attempt = current_attempt.get()
+    if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
+        return
+    if session is attempt.link.session and transaction.parent is None and attempt.link.has_open_writes:
+        attempt.doom("the handler has closed or rolled back its session after a write: commit(), or use begin_nested()")
 
 
 @event.listens_for(Session, "before_attach")
