@@ -13,7 +13,7 @@ _WHILE_POLLING = (0.005, 0.1)
 _MAX_RETRIES = 1000
 _MAX_AHEAD = 100
 # After this time, a handled message counts half towards the number to receive ahead.
-_HALF_LIFE = 0.025
+_HALF_LIFE = 0.1
 
 
 def _wait_of(given: GivenBack) -> float:
