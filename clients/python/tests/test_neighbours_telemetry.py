@@ -60,7 +60,7 @@ def test_a_failure_is_logged_with_its_fields_after_dict_config(shop, caplog, mon
 
     shop.put("42")
     shop.work(queue)
-    (record,) = caplog.records
+    (record,) = (record for record in caplog.records if record.name == "pg_outbox")
     assert (record.queue, record.event_type, record.aggregate_id, record.attempt) == (shop.queue, "placed", "42", 1)
     assert record.event_id in record.getMessage()
     assert record.exc_info[0] is ZeroDivisionError

@@ -5,6 +5,7 @@ from uuid import uuid4
 
 import psycopg
 import pytest
+from psycopg.pq import TransactionStatus
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
@@ -81,16 +82,17 @@ async def test_a_lost_idle_connection_costs_no_attempt_and_no_error(shop, caplog
     @queue.on("placed")
     async def handle(event, connection):
         await connection.execute(f"INSERT INTO {shop.name} VALUES (1)")
-        handled.put_nowait((event.attempt, connection.info.backend_pid))
+        handled.put_nowait((event.attempt, connection.info))
 
     async with Worker(queue, concurrency=1):
         shop.put()
-        _, pid = await handled.get()
-        is_idle = "SELECT state = 'idle' FROM pg_stat_activity WHERE pid = %s"
-        while not shop.connection.execute(is_idle, [pid]).fetchone()[0]:  # noqa: ASYNC110
+        _, info = await handled.get()
+        # The worker must have read the answer to its COMMIT before the session ends.
+        while info.transaction_status != TransactionStatus.IDLE:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
-        # The worker has read the answer to its COMMIT before it reads that the session has ended.
-        shop.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
+        shop.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [info.backend_pid])
         shop.put()
         attempt, _ = await handled.get()
-    assert (attempt, shop.effects(), caplog.records) == (1, [1, 1], [])
+    # The garbage collector can make other libraries log about earlier tests.
+    logged = [record for record in caplog.records if record.name == "pg_outbox"]
+    assert (attempt, shop.effects(), logged) == (1, [1, 1], [])
