@@ -22,4 +22,4 @@ class Placed:
 def make_invoice(event: Event[Placed], session: Session) -> None:
     order_id, total = int(event.aggregate_id), event.payload.total
     session.add(Invoice(order_id=order_id, total=total))
-    enqueue(session, "invoice", order_id, "issued", {"total": total})
+    enqueue(session, "invoice", order_id, "issued", {"total": float(total)})

@@ -18,4 +18,4 @@ class Placed:
 def make_invoice(event: Event[Placed]) -> None:
     order_id, total = event.aggregate_id, event.payload.total
     Invoice.objects.create(order_id=order_id, total=total)
-    enqueue("invoice", order_id, "issued", {"total": total})
+    enqueue("invoice", order_id, "issued", {"total": float(total)})

@@ -37,7 +37,8 @@ sub check_edition
 			[ 1, '', '' ], "$name: the worker ends in silence");
 		is($server->safe_psql($db, "SELECT total = 9.5 FROM invoices WHERE order_id = $id"),
 			't', "$name: the order has one invoice");
-		is(scalar(() = messages_of('invoice', $id)), 1, "$name: the invoice has its event");
+		is_deeply([ map { $_->{payload} } messages_of('invoice', $id) ],
+			['{"total": 9.5}'], "$name: the invoice has its event");
 	}
 
 	$edition->{nats}->stop;
