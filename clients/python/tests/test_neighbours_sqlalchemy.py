@@ -90,6 +90,20 @@ def test_a_tenant_does_not_reach_the_next_event(shop, engine):
     assert shop.connection.execute(f"SELECT name FROM {shop.queue}.effects").fetchall() == [("tenant",)]
 
 
+def test_the_schemas_of_another_engine_are_not_ignored(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.bind = engine.execution_options(schema_translate_map={None: "tenant"})
+        session.add(Effect(name=event.aggregate_id))
+
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == []
+    assert "session.connection(" in shop.errors()["1"]
+
+
 def test_closing_a_session_with_uncommitted_writes_fails_the_attempt(shop, engine):
     queue = Queue(shop.queue, sessionmaker(engine))
 

@@ -23,6 +23,10 @@ def _place_of(bind: Engine | Connection) -> object:
     return url.host, url.port, url.database
 
 
+def _schemas_of(bind: Engine | Connection) -> object:
+    return bind.get_execution_options().get("schema_translate_map")
+
+
 def _async_proxy_of(connection: Connection) -> object:
     """Returns what AsyncSession.connection() would, but begins no transaction of the session."""
     # This module needs greenlet, which a blocking application may lack.
@@ -142,6 +146,8 @@ class SqlalchemyLink(Link):
             bind = usual_bind(*arguments, **options)
             if _place_of(bind) != _place_of(self.connection):
                 return bind
+            if _schemas_of(bind) not in (None, _schemas_of(self.connection)):
+                attempt.refuse("give the schema_translate_map to session.connection(execution_options=...)")
             attempt.check()
             return self.connection
 
