@@ -118,7 +118,7 @@ sub _check_failing_together
 	$_->put_all(map { [ $_, \@steps ] } @names) foreach @$workers;
 	each_is_done($workers, 'messages that fail only together are handled', @names);
 	eventually($workers, '... and a warning has the error',
-		sub { scalar grep { $_->{log} eq 'warning' && $_->{error} =~ /already exists/ } $_->log_of($names[0]) });
+		sub { scalar grep { $_->{log} eq 'warning' && $_->{error} =~ /\bonce\b/ } $_->log_of($names[0]) });
 	return;
 }
 
