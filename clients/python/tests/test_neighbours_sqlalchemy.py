@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Base, Effect
 
-from pg_outbox.sqlalchemy import AsyncQueue, Queue
+from pg_outbox.sqlalchemy import AsyncQueue, Queue, enqueue
 
 
 @pytest.fixture
@@ -125,6 +125,43 @@ def test_closing_a_session_with_uncommitted_writes_fails_the_attempt(shop, engin
     assert shop.effects() == ["commits"]
     assert list(shop.errors()) == ["discards"]
     assert "closed" in shop.errors()["discards"]
+
+
+def test_a_tenant_ends_with_the_commit_of_its_session(shop, engine):
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
+        session.add(Effect(name="tenant"))
+        session.commit()
+        session.add(Effect(name="public"))
+
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == ["public"]
+
+
+def test_closing_a_session_counts_events_but_no_undone_writes(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        with session:
+            if event.aggregate_id == "enqueues":
+                enqueue(session, "invoice", 1, "issued", {})
+            if event.aggregate_id == "writes":
+                session.add(Effect(name="before the savepoint"))
+            with suppress(ValueError), session.begin_nested():
+                session.add(Effect(name="undone"))
+                session.flush()
+                raise ValueError
+
+    shop.put("enqueues", "undoes", "writes")
+    shop.work(queue)
+    assert shop.effects() == []
+    assert sorted(shop.errors()) == ["enqueues", "writes"]
 
 
 def test_a_repository_finds_the_dialect_of_an_async_session(shop):

@@ -107,8 +107,8 @@ ALLOW_TESTING = "SET LOCAL outbox.queue_testing = on"
 
 
 def is_write(sql: str) -> bool:
-    """It knows the statements that an ORM writes with."""
-    return sql.lstrip()[:6].upper() in ("INSERT", "UPDATE", "DELETE")
+    """It knows events, and the statements that an ORM writes with."""
+    return sql.lstrip()[:6].upper() in ("INSERT", "UPDATE", "DELETE") or sql.startswith("SELECT outbox.enqueue(")
 
 
 def _literal(text: str) -> str:

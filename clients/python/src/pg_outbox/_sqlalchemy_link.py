@@ -44,7 +44,7 @@ class _HeldListeners:
 
     def __call__(self, session: Session) -> None:
         if not session.in_nested_transaction():
-            self._link.has_open_writes = False
+            self._link.note_commit()
 
     def __getattr__(self, name: str) -> Any:
         """A handler can add and remove listeners."""
@@ -59,6 +59,8 @@ class SqlalchemyLink(Link):
         """The running handler's session."""
         self.has_open_writes = False
         """Whether the handler has written since its last commit()."""
+        self._had_open_writes_at: dict[str, bool] = {}
+        self._usual_options = connection.get_execution_options()
         self._sessions = sessions
         self._transaction: Transaction
         self._run_listeners: Callable[[], None] | None = None
@@ -90,8 +92,8 @@ class SqlalchemyLink(Link):
         if session is not blocking:
             session.bind = _async_proxy_of(self.connection)
         self._hold_listeners(blocking)
-        self.session, self.has_open_writes = blocking, False
-        options = self.connection.get_execution_options()
+        self.session = blocking
+        self._usual_options = self.connection.get_execution_options()
         # A scoped_session must give this session to whoever asks for one.
         registry = getattr(self._sessions, "registry", None)
         before = registry() if registry and registry.has() else None
@@ -104,12 +106,27 @@ class SqlalchemyLink(Link):
             await self._call(blocking.commit)
         finally:
             self.session = None
-            # An option such as schema_translate_map must not reach the next event. No public call removes one.
-            self.connection._execution_options = options
+            self.note_commit()
             if registry and before:
                 registry.set(before)
             elif registry:
                 registry.clear()
+
+    def note_statement(self, statement: str) -> None:
+        command, _, savepoint = statement.partition("SAVEPOINT ")
+        if savepoint and command == "":
+            self._had_open_writes_at[savepoint] = self.has_open_writes
+        elif savepoint and command == "ROLLBACK TO ":
+            self.has_open_writes = self._had_open_writes_at.get(savepoint, self.has_open_writes)
+        else:
+            self.has_open_writes |= is_write(statement)
+
+    def note_commit(self) -> None:
+        """Forgets what a usual session forgets at the end of its transaction."""
+        self.has_open_writes = False
+        self._had_open_writes_at.clear()
+        # An option such as schema_translate_map must not reach the next event. No public call removes one.
+        self.connection._execution_options = self._usual_options
 
     async def commit(self) -> None:
         await self.driver.execute(UNSEAL)
@@ -172,7 +189,7 @@ def _guard(bind: Engine | Connection, statement: str = "") -> None:
         return
     if bind is attempt.link.connection:
         attempt.check()
-        attempt.link.has_open_writes |= is_write(statement)
+        attempt.link.note_statement(statement)
         return
     is_allowed = attempt.stage >= Stage.COMMITTED or is_outside.get()
     if not is_allowed and _place_of(bind) == _place_of(attempt.link.connection):
