@@ -2465,14 +2465,9 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_find
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0'), ('owner', 'ALL', 'ask_for_consumers', '1.4.0');
 
--- ---- sql/update/1.7.0/filling.sql
-
--- It stored one message at a time.
-DROP FUNCTION outbox.store_queued(integer, integer, outbox.message, interval);
-
 -- ---- sql/install/queue/order.sql
 
-CREATE OR REPLACE FUNCTION outbox.store_queued(
+CREATE FUNCTION outbox.store_messages(
     queue integer, subscription integer, messages outbox.message[], nats_time timestamptz)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -2509,7 +2504,7 @@ BEGIN
     FROM (SELECT unnest(messages) AS m, unnest(places.ids) AS id, unnest(places.keys) AS order_key,
                  unnest(places.are_due) AS is_due, unnest(places.are_behind) AS behind, clock_timestamp() AS now) u;
 END $$;
-COMMENT ON FUNCTION outbox.store_queued IS
+COMMENT ON FUNCTION outbox.store_messages IS
 'part of outbox.fill_queue(): stores new messages behind those of their aggregates';
 CREATE OR REPLACE FUNCTION outbox.queued_is_first(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -2585,8 +2580,9 @@ BEGIN
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, store_queued, queued_is_first,
+    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
              check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
 
 -- ---- sql/install/queue/handle.sql
 
@@ -3030,7 +3026,7 @@ BEGIN
         SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
         WHERE u.is_new AND NOT EXISTS (
             SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
-    PERFORM outbox.store_queued(queue, subscription, new_messages, nats_time);
+    PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
     UPDATE outbox.queue_room r SET room = r.room - cardinality(new_messages) WHERE r.queue = queue;
     RETURN cardinality(new_messages);
 END $$;
@@ -3919,7 +3915,8 @@ BEGIN
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'refuse_spare() RETURNS void',
-        'removed_before_loss(stream text) RETURNS text']
+        'removed_before_loss(stream text) RETURNS text',
+        'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

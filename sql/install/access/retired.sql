@@ -39,7 +39,8 @@ BEGIN
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'refuse_spare() RETURNS void',
-        'removed_before_loss(stream text) RETURNS text']
+        'removed_before_loss(stream text) RETURNS text',
+        'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

@@ -53,7 +53,7 @@ BEGIN
         SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
         WHERE u.is_new AND NOT EXISTS (
             SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
-    PERFORM outbox.store_queued(queue, subscription, new_messages, nats_time);
+    PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
     UPDATE outbox.queue_room r SET room = r.room - cardinality(new_messages) WHERE r.queue = queue;
     RETURN cardinality(new_messages);
 END $$;

@@ -57,7 +57,7 @@ COMMENT ON FUNCTION outbox.queued_predecessor IS
 -- The caller holds the queue's row of outbox.queue_room, so each aggregate's last message is visible, and nobody else
 -- inserts. Only the first new message of an aggregate looks for a predecessor, in the way of queued_predecessor().
 -- The places are found first, so that no bodies are sorted.
-CREATE FUNCTION outbox.store_queued(
+CREATE FUNCTION outbox.store_messages(
     queue integer, subscription integer, messages outbox.message[], nats_time timestamptz)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -94,7 +94,7 @@ BEGIN
     FROM (SELECT unnest(messages) AS m, unnest(places.ids) AS id, unnest(places.keys) AS order_key,
                  unnest(places.are_due) AS is_due, unnest(places.are_behind) AS behind, clock_timestamp() AS now) u;
 END $$;
-COMMENT ON FUNCTION outbox.store_queued IS
+COMMENT ON FUNCTION outbox.store_messages IS
 'part of outbox.fill_queue(): stores new messages behind those of their aggregates';
 
 -- The caller has locked the message, which is due and behind.
@@ -208,5 +208,6 @@ COMMENT ON FUNCTION outbox.empty_queue IS 'removes all messages of a queue';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
-    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, store_queued, queued_is_first,
+    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
              check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
