@@ -25,6 +25,7 @@ my %VALUES = (
 	'rule_save.kind' => q{'guard'}, 'rule_save.settings' => q{(SELECT definition FROM outbox.rules WHERE kind = 'guard')}, json => q{'{}'},
 	'adopt.table' => q{'public.unadopted'}, stream => q{'ORDERS'}, durable => q{'billing'}, handler => q{'public.handle'},
 	'queue text' => q{'mail'}, 'subscribe_queue.durable' => q{'mail'}, 'take.event_id' => q{md5('mail')::uuid},
+	'take_many.event_ids' => q{ARRAY[md5('mail')::uuid]},
 	conninfo => q{'host=/nonexistent'}, 'count_giving_way.query' => q{'SELECT count(*) FROM public.orders'},
 	subject_template => q{'orders.{aggregate_id}'}, stream_config => q{'{}'}, caller => 'to_regrole(current_user)', 'caller name' => 'current_user',
 	role => 'current_user', 'role oid' => 'to_regrole(current_user)', 'role name' => q{'someone'},
