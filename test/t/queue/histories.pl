@@ -18,6 +18,9 @@ my $FIRST = $ENV{QUEUE_SEED} // 1;
 my $HISTORIES = $ENV{QUEUE_HISTORIES} // 5;
 my @ISOLATIONS = ('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE');
 my @SITUATIONS = (
+	qw(handled parked discarded erased rewound), 'error 40001', 'error OBQ01', 'a message comes again',
+	'handler waits for operator', 'operator waits for handler', 'operator waits for writer', 'writer waits for writer',
+	'a session is killed', 'the server crashes',
 	'a run is taken', 'a part of a run is taken', 'take() gets a later message', 'take_many() is refused',
 	'a later message comes again, alone', 'a run is parked or discarded', 'a run is erased', 'a run is rewound');
 
@@ -271,6 +274,7 @@ sub judge_journal
 	{
 		($judged, my ($kind, $detail, $names)) = split(/\|/, $row, -1);
 		$seen{$kind}++;
+		$seen{'a message comes again'}++ if $kind eq 'received' && $detail > 1;
 		push @faults, $oracle->judge($kind, $detail, split(' ', $names));
 	}
 	return;
@@ -359,11 +363,13 @@ sub play_round
 	if ($has_crash)
 	{
 		crash();
+		$seen{'the server crashes'}++;
 		$actors->reconnect;
 	}
 	elsif (rand() < 0.4)
 	{
 		$actors->terminate(one_of(@cast));
+		$seen{'a session is killed'}++;
 	}
 	$actors->play(40, $in_lockstep);
 	come_to_rest();
@@ -407,7 +413,7 @@ foreach my $count (1 .. $HISTORIES + 10)
 	play_history($FIRST + $count - 1);
 }
 note("$_: $seen{$_}") foreach sort keys %seen;
-is(join(', ', unreached()), '', 'the histories reach what can happen to a batch') if !@faults;
+is(join(', ', unreached()), '', 'the histories reach each race, and what can happen to a batch') if !@faults;
 
 check_no_crash($node);
 done_testing();
