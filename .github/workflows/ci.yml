@@ -51,6 +51,11 @@ jobs:
         uses: actions/setup-dotnet@v5
         with:
           dotnet-version: 10.0.x
+      # This is the oldest one that the TypeScript library promises. The tests get a newer one for their tools.
+      - if: matrix.part == 'rest'
+        uses: actions/setup-node@v5
+        with:
+          node-version: 20
       # Naming the shell turns pipefail on.
       - run: ${{ matrix.command }} | tee "$RUNNER_TEMP/tests.log"
         shell: bash

@@ -21,7 +21,7 @@ use PostgreSQL::Test::RecursiveCopy;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(needs_npm npm_folder checkout);
+our @EXPORT = qw(needs_npm npm_cache npm_folder checkout);
 
 my $home;
 
@@ -38,6 +38,13 @@ sub needs_npm
 	return;
 }
 
+# The files of a run share one cache, which npm allows. It checks each package against the lock file.
+sub npm_cache
+{
+	$home //= PostgreSQL::Test::Utils::tempdir('npm');
+	return ($ENV{OUTBOX_TEST_TEMPLATES} // $home) . '/npm';
+}
+
 # A copy of a folder of the checkout with its node_modules; its path.
 sub npm_folder
 {
@@ -45,9 +52,7 @@ sub npm_folder
 	my $dir = PostgreSQL::Test::Utils::tempdir(basename($name)) . '/' . basename($name);
 	my $out = '';
 
-	$home //= PostgreSQL::Test::Utils::tempdir('npm');
-	# The files of a run share one cache, which npm allows. It checks each package against the lock file.
-	my $cache = ($ENV{OUTBOX_TEST_TEMPLATES} // $home) . '/npm';
+	my $cache = npm_cache();
 	my @options = ('--cache', $cache, qw(--prefer-offline --ignore-scripts --no-audit --no-fund --loglevel=error));
 
 	PostgreSQL::Test::RecursiveCopy::copypath(checkout() . "/$name", $dir, filterfn => sub { $_[0] !~ /node_modules/ });

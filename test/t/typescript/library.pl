@@ -21,6 +21,11 @@ needs_npm();
 my $library = typescript_library();
 my $tsc = "$library/node_modules/.bin/tsc";
 
+# The manual promises Node.js 20, and the tools need a newer one.
+my ($system_node, $system_version) = split(/\n/, qx(node --print 'process.execPath + "\\n" + process.version'));
+my $has_oldest_node = $system_version =~ /^v20\./;
+my $oldest_node = $has_oldest_node ? $system_node : 'node';
+
 local $ENV{PATH} = "$ENV{NEWER_NODE_BIN}:$ENV{PATH}";
 local $ENV{HOME} = PostgreSQL::Test::Utils::tempdir('home');
 local $ENV{npm_config_update_notifier} = 'false';
@@ -92,15 +97,43 @@ local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
-  foreach qw(clients worker compatible pglite casts);
+  foreach qw(compatible pglite casts);
+
+# Node.js 20 cannot strip types.
+run_in($library, 'the tests compile to JavaScript',
+	$tsc, qw(--project test --noCheck --noEmit false --rewriteRelativeImportExtensions --outDir compiled));
+run_in($library, "test/$_.test.ts passes",
+	qw(timeout 400), $oldest_node, '--test-reporter=spec', "compiled/test/$_.test.js")
+  foreach qw(clients worker);
+SKIP:
+{
+	skip 'the node in PATH is not version 20', 1 if !$has_oldest_node;
+	like(page_text('docs/typescript.md'), qr/needs Node\.js 20\b/, 'these two ran on the Node.js that the page names');
+}
 
 my @adapters = map { m{(\w+)\.ts$} } glob("$library/src/adapters/*.ts");
 run_in($library, 'CommonJS can load each adapter', qw(node --input-type=commonjs --eval),
 	join(';', map { "require('pg-outbox-client/$_').${_}Adapter.name" } @adapters));
 
-# ------------------------------------------------------------- a new project
+# ------------------------------------------------------- packing from a clone
 
 my ($packed) = glob("$library/pg-outbox-client-*.tgz");
+my $clone = PostgreSQL::Test::Utils::tempdir('clone');
+
+system_or_bail('cp', '-R', (map { "$library/$_" } qw(LICENSE README.md build.mjs src tsconfig.json)),
+	glob("$library/package*.json"), $clone);
+run_in($clone, 'npm packs the library without "npm ci"', qw(npm pack --prefer-offline --cache), npm_cache());
+
+my ($megabytes) = (run_command([ qw(du --summarize --block-size=MB), $clone ]))[0] =~ /^(\d+)/;
+note("packing takes $megabytes MB");
+cmp_ok($megabytes, '<=', 60, '... and installs at most 60 MB');
+
+# Without the clients' types, the compiler declares a type that it infers from them as "any".
+run_in($clone, "... and build/$_ is that of the checked build", qw(diff --recursive), "build/$_", "$library/build/$_")
+  foreach qw(esm cjs);
+
+# ------------------------------------------------------------- a new project
+
 my $project = PostgreSQL::Test::Utils::tempdir('project');
 my $installed = "$project/node_modules/pg-outbox-client";
 
@@ -157,7 +190,7 @@ foreach my $name (qw(extension kit))
 	local $ENV{DATABASE_URL} = url_of($node{$name}->port, 'postgres');
 	foreach my $file (qw(app.mjs app.cjs))
 	{
-		my $app = IPC::Run::start([ qw(setpriv --pdeathsig KILL node), "$project/$file" ],
+		my $app = IPC::Run::start([ qw(setpriv --pdeathsig KILL), $oldest_node, "$project/$file" ],
 			'<', '/dev/null', '>', "$project/log", '2>&1');
 
 		ok(wait_for_query($node{$name}, 'postgres',
