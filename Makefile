@@ -3,7 +3,7 @@
 #   make install LINK_PREFIX=                 without links to the commands in /usr/local
 #   make TEST_POINTS=1                        with the pause points that test/t/ uses
 #   make WERROR=1                             warnings are errors
-#   make dist                                 archives and the Python wheel of the last commit
+#   make dist                                 the files that users install, in dist/
 
 EXTENSION = outbox
 EXTVERSION = $(shell sed -n "s/^default_version *= *'\(.*\)'/\1/p" outbox.control)
@@ -39,6 +39,8 @@ SHLIB_LINK = -Wl,-Bsymbolic $(ARCHIVES) $(PLAIN_LIBS) -lpq
 
 EXTRA_CLEAN = outbox-replay outbox-sidecar outbox-top $(ARCHIVES) $(wildcard src/*.d src/*/*.[od] src/tools/*/*.[od])
 
+# "make dist" compiles no C, so it works without PostgreSQL.
+ifneq ($(MAKECMDGOALS),dist)
 PG_CONFIG ?= pg_config
 PGXS := $(shell $(PG_CONFIG) --pgxs)
 ifeq ($(wildcard $(PGXS)),)
@@ -56,6 +58,7 @@ PLAIN_COMPILE += -DOUTBOX_ASSERTIONS
 endif
 $(eval $(call plain_rules,src,src,$$(PLAIN_COMPILE)))
 $(shlib): $(ARCHIVES)
+endif
 
 # A sidecar connects to its source with libpq.
 src/source/source.o src/source/source.bc: override CPPFLAGS += -I$(includedir)
@@ -121,13 +124,8 @@ uninstall-cli:
 	rm -f $(COMMANDS:%='$(DESTDIR)$(bindir)/%') $(COMMANDS:%='$(DESTDIR)$(mandir)/man1/%.1')
 .PHONY: install-cli uninstall-cli
 
-# What is released: the last commit, the same bytes whoever makes it. PGXN takes the zip.
-RELEASE = outbox-$(EXTVERSION)
 dist:
-	TZ=UTC git archive --format=zip --prefix=$(RELEASE)/ -o $(RELEASE).zip HEAD
-	git -c tar.umask=0022 archive --format=tar --prefix=$(RELEASE)/ HEAD | gzip -9n >$(RELEASE).tar.gz
-	sha256sum $(RELEASE).zip $(RELEASE).tar.gz
-	scripts/dist-python
+	scripts/dist
 .PHONY: dist
 
 # TAP tests find their modules in test/perl/, and talk to NATS through a tool of ours.

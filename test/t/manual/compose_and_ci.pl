@@ -1,4 +1,4 @@
-# compose.yaml, the project's workflow and the manual's job pass "docker compose config" and actionlint, and the manual
+# compose.yaml, our workflows and the manual's job pass "docker compose config" and actionlint, and the manual
 # agrees with them. Neither program needs a container engine. test/package/image/run runs the commands of these files.
 
 use strict;
@@ -109,6 +109,11 @@ my ($oldest, $newest) = page_text('README.md') =~ /PostgreSQL (\d+) to (\d+)/ or
 is_deeply([ sort $workflow =~ m{command: \.ci/run (\w+)}g ], [ sort @parts ], 'each part of .ci/run is a job');
 is_deeply([ $workflow =~ /postgres: (\d+), part: short,/g ], [ $oldest .. $newest ],
 	'so is the short run on each supported PostgreSQL');
+
+my $release = page_text('.github/workflows/release.yml');
+
+is(lint_workflow($release), 'valid', 'the workflow of a release');
+like($release, qr{dotnet-version: $sdk\.0\.x\n.*run: make dist\n}s, 'installs the .NET SDK for "make dist"');
 
 is(lint_workflow($job), 'valid', "the manual's job");
 like($job, qr{DATABASE_URL: \Qpostgresql://postgres:$password\E\@\Q$address\E/}, 'connects to the service postgres');

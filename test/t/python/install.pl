@@ -5,9 +5,8 @@ use strict;
 use warnings;
 
 use Carp;
-use File::Path qw(make_path);
 use IPC::Run;
-use OutboxNode qw(checkout);
+use OutboxDist;
 use OutboxPython;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -35,19 +34,13 @@ sub run_in
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
-# The tests' copy of the checkout has no history, so the library gets a repository of its own.
-make_path("$work/repository");
-run_in(checkout(), qw(cp -R --parents clients/python scripts/dist-python), "$work/repository");
-run_in("$work/repository", qw(git -c user.name=test -c user.email=test@example.org), @$_)
-  foreach ['init'], [qw(add .)], [qw(commit -m test)];
-
-like(run_in($work, 'PYTHON=false', 'repository/scripts/dist-python'), qr/left out/, 'a missing toolchain is reported');
-run_in($work, "PYTHON=$bin/python", 'repository/scripts/dist-python');
+new_repository("$work/repository", 'clients/python');
+run_in($work, "PYTHON=$bin/python", qw(repository/scripts/dist python));
 
 sql('CREATE EXTENSION IF NOT EXISTS outbox');
 my $version = sql(q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'});
 my %source_of = (
-	wheel => "$work/pg_outbox_client-$version-py3-none-any.whl",
+	wheel => "$work/repository/dist/pg_outbox_client-$version-py3-none-any.whl",
 	git => "git+file://$work/repository#subdirectory=clients/python");
 
 append_to_file("$work/shop.py", <<'PYTHON');

@@ -1,0 +1,150 @@
+# "make dist" with all toolchains. A new project in each language installs its file with the manual's commands, and
+# enqueues an event into a database that has the kit of the same folder. test/t/tools/dist.pl tests the rest.
+
+use strict;
+use warnings;
+
+use Carp;
+use File::Basename qw(basename);
+use IPC::Run;
+use OutboxDist;
+use OutboxDocs;
+use OutboxNode;
+use OutboxPython;
+use OutboxSource;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+plan skip_all => 'no .NET 10 SDK' if qx(dotnet --list-sdks 2>/dev/null) !~ /^10\./m;
+needs_npm();
+needs_python();
+delete $ENV{PYTHONPATH};
+
+my ($bin) = python_bins();
+my ($version) = page_text('outbox.control') =~ /^default_version = '(.*)'/m;
+my $work = PostgreSQL::Test::Utils::tempdir('dist');
+my $dist = "$work/outbox/dist";
+
+local $ENV{HOME} = local $ENV{DOTNET_CLI_HOME} = $work;
+local $ENV{TMPDIR} = PostgreSQL::Test::Utils::tempdir_short();
+local @ENV{qw(npm_config_cache npm_config_update_notifier npm_config_audit)} = (npm_cache(), 'false', 'false');
+local @ENV{qw(MSBUILDDISABLENODEREUSE UseSharedCompilation DOTNET_CLI_TELEMETRY_OPTOUT)} = (1, 'false', 1);
+
+sub run_in
+{
+	my ($dir, @command) = @_;
+	my $out = '';
+
+	IPC::Run::run([ 'env', '-C', $dir, @command ], '<', \'', '>', \$out, '2>&1') or croak "@command: exit $?: $out";
+	return $out;
+}
+
+# Runs what follows "make dist" on a page, in a project beside the clone.
+sub install_as_in
+{
+	my ($page, $project) = @_;
+	my ($commands) = map { $_->{text} =~ m{\Amake -C \.\./outbox dist\n(.+)}s } blocks($page);
+
+	return run_in($project, 'sh', '-ec', $commands // croak("$page does not run make dist"));
+}
+
+# ------------------------------------------------------------------ the files
+
+new_repository("$work/outbox", qw(LICENSE clients examples/dotnet/Directory.Build.props));
+append_to_file("$work/outbox/clients/$_", 'This is not committed, and does not compile.')
+  foreach qw(dotnet/PgOutbox.Abstractions/Producer.cs python/pyproject.toml typescript/package.json);
+run_in("$work/outbox", qw(make dist), "PYTHON=$bin/python");
+
+my @written = sort map { basename($_) } glob("$dist/*");
+my @described = map { /`([^`]+)`/g } page_text('packaging/README.md') =~ /^\| (`[^|]+)\|/mg;
+
+is_deeply(\@written, [ sort map { s/VERSION/$version/r } @described ], 'it writes the files of packaging/README.md');
+is_deeply([ sort split(/\n/, run_in($dist, qw(LC_ALL=C sha256sum --check SHA256SUMS))) ],
+	[ map { "$_: OK" } grep { $_ ne 'SHA256SUMS' } @written ], 'each has its checksum');
+
+my $source = new_source('source', kit => 0, extra => "listen_addresses = '127.0.0.1'");
+
+local @ENV{qw(PGHOST PGPORT PGDATABASE PGUSER)} = ('127.0.0.1', $source->port, 'shop', 'owner');
+run_in($dist, qw(psql -X -v ON_ERROR_STOP=1 -f outbox-source.sql));
+
+sub has_enqueued
+{
+	my ($language) = @_;
+	my $events = "SELECT aggregate_id, event_type FROM outbox.events WHERE aggregate_type = '$language'";
+
+	return is(source_sql($source, 'owner', $events), '7|placed', "the library for $language enqueues");
+}
+
+# ----------------------------------------------------------------- TypeScript
+
+system_or_bail('mv', npm_folder('examples/node'), "$work/typescript");
+install_as_in('docs/typescript.md', "$work/typescript");
+append_to_file("$work/typescript/app.mjs", <<'JS');
+import pg from 'pg'
+import { Outbox } from 'pg-outbox-client'
+import { pgAdapter } from 'pg-outbox-client/pg'
+
+const pool = new pg.Pool()
+const tx = await pool.connect()
+await tx.query('BEGIN')
+await new Outbox(pgAdapter(pool))
+	.enqueue(tx, { aggregateType: 'typescript', aggregateId: 7, eventType: 'placed', payload: { total: 1 } })
+await tx.query('COMMIT')
+tx.release()
+await pool.end()
+JS
+run_in("$work/typescript", qw(node app.mjs));
+has_enqueued('typescript');
+
+# --------------------------------------------------------------------- Python
+
+# The environment beneath it has psycopg.
+run_in($work, "$bin/python", qw(-m venv --system-site-packages python));
+{
+	local $ENV{PATH} = "$work/python/bin:$ENV{PATH}";
+	install_as_in('docs/python.md', "$work/python");
+}
+run_in("$work/python", qw(bin/python -c), <<'PYTHON');
+import psycopg
+from pg_outbox.psycopg import enqueue
+
+with psycopg.connect() as connection:
+    enqueue(connection, "python", "7", "placed", {"total": 1})
+PYTHON
+has_enqueued('python');
+
+# ----------------------------------------------------------------------- .NET
+
+# The class library's project differs from a program's only in its type, and has no package yet.
+mkdir("$work/dotnet") or die "mkdir: $!";
+append_to_file("$work/dotnet/App.csproj", page_text('test/dotnet-packed/Domain/Domain.csproj'));
+append_to_file("$work/dotnet/nuget.config", $_->{text})
+  foreach grep { $_->{language} eq 'xml' } blocks('docs/dotnet.md');
+install_as_in('docs/dotnet.md', "$work/dotnet");
+append_to_file("$work/dotnet/Program.cs", <<'CSHARP');
+using Microsoft.EntityFrameworkCore;
+using Outbox;
+
+using var db = new Shop(new DbContextOptionsBuilder<Shop>().UseNpgsql(args[0]).UseOutbox().Options);
+var order = new Order { Id = 7 };
+db.Orders.Add(order);
+db.AddEvent(order, "dotnet", "placed", new { total = 1 });
+await db.SaveChangesAsync();
+
+public sealed class Order
+{
+    public int Id { get; set; }
+}
+
+public sealed class Shop(DbContextOptions<Shop> options) : DbContext(options)
+{
+    public DbSet<Order> Orders => Set<Order>();
+}
+CSHARP
+source_sql($source, 'owner', 'CREATE TABLE "Orders" ("Id" integer PRIMARY KEY)');
+run_in("$work/dotnet", qw(dotnet add package PgOutbox.EntityFrameworkCore));
+run_in("$work/dotnet", qw(dotnet build -p:OutputType=Exe -p:UseAppHost=false -p:NuGetAudit=false --output built));
+run_in("$work/dotnet", qw(dotnet built/App.dll), "Host=127.0.0.1;Port=$ENV{PGPORT};Database=shop;Username=owner");
+has_enqueued('dotnet');
+
+done_testing();
