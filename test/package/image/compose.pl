@@ -36,20 +36,20 @@ follow_tutorial(
 	psql => \&sql,
 	stop_nats => sub { compose($stop_nats) },
 	start_nats => sub { compose($start_nats) });
-is(messages_in_nats(), 2, 'NATS has both orders');
+is(messages_in_nats(), 6, 'NATS has three orders and their invoices');
 
 compose($up_managed);
 compose($enqueue);
 ok(sidecar_publishes(1), "the sidecar publishes the source's event");
-is(messages_in_nats(), 3, 'NATS has it');
+is(messages_in_nats(), 7, 'NATS has it');
 
 compose($down_managed);
 compose($up_managed);
-is(sql("\\connect billing\nSELECT count(*) FROM invoices"), 2, 'new containers have the invoices');
-is(messages_in_nats(), 3, 'and the messages');
+is(sql("\\connect billing\nSELECT count(*) FROM invoices"), 3, 'new containers have the invoices');
+is(messages_in_nats(), 7, 'and the messages');
 compose($enqueue);
 ok(sidecar_publishes(2), 'the sidecar has its log, and publishes the next event');
-is(messages_in_nats(), 4, 'once');
+is(messages_in_nats(), 8, 'once');
 compose($down_managed);
 
 done_testing();

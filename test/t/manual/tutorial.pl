@@ -16,19 +16,21 @@ like($start, qr{scripts/demo.*docker compose up.*\(#install\)}s, 'the README beg
 is_deeply([ $first_pages =~ m{\(docs/(\w+)\.md\)}g ], [qw(tutorial concepts testing production)], 'and four pages');
 
 my $page = page_text('docs/tutorial.md');
-my ($recommended) = page_text('docs/subjects.md') =~ /(SET outbox\.subject_template = '[^']+')/
+my ($recommended) = page_text('docs/subjects.md') =~ /SET outbox\.subject_template = 'outbox([^']+)'/
   or die 'no template is recommended';
-my ($subject) = $page =~ /`(outbox\.purchase\.[^`]+)`/;
+my ($subject) = $page =~ /on the subject `([^`]+)`/;
 
-like($page, qr/\Q$recommended\E/, 'the tutorial sets the recommended template');
-like($page, qr/durable.*NestJS/s, 'it asks for a durable consumer, and names a transport that has none');
+like($page, qr/subject_template = '$_\Q$recommended\E'/, "$_ has the recommended template") foreach qw(shop billing);
+like($page, qr/\]\($_\.md\)/, "the tutorial leads on to $_.md") foreach qw(dotnet python typescript);
+like(page_text('docs/reference/direct-consumers.md'),
+	qr/durable.*NestJS/, 'a direct consumer is told to be durable, and of a transport that is not');
 
 # As after the README's first steps or the demo, another database has already published with the default template.
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats);
 
 $node->safe_psql('postgres', q{SELECT outbox.enqueue('order', '42', 'placed', '{}')});
-ok(wait_published($node, 'postgres', 1), 'the stream has an earlier event');
+ok(wait_published($node, 'postgres', 1), 'the default stream has an earlier event');
 
 follow_tutorial(
 	$page,
@@ -36,10 +38,16 @@ follow_tutorial(
 	psql => sub { $node->safe_psql('postgres', $_[0]) },
 	stop_nats => sub { $nats->stop },
 	start_nats => sub { $nats->restart });
+
+my %subjects_in = map { $_ => [ map { $_->{subject} } $nats->dump($_) ] } qw(OUTBOX SHOP BILLING);
 is_deeply(
-	[ map { $_->{subject} } $nats->dump('OUTBOX') ],
-	[ 'outbox.order.42.placed', $subject, $subject ],
-	'both orders have the subject that the page names');
+	\%subjects_in,
+	{
+		OUTBOX => ['outbox.order.42.placed'],
+		SHOP => [ ($subject) x 3 ],
+		BILLING => [ ('billing.invoice.written') x 3 ]
+	},
+	'each service has its three events in its own stream, on the subjects that the page names');
 
 check_no_crash($node);
 done_testing();
