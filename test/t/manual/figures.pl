@@ -1,4 +1,4 @@
-# The README, the guides and the changelog stay short. The README and the manual describe the present release.
+# The README, the manual and the changelog stay short. The README and the manual describe the present release.
 # The README's figures are those of bench/RESULTS.md, and it names the exceptions to what it promises.
 
 use strict;
@@ -19,6 +19,12 @@ my @guides = grep { m{^docs/[\w-]+\.md$} && $_ ne 'docs/reference.md' } pages();
 cmp_ok(count_words(join("\n", map { page_text($_) =~ s/```.*?```|<!--.*?-->//gsr } @guides)),
 	'<=', 36500, 'words of the guides beside their code');
 
+# The limit is what 1.6.0 has by this count. The bars of tables and the markers of lists and headings are no words.
+my $root = checkout();
+my @manual = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,*/,*/*/}*.md $root/clients/*/README.md");
+my @words = grep { /\w/ } map { (page_text($_) =~ s/```.*?```|<!--.*?-->//gsr) =~ /\S+/g } @manual;
+cmp_ok(scalar(@words), '<=', 56384, "words of docs/ and the clients' READMEs beside their code");
+
 like($readme, qr/^#.*replaces.*\n.*shared_preload_libraries = /m, 'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
 like($readme, qr/dead letter.*\s+.*later events.*overtake/, 'later events overtake a dead letter');
@@ -37,7 +43,6 @@ foreach my $release (sort keys %most_words)
 }
 
 # The catalog's comments count too, because psql shows those that the reference leaves out.
-my $root = checkout();
 my (undef, @older) = page_text('CHANGELOG.md') =~ /^## ([\d.]+),/mg;
 my $older = join('|', map { quotemeta } @older);
 my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,reference/}*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
