@@ -43,7 +43,7 @@ sub run_in
 sub install_as_in
 {
 	my ($page, $project) = @_;
-	my ($commands) = map { $_->{text} =~ m{\Amake -C \.\./outbox dist\n(.+)}s } blocks($page);
+	my ($commands) = map { $_->{text} =~ m{^make -C \.\./outbox dist\n(.+)}ms } blocks($page);
 
 	return run_in($project, 'sh', '-ec', $commands // croak("$page does not run make dist"));
 }
