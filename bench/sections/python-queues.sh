@@ -44,7 +44,7 @@ start_consumer() {
 from_table() {
 	begin_run
 	if [ "$5" != inbox ]; then
-		subscribe "$2"
+		subscribe "$(stream_of "$2")" ''
 		wait_for 120 "SELECT count(*) = $3 FROM outbox.queued_message" || die 'the queue does not fill'
 	fi
 	start_consumer "${@:5}"
@@ -59,8 +59,7 @@ from_table() {
 measure_rates() {
 	local client turns=() slow_turns=("from_table loop short $short_backlog $(pick 30 100 500) loop psycopg 1")
 	local short="short $short_backlog $short_backlog" long="order $long_backlog $long_backlog"
-	send_events short "$short_backlog" $((short_backlog / 2))
-	send_events order "$long_backlog" "$AGGREGATES"
+	send_both_backlogs
 	for client in "${CLIENTS[@]}"; do
 		turns+=("from_table ${client}_inbox $short inbox $client $CONCURRENCY"
 			"from_table ${client}_single $short queue $client $CONCURRENCY"
@@ -113,7 +112,7 @@ measure_memory() {
 	forget_events
 	for client in "${CLIENTS[@]}"; do
 		at "$client" begin_run
-		at "$client" subscribe order
+		at "$client" subscribe OUTBOX ''
 		at "$client" start_consumer "$memory_kind" "$client" "$memory_size"
 		consumers["$client"]=$consumer
 	done
