@@ -71,9 +71,16 @@ go_live() {
 	wait_until_handled "$1"
 }
 
+# Prints the ticks for which the machine's cores have been idle, and all their ticks.
+machine_ticks() { awk '$1 == "cpu" { for (i = 2; i <= 9; i++) all += $i; print $5 + $6, all }' /proc/stat; }
+
 # steady_turn SITE
 steady_turn() {
+	local idle_before all_before idle all
+	read -r idle_before all_before < <(machine_ticks)
 	send_steadily "$1"
+	read -r idle all < <(machine_ticks)
+	record "$1_busy" $((100 - 100 * (idle - idle_before) / (all - all_before)))
 	wait_until_handled "$1"
 	at "$1" record_latency "$1_steady" 0.5 "$steady_events"
 	at "$1" record_latency "$1_p99" 0.99 "$steady_events"
@@ -122,13 +129,18 @@ describe_latency() {
 	TEXT
 }
 
-latency_head() { table_head ms 'median at 1 event/s' "median at $LIVE_RATE events/s" "p99 at $LIVE_RATE events/s"; }
+latency_head() {
+	table_head ms 'median at 1 event/s' "median at $LIVE_RATE events/s" "p99 at $LIVE_RATE events/s" \
+		'CPU in use at that rate, %'
+}
 
 # latency_row TEXT SITE
-latency_row() { table_row "$1" "$(spread "$2_sparse" 1)" "$(spread "$2_steady" 1)" "$(spread "$2_p99" 1)"; }
+latency_row() {
+	table_row "$1" "$(spread "$2_sparse" 1)" "$(spread "$2_steady" 1)" "$(spread "$2_p99" 1)" "$(spread "$2_busy")"
+}
 
 # ratio_row TEXT RATIO
-ratio_row() { table_row "$1" "$(spread "$2_sparse" 2)" "$(spread "$2_steady" 2)" ''; }
+ratio_row() { table_row "$1" "$(spread "$2_sparse" 2)" "$(spread "$2_steady" 2)" '' ''; }
 
 # latency_targets OTHER RATIO GOAL
 latency_targets() {

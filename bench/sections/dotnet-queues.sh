@@ -8,6 +8,9 @@
 # shellcheck source=bench/queues/live.sh
 . "$WORK/src/bench/queues/live.sh"
 
+# .NET compiles hot code a second time, which takes most of a core during a process's first events.
+COMPILING_EVENTS=$(pick 100 3000 6000)
+
 # Each build uses one core.
 build_handlers() {
 	local other
@@ -50,14 +53,16 @@ run_dotnet_queues() {
 	send_backlogs
 	each_round in_turns "${rate_turns[@]:0:2}" \
 		"at tree from_nats released short $short_backlog released $CONCURRENCY" "${rate_turns[@]:2}"
+	record_ratios ratio_library tree_single released
+	# The two versions are closer to each other than the machine's noise, so they get as many rounds again.
+	each_round in_turns "${rate_turns[@]:0:2}"
 	at tree count_round_trips released_trips released "$CONCURRENCY"
 	at tree count_round_trips tree_trips queue "$CONCURRENCY"
 	finish_rates
-	record_ratios ratio_library tree_single released
 	record_ratios ratio_trips tree_trips released_trips
 	start_both_versions
-	go_live release released "$CONCURRENCY"
-	go_live tree queue "$CONCURRENCY"
+	steady_events=$COMPILING_EVENTS go_live release released "$CONCURRENCY"
+	steady_events=$COMPILING_EVENTS go_live tree queue "$CONCURRENCY"
 	measure_idle_servers
 	measure_latency release tree
 }
@@ -79,13 +84,13 @@ report_dotnet_queues() {
 		The rates include the time in which a new process compiles its code, so a warm process is faster.
 	TEXT
 	describe_rates Consumer.cs
-	printf '\n'
+	printf '%s\n\n' "The first two rows have $((2 * rounds)) rounds."
 	rates_table
 	report_slow_handlers
 	report_libraries
 	printf '\n%s\n' '**Latency**, from the commit of an event to the commit of its effect.'
 	describe_latency
-	printf '\n'
+	printf '%s\n\n' "Each process has handled $COMPILING_EVENTS events before, so its code is compiled."
 	latency_head
 	latency_row "the server and the library of $release" release
 	latency_row 'this commit' tree
