@@ -10,8 +10,10 @@ publisher_sql() {
 	if [ "$managed" = 1 ]; then sql -h "$WORK/sidecar" -p 5432 -U postgres -d postgres "$@"; else sql "$@"; fi
 }
 
+# The workers also suffice for the tutorial's two databases, with a relay and a queue each.
 start_own_server() {
-	start_postgres "outbox.nats_url = '$NATS_URL'" 'track_commit_timestamp = on' 'max_connections = 50'
+	start_postgres "outbox.nats_url = '$NATS_URL'" 'track_commit_timestamp = on' 'max_connections = 50' \
+		'max_worker_processes = 20'
 	sql -c 'CREATE EXTENSION outbox'
 }
 

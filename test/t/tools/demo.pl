@@ -1,5 +1,5 @@
 # scripts/demo runs for an ordinary user, and leaves the PostgreSQL of PG_CONFIG as it is, even if it may write there.
-# Its counts add up, and the tutorial works on the servers that it keeps.
+# Its counts add up, its checks notice wrong effects, and the tutorial works on the servers that it keeps.
 
 use strict;
 use warnings;
@@ -70,6 +70,57 @@ sub demo_psql
 
 is(demo_psql('SELECT count(*) FROM outbox.events'), $in_all + printed(qr/Its counts include\D+(\d+)/),
 	'the demo accounts for all other events');
+
+my $orders = demo_psql('SELECT count(*) FROM shop.orders');
+my $failing_row = qr/^ +\d+ +\| placed +\| +\d+ \| .*"a_bug"/m;
+like($out, qr/^  $orders orders, $orders invoices; $in_all events, $in_all in the journal$/m, 'it counts the effects');
+like($out, $failing_row, 'and shows the failing event');
+is(demo_psql("\\connect invoicing\nSELECT count(*) FROM outbox.subscriptions"), 0, 'no queue of the demo goes on');
+
+# Runs commands of the demo's second service on the kept servers, and returns the checks that fail.
+sub wrong_checks
+{
+	my ($commands) = @_;
+	my $script = <<~'SH' . $commands;
+		for file in lib demo_lib demo_invoicing; do . "$0/scripts/$file.sh"; done
+		export PGHOST=127.0.0.1 PGPORT=$1 PGUSER=postgres PGDATABASE=postgres
+		make_work_folder checks
+		SH
+	my @command = ('env', "TMPDIR=$scratch", 'bash', '-euc', $script, $root, printed(qr{\S+/psql .* -p (\d+)}));
+	my $checks = '';
+
+	IPC::Run::run(\@command, '<', \'', '>', \$checks, '2>&1') or die "$commands failed: $checks";
+	return join("\n", $checks =~ /^  \[WRONG\] (.*)/mg);
+}
+
+# Takes a change of the second service's tables, and what the only check that then fails is about.
+sub is_noticed
+{
+	my ($name, $change, $check) = @_;
+	my ($table) = $change =~ /\b(invoices|journal|killed|failed)\b/;
+
+	demo_psql("\\connect invoicing\nALTER TABLE $table RENAME TO sound; CREATE TABLE $table AS TABLE sound; $change");
+	like(wrong_checks('check_effects'), qr/\A.*$check.*\z/, "the demo notices $name");
+	demo_psql("\\connect invoicing\nDROP TABLE $table; ALTER TABLE sound RENAME TO $table");
+	return;
+}
+
+is_noticed('a missing invoice', 'DELETE FROM invoices WHERE order_id = 1', 'has its invoice');
+is_noticed('an invoice without an order', 'INSERT INTO invoices VALUES (0, 13.90)', 'no other invoice');
+is_noticed('an event that has two effects', 'INSERT INTO journal SELECT * FROM journal LIMIT 1', 'event once');
+is_noticed('a wrong order', 'UPDATE journal SET n = -n', 'order of their commits');
+is_noticed('a kill that has missed the transaction', 'UPDATE killed SET xid = pg_current_xact_id()', 'killed');
+is_noticed('a failure for another reason', "UPDATE failed SET last_error = 'timeout'", 'failing event');
+
+# This handler commits its invoice before it takes the message, so the kill leaves that invoice behind.
+my $handler = slurp_file("$root/scripts/demo_handler.sql");
+$handler =~ s/^( +BEGIN .*?)^( +INSERT INTO invoices .*?\\;\n)/BEGIN \\; $2 COMMIT \\;\n$1/ms
+  or die 'the handler has no INSERT to move';
+append_to_file("$folder/broken.sql", $handler);
+demo_psql('DROP DATABASE invoicing WITH (FORCE); DROP ROLE invoicing');
+like(wrong_checks("HANDLER=$folder/broken.sql QUEUE=broken show_invoicing"),
+	qr/\Athere is no other invoice/, 'the demo notices a broken handler');
+
 follow_tutorial(
 	page_text('docs/tutorial.md'),
 	wait_until => \&wait_until,
@@ -87,6 +138,7 @@ system_or_bail('rm', '-r', $folder);
 my @managed = ('env', @environment, "$root/scripts/demo", '--managed', '--transactions', 50);
 ok(IPC::Run::run(\@managed, '<', \'', '>', \$out, '2>&1'), 'so does that of a managed database') or diag($out);
 like($out, qr/product\.created +\{"sku":"green-tea"/, 'which shows the events of a captured table');
+like($out, qr/$failing_row.*^  (\d+) orders, \1 invoices;/ms, 'and the second service');
 is_deeply(files_of_system(), $before, 'no file of the chosen PostgreSQL has changed');
 is_deeply([ glob("$scratch/*") ], [], 'and nothing is left behind');
 
