@@ -30,13 +30,16 @@ install_kit_for_invoicing() {
 }
 
 # The database's owner gives the queue to the handlers' role, and so must be a member of it.
-create_invoicing() {
+create_invoicing_database() {
 	sql -U postgres -c "CREATE ROLE invoicing LOGIN ROLE $PGUSER" -c "CREATE DATABASE invoicing OWNER $PGUSER"
 	if [ "$managed" = 1 ]; then
 		install_kit_for_invoicing
 	else
 		invoicing_sql -c 'CREATE EXTENSION outbox'
 	fi
+}
+
+create_tables_and_queue() {
 	invoicing_sql -o /dev/null <<-'SQL'
 		CREATE TABLE invoices (order_id bigint, total numeric);
 		CREATE TABLE journal (
@@ -180,12 +183,13 @@ check_effects() {
 
 # ------------------------------------------------------------------------- run
 
+# The caller has run create_invoicing_database, and the shop's events are in the stream.
 show_invoicing() {
 	local committed_events failing_order locker
 	committed_events=$(sql -c 'SELECT count(*) FROM shop.order_history')
 
 	title 'A second service handles the events, from a queue in its own database "invoicing"'
-	create_invoicing
+	create_tables_and_queue
 	plant_bug
 	lock_journal
 	start_handlers

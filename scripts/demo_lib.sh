@@ -42,15 +42,15 @@ start_sidecar() {
 	die 'the sidecar does not become healthy'
 }
 
-start_servers() {
+start_nats_and_postgres() {
 	start_nats
-	if [ "$managed" = 1 ]; then
-		start_managed_server
-		start_sidecar
-	else
-		start_own_server
-	fi
+	if [ "$managed" = 1 ]; then start_managed_server; else start_own_server; fi
 	say "$("$PG_CONFIG" --version) on port $PG_PORT, $(nats-server --version) with JetStream on port $NATS_PORT"
+}
+
+start_servers() {
+	start_nats_and_postgres
+	[ "$managed" = 0 ] || start_sidecar
 }
 
 wrong=0

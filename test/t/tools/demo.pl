@@ -118,7 +118,7 @@ $handler =~ s/^( +BEGIN .*?)^( +INSERT INTO invoices .*?\\;\n)/BEGIN \\; $2 COMM
   or die 'the handler has no INSERT to move';
 append_to_file("$folder/broken.sql", $handler);
 demo_psql('DROP DATABASE invoicing WITH (FORCE); DROP ROLE invoicing');
-like(wrong_checks("HANDLER=$folder/broken.sql QUEUE=broken show_invoicing"),
+like(wrong_checks("create_invoicing_database; HANDLER=$folder/broken.sql QUEUE=broken show_invoicing"),
 	qr/\Athere is no other invoice/, 'the demo notices a broken handler');
 
 follow_tutorial(
