@@ -43,6 +43,23 @@ public abstract class Working(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task ARetryThatCutsAReceiveShortWaitsForNoHandler()
+    {
+        Options = options => (options.Listen, options.PollInterval) = (false, TimeSpan.FromHours(1));
+        await Put("b/1");
+        var id = Assert.Single(await Sql($"SELECT event_id FROM outbox.receive('{Name}', 1, '1 h')"));
+        await Put("a/1");
+        await Sql($"SELECT outbox.give_back('{Name}', '{id}', 1, 'failed', '0')");
+        await Put("c/1");
+
+        await Start(Hold);
+        await WaitUntil(() => begun.Count == 3);
+
+        release.SetResult();
+        await WaitForEffects(3);
+    }
+
+    [Fact]
     public async Task AStopFinishesRunningHandlersAndGivesTheOthersBackUntried()
     {
         // The loop has one connection and the first handler the other, so the second message waits for one.

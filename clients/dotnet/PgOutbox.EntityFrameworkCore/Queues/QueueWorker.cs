@@ -6,6 +6,8 @@ namespace PgOutbox;
 // The loop of one queue. It receives only as many messages as it can begin at once, so none waits for a slow handler.
 internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, Listeners listeners, QueueLog log)
 {
+    private static readonly TimeSpan LongestPause = TimeSpan.FromMilliseconds(10);
+
     private readonly Alarm alarm = new(queue.Options.PollInterval);
     private readonly RepeatedError receiveError = new();
     private volatile QueueDispatcher? dispatcher;
@@ -47,6 +49,11 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
             {
                 await alarm.SleepAsync(stopping);
             }
+            // A batch and a retry come alone, however many messages are due.
+            else if (!queue.HasBatches && deliveries[0].Messages[0].Attempt == 1)
+            {
+                await PauseAsync(hasBacklog: deliveries.Count == places);
+            }
         }
         isReceiving = false;
         await FreePlacesAsync(least: queue.Options.Concurrency);
@@ -64,6 +71,21 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
                 return free;
             }
             await alarm.Rung;
+        }
+    }
+
+    // A call of receive() costs about as much as a message. So the next one waits a moment until it is worth that:
+    // with a backlog until half of the places are free, and otherwise until something has happened.
+    private async Task PauseAsync(bool hasBacklog)
+    {
+        var over = Task.Delay(LongestPause);
+        while (await Task.WhenAny(alarm.Rung, over) != over && hasBacklog)
+        {
+            alarm.Reset();
+            if (Volatile.Read(ref running) <= queue.Options.Concurrency / 2)
+            {
+                return;
+            }
         }
     }
 
