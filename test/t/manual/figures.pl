@@ -109,4 +109,17 @@ foreach my $row ([ "the writer's CPU time", 0, 1 ], [ 'the drain', 1, 1000 ], [ 
 		cmp_ok(abs(shift(@pairs) - $bridge{$edition}[$column]), '<=', $rounded_to / 2, "$label: $edition");
 	}
 }
+
+my ($queues) = page_text('bench/RESULTS.md') =~ /^## queues: (.*?)^## /ms;
+foreach my $row (
+	[ 'this commit', qr/an event takes ([\d.]+) ms/, 1 ],
+	[ 'single messages', qr/A queue handles ([\d,]+) events/, 100 ],
+	[ 'batches of 500', qr/ ([\d,]+) in batches/, 100 ])
+{
+	my ($label, $in_readme, $rounded_to) = @$row;
+	my ($measured) = $queues =~ /^\| $label \| ([\d.]+)/m;
+	my ($stated) = map { tr/,//dr } $readme =~ $in_readme;
+
+	cmp_ok(abs($stated - $measured), '<=', $rounded_to / 2, "the way to a handler: $label");
+}
 done_testing();
