@@ -1,10 +1,10 @@
 """A worker beside Flask-SQLAlchemy, scoped sessions, listeners, replicas and gunicorn."""
 
 import os
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 import pytest
-from sqlalchemy import create_engine, event, func, select
+from sqlalchemy import create_engine, event, func, insert, select
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Base, Effect
@@ -127,20 +127,63 @@ def test_closing_a_session_with_uncommitted_writes_fails_the_attempt(shop, engin
     assert "closed" in shop.errors()["discards"]
 
 
-def test_a_tenant_ends_with_the_commit_of_its_session(shop, engine):
+def test_closing_a_session_with_unflushed_changes_fails_the_attempt(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        row = Effect(name=event.aggregate_id)
+        with session:
+            session.add(row)
+            if event.aggregate_id == "adds":
+                return
+            session.commit()
+            if event.aggregate_id == "deletes":
+                session.delete(row)
+            elif row.name in ("changes", "keeps"):
+                row.name = "keeps"
+
+    shop.put("adds", "changes", "deletes", "keeps")
+    shop.work(queue)
+    assert shop.effects() == ["keeps"]
+    assert sorted(shop.errors()) == ["adds", "changes", "deletes"]
+
+
+def test_a_tenant_lasts_until_its_handler_ends(shop, engine):
     shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
     queue = Queue(shop.queue, sessionmaker(engine))
 
     @queue.on("placed")
     def handle(event, session):
-        session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
-        session.add(Effect(name="tenant"))
+        connection = session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
         session.commit()
-        session.add(Effect(name="public"))
+        connection.execute(insert(Effect).values(name="after the commit"))
 
     shop.put("1")
     shop.work(queue)
-    assert shop.effects() == ["public"]
+    assert shop.effects() == []
+    assert shop.connection.execute(f"SELECT name FROM {shop.queue}.effects").fetchall() == [("after the commit",)]
+
+
+def test_a_tenant_for_another_session_is_refused(shop, engine):
+    sessions = scoped_session(sessionmaker(engine))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.around
+    @contextmanager
+    def as_tenant(event):
+        with sessions() as session:
+            session.connection(execution_options={"schema_translate_map": {None: "tenant"}})
+            yield
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.add(Effect(name=event.aggregate_id))
+
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == []
+    assert "the handler's session" in shop.errors()["1"]
 
 
 def test_closing_a_session_counts_events_but_no_undone_writes(shop, engine):

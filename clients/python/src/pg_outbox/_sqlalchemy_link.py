@@ -1,6 +1,6 @@
 """Runs an attempt in a transaction of SQLAlchemy, and keeps the handler's session there."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -17,6 +17,8 @@ from ._sql import SEAL, UNSEAL, is_write
 
 T = TypeVar("T")
 
+_DISCARDED = "the handler has closed or rolled back its session after a write: commit(), or use begin_nested()"
+
 
 def _place_of(bind: Engine | Connection) -> object:
     url = bind.engine.url
@@ -25,6 +27,10 @@ def _place_of(bind: Engine | Connection) -> object:
 
 def _schemas_of(bind: Engine | Connection) -> object:
     return bind.get_execution_options().get("schema_translate_map")
+
+
+def _has_changes(session: Session) -> bool:
+    return bool(session.new or session.deleted) or any(session.is_modified(row) for row in session.dirty)
 
 
 def _async_proxy_of(connection: Connection) -> object:
@@ -60,7 +66,6 @@ class SqlalchemyLink(Link):
         self.has_open_writes = False
         """Whether the handler has written since its last commit()."""
         self._had_open_writes_at: dict[str, bool] = {}
-        self._usual_options = connection.get_execution_options()
         self._sessions = sessions
         self._transaction: Transaction
         self._run_listeners: Callable[[], None] | None = None
@@ -92,8 +97,9 @@ class SqlalchemyLink(Link):
         if session is not blocking:
             session.bind = _async_proxy_of(self.connection)
         self._hold_listeners(blocking)
+        self._guard_close(blocking, attempt)
         self.session = blocking
-        self._usual_options = self.connection.get_execution_options()
+        usual_options = self.connection.get_execution_options()
         # A scoped_session must give this session to whoever asks for one.
         registry = getattr(self._sessions, "registry", None)
         before = registry() if registry and registry.has() else None
@@ -107,6 +113,8 @@ class SqlalchemyLink(Link):
         finally:
             self.session = None
             self.note_commit()
+            # An option such as schema_translate_map must not reach the next event. No public call removes one.
+            self.connection._execution_options = usual_options
             if registry and before:
                 registry.set(before)
             elif registry:
@@ -122,11 +130,8 @@ class SqlalchemyLink(Link):
             self.has_open_writes |= is_write(statement)
 
     def note_commit(self) -> None:
-        """Forgets what a usual session forgets at the end of its transaction."""
         self.has_open_writes = False
         self._had_open_writes_at.clear()
-        # An option such as schema_translate_map must not reach the next event. No public call removes one.
-        self.connection._execution_options = self._usual_options
 
     async def commit(self) -> None:
         await self.driver.execute(UNSEAL)
@@ -170,6 +175,17 @@ class SqlalchemyLink(Link):
 
         session.get_bind = get_bind
 
+    def _guard_close(self, session: Any, attempt: Attempt) -> None:
+        """close() drops the changes that were not flushed, and does so before any of its events."""
+        usual_close = session.close
+
+        def close() -> None:
+            if session is self.session and _has_changes(session):
+                attempt.doom(_DISCARDED)
+            usual_close()
+
+        session.close = close
+
     def _hold_listeners(self, session: Any) -> None:
         listeners = session.dispatch.after_commit.for_modify(session.dispatch)
         session.dispatch.after_commit = _HeldListeners(listeners, self)
@@ -201,6 +217,13 @@ def _before_statement(connection: Connection, cursor: object, statement: str, *_
     _guard(connection, statement)
 
 
+@event.listens_for(Engine, "set_connection_execution_options")
+def _after_options(connection: Connection, options: Mapping[str, object]) -> None:
+    """A hook of around() has another session than its handler, whose rows would miss the tenant."""
+    if "schema_translate_map" in options:
+        _guard(connection)
+
+
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
     """A usual session's close() discards its writes. Here they would be committed."""
@@ -208,7 +231,7 @@ def _after_transaction(session: Session, transaction: SessionTransaction) -> Non
     if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
         return
     if session is attempt.link.session and transaction.parent is None and attempt.link.has_open_writes:
-        attempt.doom("the handler has closed or rolled back its session after a write: commit(), or use begin_nested()")
+        attempt.doom(_DISCARDED)
 
 
 @event.listens_for(Session, "before_attach")
