@@ -1,6 +1,5 @@
 // node engine.mjs STEP...: gives Prisma's schema engine the requests of the commands of "prisma migrate".
 // Those commands download a native build of the engine. This is its build for WebAssembly, which is on npm.
-/* global WebAssembly */
 import { randomUUID } from 'node:crypto'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { PrismaPg } from '@prisma/adapter-pg'
@@ -70,7 +69,7 @@ async function connectToShadowDb() {
 
 async function main() {
 	const code = readFileSync('node_modules/@prisma/schema-engine-wasm/schema_engine_bg.wasm')
-	const { instance } = await WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
+	const { instance } = await globalThis.WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
 	global.PRISMA_WASM_PANIC_REGISTRY = { set_message: console.error }
 	bindings.__wbg_set_wasm(instance.exports)
 	instance.exports.__wbindgen_start()
