@@ -26,6 +26,7 @@ my $work = PostgreSQL::Test::Utils::tempdir('dist');
 my $dist = "$work/outbox/dist";
 
 local $ENV{HOME} = local $ENV{DOTNET_CLI_HOME} = $work;
+local $ENV{PYTHON} = "$bin/python";
 local $ENV{TMPDIR} = PostgreSQL::Test::Utils::tempdir_short();
 local @ENV{qw(npm_config_cache npm_config_update_notifier npm_config_audit)} = (npm_cache(), 'false', 'false');
 local @ENV{qw(MSBUILDDISABLENODEREUSE UseSharedCompilation DOTNET_CLI_TELEMETRY_OPTOUT)} = (1, 'false', 1);
@@ -39,13 +40,13 @@ sub run_in
 	return $out;
 }
 
-# Runs what follows "make dist" on a page, in a project beside the clone.
+# Runs a page's commands that build and install its library, in a project beside the clone.
 sub install_as_in
 {
 	my ($page, $project) = @_;
-	my ($commands) = map { $_->{text} =~ m{^make -C \.\./outbox dist\n(.+)}ms } blocks($page);
+	my ($commands) = map { $_->{text} =~ m{^(\.\./outbox/scripts/dist .+)}ms } blocks($page);
 
-	return run_in($project, 'sh', '-ec', $commands // croak("$page does not run make dist"));
+	return run_in($project, 'sh', '-ec', $commands // croak("$page does not run scripts/dist"));
 }
 
 # ------------------------------------------------------------------ the files
@@ -53,7 +54,7 @@ sub install_as_in
 new_repository("$work/outbox", qw(LICENSE clients examples/dotnet/Directory.Build.props));
 append_to_file("$work/outbox/clients/$_", 'This is not committed, and does not compile.')
   foreach qw(dotnet/PgOutbox.Abstractions/Producer.cs python/pyproject.toml typescript/package.json);
-run_in("$work/outbox", qw(make dist), "PYTHON=$bin/python");
+run_in("$work/outbox", qw(make dist));
 
 my @written = sort map { basename($_) } glob("$dist/*");
 my @described = map { /`([^`]+)`/g } page_text('packaging/README.md') =~ /^\| (`[^|]+)\|/mg;
