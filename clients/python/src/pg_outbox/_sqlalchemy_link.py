@@ -180,7 +180,7 @@ class SqlalchemyLink(Link):
         usual_close = session.close
 
         def close() -> None:
-            if session is self.session and _has_changes(session):
+            if _has_changes(session) and session is self.session:
                 attempt.doom(_DISCARDED)
             usual_close()
 
