@@ -69,7 +69,7 @@ async function connectToShadowDb() {
 
 async function main() {
 	const code = readFileSync('node_modules/@prisma/schema-engine-wasm/schema_engine_bg.wasm')
-	const { instance } = await globalThis.WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
+	const { instance } = await global.WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
 	global.PRISMA_WASM_PANIC_REGISTRY = { set_message: console.error }
 	bindings.__wbg_set_wasm(instance.exports)
 	instance.exports.__wbindgen_start()
