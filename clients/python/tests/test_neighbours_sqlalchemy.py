@@ -137,16 +137,18 @@ def test_closing_a_session_with_unflushed_changes_fails_the_attempt(shop, engine
             session.add(row)
             if event.aggregate_id == "adds":
                 return
+            if event.aggregate_id in ("reset", "rollback"):
+                getattr(session, event.aggregate_id)()
             session.commit()
             if event.aggregate_id == "deletes":
                 session.delete(row)
             elif row.name in ("changes", "keeps"):
                 row.name = "keeps"
 
-    shop.put("adds", "changes", "deletes", "keeps")
+    shop.put("adds", "changes", "deletes", "keeps", "reset", "rollback")
     shop.work(queue)
     assert shop.effects() == ["keeps"]
-    assert sorted(shop.errors()) == ["adds", "changes", "deletes"]
+    assert sorted(shop.errors()) == ["adds", "changes", "deletes", "reset", "rollback"]
 
 
 def test_a_tenant_lasts_until_its_handler_ends(shop, engine):
@@ -183,7 +185,7 @@ def test_a_tenant_for_another_session_is_refused(shop, engine):
     shop.put("1")
     shop.work(queue)
     assert shop.effects() == []
-    assert "the handler's session" in shop.errors()["1"]
+    assert "choose the tenant in the handler" in shop.errors()["1"]
 
 
 def test_closing_a_session_counts_events_but_no_undone_writes(shop, engine):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, Transaction, event
@@ -18,6 +19,7 @@ from ._sql import SEAL, UNSEAL, is_write
 T = TypeVar("T")
 
 _DISCARDED = "the handler has closed or rolled back its session after a write: commit(), or use begin_nested()"
+_SECOND_SESSION = "use the handler's session, or allow a second one with pg_outbox.outside()"
 
 
 def _place_of(bind: Engine | Connection) -> object:
@@ -97,7 +99,7 @@ class SqlalchemyLink(Link):
         if session is not blocking:
             session.bind = _async_proxy_of(self.connection)
         self._hold_listeners(blocking)
-        self._guard_close(blocking, attempt)
+        self._guard_changes(blocking, attempt)
         self.session = blocking
         usual_options = self.connection.get_execution_options()
         # A scoped_session must give this session to whoever asks for one.
@@ -175,16 +177,17 @@ class SqlalchemyLink(Link):
 
         session.get_bind = get_bind
 
-    def _guard_close(self, session: Any, attempt: Attempt) -> None:
-        """close() drops the changes that were not flushed, and does so before any of its events."""
-        usual_close = session.close
+    def _guard_changes(self, session: Any, attempt: Attempt) -> None:
+        """These methods drop the changes that were not flushed, and do so before any of their events."""
 
-        def close() -> None:
+        def guarded(usual: Callable[[], None]) -> None:
             if _has_changes(session) and session is self.session:
                 attempt.doom(_DISCARDED)
-            usual_close()
+            usual()
 
-        session.close = close
+        for name in "close", "reset", "rollback":
+            if hasattr(session, name):
+                setattr(session, name, partial(guarded, getattr(session, name)))
 
     def _hold_listeners(self, session: Any) -> None:
         listeners = session.dispatch.after_commit.for_modify(session.dispatch)
@@ -199,7 +202,7 @@ class SqlalchemyLink(Link):
         self._run_listeners = run_listeners
 
 
-def _guard(bind: Engine | Connection, statement: str = "") -> None:
+def _guard(bind: Engine | Connection, statement: str = "", advice: str = _SECOND_SESSION) -> None:
     attempt = current_attempt.get()
     if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
         return
@@ -209,7 +212,7 @@ def _guard(bind: Engine | Connection, statement: str = "") -> None:
         return
     is_allowed = attempt.stage >= Stage.COMMITTED or is_outside.get()
     if not is_allowed and _place_of(bind) == _place_of(attempt.link.connection):
-        attempt.refuse("use the handler's session, or allow a second one with pg_outbox.outside()")
+        attempt.refuse(advice)
 
 
 @event.listens_for(Engine, "before_cursor_execute")
@@ -221,7 +224,7 @@ def _before_statement(connection: Connection, cursor: object, statement: str, *_
 def _after_options(connection: Connection, options: Mapping[str, object]) -> None:
     """A hook of around() has another session than its handler, whose rows would miss the tenant."""
     if "schema_translate_map" in options:
-        _guard(connection)
+        _guard(connection, advice="this is not the handler's session: choose the tenant in the handler")
 
 
 @event.listens_for(Session, "after_transaction_end")
