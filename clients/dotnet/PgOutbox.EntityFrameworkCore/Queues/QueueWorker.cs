@@ -35,10 +35,11 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
             {
                 continue;
             }
+            List<Task> handlers = [];
             foreach (var delivery in deliveries)
             {
                 Interlocked.Increment(ref running);
-                _ = Task.Run(() => HandleAsync(delivery, stopping, aborting), CancellationToken.None);
+                handlers.Add(Task.Run(() => HandleAsync(delivery, stopping, aborting), CancellationToken.None));
             }
             if (queue.Options.Listen)
             {
@@ -52,7 +53,7 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
             // A batch and a retry come alone, however many messages are due.
             else if (!queue.HasBatches && deliveries[0].Messages[0].Attempt == 1)
             {
-                await PauseAsync(hasBacklog: deliveries.Count == places);
+                await PauseAsync(handlers, hasBacklog: deliveries.Count == places);
             }
         }
         isReceiving = false;
@@ -76,9 +77,10 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 
     // A call of receive() costs about as much as a message. So the next one waits a moment until it is worth that:
     // with a backlog until half of the places are free, and otherwise until something has happened.
-    private async Task PauseAsync(bool hasBacklog)
+    // The end of the last call's handlers ends the pause too, because slow ones may hold most places.
+    private async Task PauseAsync(List<Task> handlers, bool hasBacklog)
     {
-        var over = Task.Delay(LongestPause);
+        Task over = Task.WhenAny(Task.Delay(LongestPause), Task.WhenAll(handlers));
         while (await Task.WhenAny(alarm.Rung, over) != over && hasBacklog)
         {
             alarm.Reset();
