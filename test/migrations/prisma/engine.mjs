@@ -7,6 +7,7 @@ import { bindMigrationAwareSqlAdapterFactory, ColumnTypeEnum } from '@prisma/dri
 import * as bindings from '@prisma/schema-engine-wasm/schema_engine_bg'
 import pg from 'pg'
 
+const { WebAssembly } = global
 const filters = { externalTables: [], externalEnums: [] }
 const schema = { files: [{ path: 'schema.prisma', content: readFileSync('schema.prisma', 'utf8') }] }
 
@@ -69,7 +70,7 @@ async function connectToShadowDb() {
 
 async function main() {
 	const code = readFileSync('node_modules/@prisma/schema-engine-wasm/schema_engine_bg.wasm')
-	const { instance } = await global.WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
+	const { instance } = await WebAssembly.instantiate(code, { './schema_engine_bg.js': bindings })
 	global.PRISMA_WASM_PANIC_REGISTRY = { set_message: console.error }
 	bindings.__wbg_set_wasm(instance.exports)
 	instance.exports.__wbindgen_start()
