@@ -90,7 +90,7 @@ mock(npm => 'for folder; do :; done; echo half >"$folder/half.tgz"; echo "no net
 
 like($messages, qr/dotnet.* needs the \.NET/, 'an old SDK counts as missing');
 ok(!$succeeded, 'a toolchain that fails is an error');
-like($messages, qr/^no network\n.*typescript.*failed/m, '... with its own words');
+like($messages, qr/^no network\n.*typescript[^\n]*failed/ms, '... with its own words');
 is_deeply(written(), \@always, '... which leaves the other files, and no half package');
 is($again, $out, 'a second run writes the same bytes');
 
