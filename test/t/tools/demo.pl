@@ -53,6 +53,10 @@ END
 
 sub printed { my ($pattern) = @_; return ($out =~ /^  $pattern/m)[0] // die "the demo does not print $pattern" }
 
+my ($programs) = $out =~ /outbox-sidecar are in this folder:\s+(\S+)/;
+command_like([ "$programs/$_", '--help' ], qr/$_/, "the demo says where $_ is")
+  for qw(outbox-top outbox-replay outbox-sidecar);
+
 my ($first, $by_sessions, $in_all, $rolled_back) = map { printed(qr/$_\D+\d+ +(\d+)/) }
   'committed beforehand', 'committed by the sessions', 'committed in all', 'rolled back, whole';
 is($by_sessions + $rolled_back, 8 * 50, 'the counts have each transaction of the sessions');
