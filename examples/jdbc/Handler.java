@@ -48,8 +48,11 @@ public final class Handler {
     private static void handle(Connection db, Message message) throws SQLException {
         BigDecimal total = new BigDecimal(message.total());
         execute(db, "INSERT INTO invoices (order_id, total) VALUES (?, ?)", Long.valueOf(message.orderId()), total);
-        execute(db, "SELECT outbox.enqueue('invoice', ?, 'issued', jsonb_build_object('total', ?))",
-            message.orderId(), total);
+        // With a derived id, a restore of the database does not repeat the event.
+        execute(db, """
+            SELECT outbox.enqueue('invoice', ?, 'issued', jsonb_build_object('total', ?),
+                event_id => md5('invoicing issued ' || ?)::uuid, on_conflict => 'return')""",
+            message.orderId(), total, message.eventId());
     }
 
     private static void attempt(Connection db, Message message) throws SQLException {

@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import psycopg
 from psycopg.pq import TransactionStatus
@@ -64,12 +65,15 @@ class Transaction:
             self._is_closed = True
 
 
-def handle(tx: Transaction, order_id: str, order: Any) -> None:
+def handle(tx: Transaction, event_id: UUID, order_id: str, order: Any) -> None:
     tx.execute("INSERT INTO invoices (order_id, total) VALUES (%s, %s)",
                [order_id, order["total"]])
+    # With a derived id, a restore of the database does not repeat the event.
     tx.execute("SELECT outbox.enqueue('invoice', %s, 'issued',"
-               " jsonb_build_object('total', %s::numeric))",
-               [order_id, order["total"]])
+               " jsonb_build_object('total', %s::numeric),"
+               " event_id => md5('invoicing issued ' || %s)::uuid,"
+               " on_conflict => 'return')",
+               [order_id, order["total"], event_id])
 
 
 def take_and_handle(db: psycopg.Connection[Any], message: Any) -> None:
@@ -79,7 +83,7 @@ def take_and_handle(db: psycopg.Connection[Any], message: Any) -> None:
                [message.trace, message.event_id])
     order = json.loads(message.payload, parse_int=Decimal, parse_float=Decimal)
     with closing(Transaction(db)) as tx:
-        handle(tx, message.aggregate_id, order)
+        handle(tx, message.event_id, message.aggregate_id, order)
     # The CLOSE fails if handle() has caught an SQL error, or has rolled back.
     db.execute("CLOSE outbox_seal; COMMIT")
 

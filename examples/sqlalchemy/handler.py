@@ -4,6 +4,7 @@ Start it with: pg-outbox handler:invoicing --timeout 30
 """
 from dataclasses import dataclass
 from decimal import Decimal
+from uuid import uuid5
 
 from models import Invoice, sessions
 from pg_outbox import Event
@@ -22,4 +23,6 @@ class Placed:
 def make_invoice(event: Event[Placed], session: Session) -> None:
     order_id, total = int(event.aggregate_id), event.payload.total
     session.add(Invoice(order_id=order_id, total=total))
-    enqueue(session, "invoice", order_id, "issued", {"total": float(total)})
+    # With a derived id, a restore of the database does not repeat the event.
+    enqueue(session, "invoice", order_id, "issued", {"total": float(total)},
+            event_id=uuid5(event.id, "invoicing issued"), on_conflict="return")

@@ -1,6 +1,7 @@
 """Makes an invoice for each placed order. outbox_worker finds this module."""
 from dataclasses import dataclass
 from decimal import Decimal
+from uuid import uuid5
 
 from pg_outbox import Event
 from pg_outbox.django import Queue, enqueue
@@ -18,4 +19,6 @@ class Placed:
 def make_invoice(event: Event[Placed]) -> None:
     order_id, total = event.aggregate_id, event.payload.total
     Invoice.objects.create(order_id=order_id, total=total)
-    enqueue("invoice", order_id, "issued", {"total": float(total)})
+    # With a derived id, a restore of the database does not repeat the event.
+    enqueue("invoice", order_id, "issued", {"total": float(total)},
+            event_id=uuid5(event.id, "invoicing issued"), on_conflict="return")

@@ -53,8 +53,10 @@ func handle(tx sealedTx, m message) error {
 	if err != nil {
 		return err
 	}
-	_, err = tx.Exec(`SELECT outbox.enqueue('invoice', $1, 'issued', jsonb_build_object('total', $2::numeric))`,
-		m.aggregateID, order.Total)
+	// With a derived id, a restore of the database does not repeat the event.
+	_, err = tx.Exec(`SELECT outbox.enqueue('invoice', $1, 'issued', jsonb_build_object('total', $2::numeric),
+		event_id => md5('invoicing issued ' || $3)::uuid, on_conflict => 'return')`,
+		m.aggregateID, order.Total, m.eventID)
 	return err
 }
 

@@ -33,12 +33,18 @@ sub check_edition
 
 		check_producer($name, ++$id, sub { return @python, 'producer.py', @_ });
 		ok(wait_for_query($server, $db, 'SELECT count(*) = 1 FROM outbox.queued_message'), "$name: the event is queued");
+		my $event_id = $server->safe_psql($db, 'SELECT event_id FROM outbox.queued_message');
 		is_deeply([ run_example('invoicing', @python, @{ $worker{$name} }, qw(--timeout 3600 --until-idle)) ],
 			[ 1, '', '' ], "$name: the worker ends in silence");
+
+		# A restore makes the database forget that it has handled the event.
+		$server->safe_psql($db, qq{DELETE FROM outbox.inbox; DELETE FROM invoices WHERE order_id = $id;
+			SELECT outbox.put_message('invoicing', 'order', '$id', 'placed', '{"total": 9.5}', '$event_id')});
+		run_example('invoicing', @python, @{ $worker{$name} }, qw(--timeout 3600 --until-idle));
 		is($server->safe_psql($db, "SELECT total = 9.5 FROM invoices WHERE order_id = $id"),
 			't', "$name: the order has one invoice");
 		is_deeply([ map { $_->{payload} } messages_of('invoice', $id) ],
-			['{"total": 9.5}'], "$name: the invoice has its event");
+			['{"total": 9.5}'], "$name: the invoice has one event, although it was written twice");
 	}
 
 	$edition->{nats}->stop;

@@ -36,17 +36,18 @@ my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
 my %source = (
 	python => [ 'handler.py', {
 		'import psycopg' => "import careless\nimport psycopg",
-		'handle(tx, message.aggregate_id, order)' => 'careless.run(tx, message, lambda id: handle(tx, id, order))',
+		'handle(tx, message.event_id, message.aggregate_id, order)' =>
+		  'careless.run(tx, message, lambda id: handle(tx, message.event_id, id, order))',
 		'SECONDS = 30' => 'SECONDS = int(os.environ["DEADLINE"])',
 		'execute(BEGIN)' => 'execute(BEGIN.replace("25", os.environ["TIMEOUT"]))' } ],
 	rails => [ 'app/handlers/invoice_handler.rb', {
-		q{handle(message['aggregate_id'], JSON.parse(message['payload']))} =>
-		  q{Careless.run(message) { |id| handle(id, JSON.parse(message['payload'])) }},
+		q{handle(message['event_id'], message['aggregate_id'], JSON.parse(message['payload']))} =>
+		  q{Careless.run(message) { |id| handle(message['event_id'], id, JSON.parse(message['payload'])) }},
 		'30.seconds' => 'Integer(ENV["DEADLINE"])',
 		'TIMEOUTS + SEAL' => 'TIMEOUTS.gsub("25", ENV["TIMEOUT"]) + SEAL' } ],
 	jdbc => [ 'Handler.java', {
 		'handle(guarded, message);' => 'Careless.run(guarded, message.orderId(), message.attempt(), '
-		  . 'id -> handle(guarded, new Message(null, 0, id, message.total(), null)));',
+		  . 'id -> handle(guarded, new Message(message.eventId(), 0, id, message.total(), null)));',
 		'SECONDS = 30' => 'SECONDS = Integer.parseInt(System.getenv("DEADLINE"))',
 		'execute(db, SEAL)' => 'execute(db, SEAL.replace("25", System.getenv("TIMEOUT")))' } ],
 	go => [ 'handler/main.go', {
@@ -289,6 +290,25 @@ sub test_late_writes
 	return;
 }
 
+# A restore makes the database forget that it has handled an event.
+sub test_repetition
+{
+	my ($id, $total) = (sql('SELECT gen_random_uuid()'), -100 - $placed);
+
+	foreach my $times (1, 2)
+	{
+		sql(qq{DELETE FROM outbox.inbox WHERE event_id = '$id';
+			SELECT outbox.put_message('invoicing', 'order', 'works', 'placed', '{"total": $total}', '$id')});
+		await("SELECT count(*) + (SELECT count(*) $failed) $of_mistakes", $times, "an event's handling number $times");
+	}
+	is(sql("SELECT last_error $failed"), '', 'a repetition is no failure');
+	sql("SELECT outbox.flush('" . slack(60) . " s')");
+	my @issued = $edition->{nats}->dump('OUTBOX', 'outbox.invoice.0.issued');
+	is(scalar(grep { $_->{payload} eq qq({"total": $total}) } @issued), 1, '... and publishes no second event');
+	sql("DELETE $of_mistakes");
+	return;
+}
+
 sub test_odd_payloads
 {
 	place_mistake('works', $_) foreach '1e5000', '[' x 1000 . ']' x 1000;
@@ -403,6 +423,7 @@ sub check_example
 	test_stack_of_panic($first) if $name eq 'go';
 	test_habits($habits{$name});
 	test_late_writes();
+	test_repetition();
 	test_odd_payloads();
 	my @others = $in_full ? map { start_handler($name) } 1 .. 2 : ();
 	test_failing_event();

@@ -96,9 +96,11 @@ class InvoiceHandler
 
   private
 
-  def handle(order_id, order)
+  def handle(event_id, order_id, order)
     Invoice.create!(order_id:, total: order['total'])
-    Outbox.enqueue('invoice', order_id, 'issued', order.slice('total'))
+    # With a derived id, a restore of the database does not repeat the event.
+    derived_id = Digest::MD5.hexdigest("invoicing issued #{event_id}")
+    Outbox.enqueue('invoice', order_id, 'issued', order.slice('total'), event_id: derived_id)
   end
 
   def attempt(message)
@@ -115,7 +117,7 @@ class InvoiceHandler
     ApplicationRecord.connection.execute(Rails.env.test? ? SEAL : TIMEOUTS + SEAL)
     sql("SELECT set_config('outbox.traceparent', ?, true) FROM outbox.take('invoicing', ?)",
         message['trace'], message['event_id'])
-    @guard.watch { handle(message['aggregate_id'], JSON.parse(message['payload'])) }
+    @guard.watch { handle(message['event_id'], message['aggregate_id'], JSON.parse(message['payload'])) }
     # This fails if handle has rescued an SQL error, or has ended the transaction.
     ApplicationRecord.connection.execute('CLOSE outbox_seal')
   end
