@@ -85,6 +85,37 @@ public abstract class Handling(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task AnEventWithADerivedIdIsNotRepeated()
+    {
+        var id = Guid.NewGuid();
+        for (var time = 0; time < 2; time++)
+        {
+            // A restore makes the database forget that it has handled the message.
+            await Sql($"DELETE FROM outbox.inbox WHERE event_id = '{id}'");
+            await Sql($$"""
+                SELECT outbox.put_message('{{Name}}', 'order', '{{Name}}', 'paid', '{}', '{{id}}',
+                    '{"traceparent": "00-{{Trace}}-b7ad6b7169203331-01"}')
+                """);
+            Assert.Equal(1, await HandleDue(IssueAsync));
+        }
+
+        var headers = await Sql($"SELECT headers FROM outbox.events WHERE aggregate_id = '{Name}'");
+        Assert.Contains(Trace, Assert.Single(headers));
+        Assert.Empty(Complaints);
+
+        static async Task IssueAsync(Depot db, QueueMessage message, CancellationToken cancellationToken)
+        {
+            var payload = JsonSerializer.Serialize(new { Total = 250 }, Producer.Json);
+            await db.SaveChangesAsync(cancellationToken);
+            await db.Database.ExecuteSqlAsync($"""
+                SELECT outbox.enqueue('invoice', {message.AggregateId}, 'issued', {payload}::jsonb,
+                    event_id => md5('billing issued ' || {message.Id})::uuid, on_conflict => 'return',
+                    headers => jsonb_strip_nulls(jsonb_build_object('traceparent', {Activity.Current?.Id}::text)))
+                """, cancellationToken);
+        }
+    }
+
+    [Fact]
     public async Task AMessageHasItsFieldsAndReadsItsPayload()
     {
         var id = Guid.NewGuid();
