@@ -112,7 +112,7 @@ foreach my $row ([ "the writer's CPU time", 0, 1 ], [ 'the drain', 1, 1000 ], [ 
 
 my ($queues) = page_text('bench/RESULTS.md') =~ /^## queues: (.*?)^## /ms;
 foreach my $row (
-	[ 'this commit', qr/an event takes ([\d.]+) ms/, 1 ],
+	[ 'this commit', qr/An event takes ([\d.]+) ms/, 1 ],
 	[ 'single messages', qr/A queue handles ([\d,]+) events/, 100 ],
 	[ 'batches of 500', qr/ ([\d,]+) in batches/, 100 ])
 {
