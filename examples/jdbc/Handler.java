@@ -48,7 +48,8 @@ public final class Handler {
     private static void handle(Connection db, Message message) throws SQLException {
         BigDecimal total = new BigDecimal(message.total());
         execute(db, "INSERT INTO invoices (order_id, total) VALUES (?, ?)", Long.valueOf(message.orderId()), total);
-        // With a derived id, a restore of the database does not repeat the event.
+        // If a restore repeats the event, consumers recognize its derived id.
+        // Give each further event another id, or it is dropped.
         execute(db, """
             SELECT outbox.enqueue('invoice', ?, 'issued', jsonb_build_object('total', ?),
                 event_id => md5('invoicing issued ' || ?)::uuid, on_conflict => 'return')""",

@@ -68,7 +68,8 @@ class Transaction:
 def handle(tx: Transaction, event_id: UUID, order_id: str, order: Any) -> None:
     tx.execute("INSERT INTO invoices (order_id, total) VALUES (%s, %s)",
                [order_id, order["total"]])
-    # With a derived id, a restore of the database does not repeat the event.
+    # If a restore repeats the event, consumers recognize its derived id.
+    # Give each further event another id, or it is dropped.
     tx.execute("SELECT outbox.enqueue('invoice', %s, 'issued',"
                " jsonb_build_object('total', %s::numeric),"
                " event_id => md5('invoicing issued ' || %s)::uuid,"

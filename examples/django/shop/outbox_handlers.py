@@ -19,6 +19,7 @@ class Placed:
 def make_invoice(event: Event[Placed]) -> None:
     order_id, total = event.aggregate_id, event.payload.total
     Invoice.objects.create(order_id=order_id, total=total)
-    # With a derived id, a restore of the database does not repeat the event.
+    # If a restore repeats the event, consumers recognize its derived id.
+    # Give each further event another id, or it is dropped.
     enqueue("invoice", order_id, "issued", {"total": float(total)},
             event_id=uuid5(event.id, "invoicing issued"), on_conflict="return")

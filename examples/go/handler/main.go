@@ -53,7 +53,8 @@ func handle(tx sealedTx, m message) error {
 	if err != nil {
 		return err
 	}
-	// With a derived id, a restore of the database does not repeat the event.
+	// If a restore repeats the event, consumers recognize its derived id.
+	// Give each further event another id, or it is dropped.
 	_, err = tx.Exec(`SELECT outbox.enqueue('invoice', $1, 'issued', jsonb_build_object('total', $2::numeric),
 		event_id => md5('invoicing issued ' || $3)::uuid, on_conflict => 'return')`,
 		m.aggregateID, order.Total, m.eventID)

@@ -90,7 +90,7 @@ public abstract class Handling(string database) : QueueTest(database)
         var id = Guid.NewGuid();
         for (var time = 0; time < 2; time++)
         {
-            // A restore makes the database forget that it has handled the message.
+            // Without its entry in the inbox, an event is handled again.
             await Sql($"DELETE FROM outbox.inbox WHERE event_id = '{id}'");
             await Sql($$"""
                 SELECT outbox.put_message('{{Name}}', 'order', '{{Name}}', 'paid', '{}', '{{id}}',
@@ -106,6 +106,7 @@ public abstract class Handling(string database) : QueueTest(database)
         static async Task IssueAsync(Depot db, QueueMessage message, CancellationToken cancellationToken)
         {
             var payload = JsonSerializer.Serialize(new { Total = 250 }, Producer.Json);
+            // Earlier events go first. Give each further event another id, or it is dropped.
             await db.SaveChangesAsync(cancellationToken);
             await db.Database.ExecuteSqlAsync($"""
                 SELECT outbox.enqueue('invoice', {message.AggregateId}, 'issued', {payload}::jsonb,

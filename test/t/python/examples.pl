@@ -37,7 +37,7 @@ sub check_edition
 		is_deeply([ run_example('invoicing', @python, @{ $worker{$name} }, qw(--timeout 3600 --until-idle)) ],
 			[ 1, '', '' ], "$name: the worker ends in silence");
 
-		# A restore makes the database forget that it has handled the event.
+		# Without its entry in the inbox, an event is handled again.
 		$server->safe_psql($db, qq{DELETE FROM outbox.inbox; DELETE FROM invoices WHERE order_id = $id;
 			SELECT outbox.put_message('invoicing', 'order', '$id', 'placed', '{"total": 9.5}', '$event_id')});
 		run_example('invoicing', @python, @{ $worker{$name} }, qw(--timeout 3600 --until-idle));

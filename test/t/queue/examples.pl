@@ -290,7 +290,7 @@ sub test_late_writes
 	return;
 }
 
-# A restore makes the database forget that it has handled an event.
+# Without its entry in the inbox, an event is handled again.
 sub test_repetition
 {
 	my ($id, $total) = (sql('SELECT gen_random_uuid()'), -100 - $placed);

@@ -98,7 +98,8 @@ class InvoiceHandler
 
   def handle(event_id, order_id, order)
     Invoice.create!(order_id:, total: order['total'])
-    # With a derived id, a restore of the database does not repeat the event.
+    # If a restore repeats the event, consumers recognize its derived id.
+    # Give each further event another id, or it is dropped.
     derived_id = Digest::MD5.hexdigest("invoicing issued #{event_id}")
     Outbox.enqueue('invoice', order_id, 'issued', order.slice('total'), event_id: derived_id)
   end
