@@ -215,22 +215,29 @@ sub runs
 
 # Stops a process of the server by SIGSTOP while it sleeps: anywhere else it may hold a
 # lock without which nobody gets on. $sleep is the type of its wait event then.
+# Such a lock also holds up the question, which therefore gives up long before a relay's lease is in danger.
 sub freeze_asleep
 {
 	my ($node, $pid, $sleep) = @_;
-
-	wait_until(20, sub {
+	my $sleeps = sub {
+		my ($seconds) = @_;
 		my $type = '';
 
+		$node->psql('postgres', "SELECT wait_event_type FROM pg_stat_activity WHERE pid = $pid",
+			stdout => \$type, timeout => $seconds, timed_out => \my $timed_out);
+		return ($type // '') eq ($sleep // 'Extension');
+	};
+
+	wait_until(20, sub {
+		# After a miss, it must finish its work first, or the next miss would add to the same stall.
+		return 0 if !$sleeps->(slack(5));
 		kill('STOP', $pid) or croak "could not stop process $pid: $!";
 		wait_until(5, sub { slurp_file("/proc/$pid/stat") =~ /\) T / }) or croak "process $pid does not stop";
-		$node->psql('postgres', "SELECT wait_event_type FROM pg_stat_activity WHERE pid = $pid",
-			stdout => \$type, timeout => 5, timed_out => \my $timed_out);
-		return 1 if ($type // '') eq ($sleep // 'Extension');
+		return 1 if $sleeps->(0.3);
 		kill('CONT', $pid);
 		return 0;
 	}) or croak "process $pid does not sleep";
-	return;
+	return 1;
 }
 
 # Whether a signal is in one of the sets of /proc/PID/status.

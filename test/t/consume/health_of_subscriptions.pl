@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxHealth;
+use OutboxLife qw(freeze_asleep);
 use OutboxSubscribe;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -58,12 +59,7 @@ sql('ALTER SYSTEM RESET outbox.lag_warning; SELECT pg_reload_conf()');
 $holder->quit;
 shows('position = 1', 'before a backup of the NATS server');
 my $worker = sql('SELECT pid FROM outbox.subscriptions');
-wait_until(20, sub {
-	kill('STOP', $worker);
-	return 1 if sql("SELECT wait_event_type = 'Extension' FROM pg_stat_activity WHERE pid = $worker") eq 't';
-	kill('CONT', $worker);
-	return 0;
-}) or die 'the worker does not sleep';
+freeze_asleep($node, $worker);
 ok(wait_for_query($node, 'postgres', "SELECT count(*) = 1 FROM outbox.health() WHERE reason = 'subscription_stopped' AND detail ~ 'S/d is frozen' AND remedy ~ '$worker'", timeout => 15),
 	'a worker that is frozen outside a transaction is reported');
 kill('CONT', $worker);

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxDocs;
+use OutboxLife qw(freeze_asleep);
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -60,7 +61,7 @@ becomes(q{SELECT state = 'active' AND waiting = 0 FROM outbox.subscriptions}) or
 my $pid = sql('SELECT pid FROM outbox.subscriptions');
 sql(q{SELECT outbox.erase('customer', 'a', dry_run => true)});
 is(sql('SELECT pid FROM outbox.subscriptions'), $pid, 'a dry run leaves the worker alone');
-kill('STOP', $pid);
+freeze_asleep($node, $pid);
 my $places = remains('a');
 kill('CONT', $pid);
 is($places, 'subscriptions', 'a worker that does not end is reported');

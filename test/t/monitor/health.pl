@@ -7,7 +7,7 @@ use warnings;
 
 use File::Basename qw(dirname);
 use OutboxHealth;
-use OutboxLife;
+use OutboxLife qw(:DEFAULT freeze_asleep);
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -129,7 +129,7 @@ healthy('armed');
 
 # --- a relay that stands still, or too few, or none
 my $pid = wait_relay($node, $db);
-kill('STOP', $pid);
+freeze_asleep($node, $pid);
 reason('critical', 'relay_frozen', 'lease expired');
 kill('CONT', $pid);
 alter_system($node, "outbox.lease_ttl = '10s'");

@@ -5,7 +5,7 @@ use strict;
 use warnings;
 
 use OutboxHealth;
-use OutboxLife;
+use OutboxLife qw(:DEFAULT freeze_asleep);
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -148,7 +148,7 @@ my $pid = relay_pid($node, $db);
 my $scheduled = sql('SELECT sum(scheduled) FROM outbox.stat_relays');
 enqueue_many('order', 1, slack(2) . ' s');
 ok(wait_for_query($node, $db, "SELECT sum(scheduled) > $scheduled FROM outbox.stat_relays"), 'the worker has read it');
-kill 'STOP', $pid;
+freeze_asleep($node, $pid);
 is_late();
 kill 'CONT', $pid;
 

@@ -10,6 +10,7 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use OutboxLife qw(freeze_asleep);
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -136,24 +137,6 @@ sub freeze
 	return wait_until(5, sub { slurp_file("/proc/$pid/stat") =~ /\) T / });
 }
 
-# The same for one at work, between two rounds of its loop: anywhere else it may
-# hold a lock inside the server without which nobody gets on.
-sub freeze_asleep
-{
-	my ($pid) = @_;
-
-	return wait_until(20, sub {
-		my $type = '';
-
-		return 0 unless freeze($pid);
-		$node->psql($db, "SELECT wait_event_type FROM pg_stat_activity WHERE pid = $pid",
-			stdout => \$type, timeout => 5, timed_out => \my $timed_out);
-		return 1 if ($type // '') eq 'Extension';
-		kill('CONT', $pid);
-		return 0;
-	});
-}
-
 sub is_alive { return kill(0, $_[0]) }
 
 # ------------------------------------------------------------------ their number
@@ -191,7 +174,7 @@ foreach my $number (0, 2)
 {
 	my ($frozen) = grep { $_->{relay} == $number } relays($db);
 
-	ok(freeze_asleep($frozen->{pid}), "relay $number is frozen");
+	ok(freeze_asleep($node, $frozen->{pid}), "relay $number is frozen");
 	my $start = time();
 	my $condition = probe();
 	my $published = $node->safe_psql($db, $condition) eq 't';
@@ -211,7 +194,7 @@ like(slurp_file($node->logfile), qr/outbox relay 0 leaves: it was stalled/, 'and
 
 # A freeze too short for others to notice, too long to go on as if nothing had been.
 my ($sleepy) = relays($db);
-freeze_asleep($sleepy->{pid});
+freeze_asleep($node, $sleepy->{pid});
 sleep(0.7 * $lease);
 kill('CONT', $sleepy->{pid});
 ok(wait_until(10, sub { !is_alive($sleepy->{pid}) }), 'after more than half a lease it leaves as well');
