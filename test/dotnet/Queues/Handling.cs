@@ -106,7 +106,7 @@ public abstract class Handling(string database) : QueueTest(database)
         static async Task IssueAsync(Depot db, QueueMessage message, CancellationToken cancellationToken)
         {
             var payload = JsonSerializer.Serialize(new { Total = 250 }, Producer.Json);
-            // Earlier events go first. Give each further event another id, or it is dropped.
+            // Save earlier events first. Give each further event another id, or it is dropped.
             await db.SaveChangesAsync(cancellationToken);
             await db.Database.ExecuteSqlAsync($"""
                 SELECT outbox.enqueue('invoice', {message.AggregateId}, 'issued', {payload}::jsonb,
