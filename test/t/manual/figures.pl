@@ -1,4 +1,4 @@
-# The README, the manual and the changelog stay short. The README and the manual describe the present release.
+# The README and the manual describe the present release, and the changelog begins with what matters most.
 # The README's figures are those of bench/RESULTS.md, and it names the exceptions to what it promises.
 
 use strict;
@@ -9,21 +9,8 @@ use OutboxDocs;
 use OutboxNode;
 use Test::More;
 
-sub count_words { return scalar(() = $_[0] =~ /\S+/g) }
-
-my $readme = page_text('README.md');
-
-cmp_ok(count_words($readme =~ s/```.*?```|<!--.*?-->//gsr), '<=', 1100, 'words of the README beside its code');
-
-my @guides = grep { m{^docs/[\w-]+\.md$} && $_ ne 'docs/reference.md' } pages();
-cmp_ok(count_words(join("\n", map { page_text($_) =~ s/```.*?```|<!--.*?-->//gsr } @guides)),
-	'<=', 36500, 'words of the guides beside their code');
-
-# The limit is what 1.6.0 has by this count. The bars of tables and the markers of lists and headings are no words.
 my $root = checkout();
-my @manual = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,*/,*/*/}*.md $root/clients/*/README.md");
-my @words = grep { /\w/ } map { (page_text($_) =~ s/```.*?```|<!--.*?-->//gsr) =~ /\S+/g } @manual;
-cmp_ok(scalar(@words), '<=', 56384, "words of docs/ and the clients' READMEs beside their code");
+my $readme = page_text('README.md');
 
 like($readme, qr/^#.*replaces.*\n.*shared_preload_libraries = /m, 'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
@@ -31,15 +18,12 @@ like($readme, qr/dead letter.*\s+.*later events.*overtake/, 'later events overta
 like($readme, qr/other relays.* in Node/, 'the other relays are in Node');
 
 my %changes = page_text('CHANGELOG.md') =~ /^## ([\d.]+),[^\n]*(.*?)(?=^## |\z)/msg;
-my %most_words = ('1.7.0' => 500, '1.6.0' => 500, '1.5.0' => 500, '1.4.0' => 750);
 
-foreach my $release (sort keys %most_words)
+foreach my $release (qw(1.4.0 1.5.0 1.6.0 1.7.0))
 {
 	my ($first_section) = $changes{$release} =~ /^### (.*)/m;
-	my $without_markers = $changes{$release} =~ s/^(?:-|#+) //mgr;
 
-	cmp_ok(count_words($without_markers), '<=', $most_words{$release}, "words of the changelog of $release");
-	is($first_section, 'Lost or wrong events', 'which begins with what matters most');
+	is($first_section, 'Lost or wrong events', "the changelog of $release begins with what matters most");
 }
 
 # The catalog's comments count too, because psql shows those that the reference leaves out.

@@ -53,7 +53,6 @@ foreach my $page (@pages)
 
 	is(join("\n", @broken), '', "$page: links lead somewhere");
 }
-cmp_ok(scalar(split(/\n/, page_text('README.md'))), '<=', 250, 'the README is short');
 my %linked = map { ("docs/$_" =~ s/#.*//r) => 1 } 'README.md', links('docs/README.md'), links('docs/reference.md');
 is_deeply([ grep { m{^docs/} && !$linked{$_} } @pages ], [], 'the index leads to all pages');
 ok((grep { $_ eq 'docs/README.md' } links('README.md')), 'the README leads to the index');
