@@ -15,7 +15,7 @@ interface EventFields {
 	subject?: string | undefined
 	/** The default is the current time. */
 	occurredAt?: Date | undefined
-	/** Holds the event back until this time. */
+	/** Holds the event back until this time. Later events of its aggregate wait behind it. */
 	notBefore?: Date | undefined
 	/** An event with a higher priority goes before those of other aggregates. */
 	priority?: number | undefined

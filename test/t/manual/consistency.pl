@@ -1,8 +1,10 @@
 # The examples follow the manual's own advice on event types, passwords and internal tables.
+# Links about the inbox lead to it, and the manual names each option of the TypeScript library.
 
 use strict;
 use warnings;
 
+use File::Basename qw(dirname);
 use File::Find qw(find);
 use OutboxDocs;
 use OutboxNode;
@@ -59,5 +61,36 @@ nowhere(
 		return if $of_one_release{$file};
 		return grep { !$described{$_} } /\b(?:FROM|JOIN|(?<![A-Z] )TABLE)\s+outbox\.(\w+)\b(?!\()/g;
 	});
+
+# Returns the text that a page's link leads to: a section with its subsections, or else the whole page.
+sub text_behind
+{
+	my ($page, $link) = @_;
+	my ($path, $anchor) = split(/#/, $link);
+	my $target = $path eq '' ? $page : dirname($page) . "/$path";
+	my ($heading) = grep { anchor($_->[1]) eq ($anchor // '') } headings($target);
+
+	return page_text($target) if !$heading;
+
+	my ($level, $title) = @$heading;
+	return (page_text($target) =~ /^(#{$level} \Q$title\E\n.*?)(?=^#{1,$level} |\z)/ms)[0];
+}
+
+sub links_without_inbox
+{
+	my ($page) = @_;
+
+	return if $page !~ /\.md$/;
+	return grep { text_behind($page, $_) !~ /inbox/i } /\[[^\]`]*\binbox[^\]]*\]\(([^)]+)\)/g;
+}
+
+nowhere('a link that names the inbox leads to a text about it', \&links_without_inbox);
+
+my ($of_stop) = page_text('clients/typescript/src/worker.ts') =~ /^export interface StopOptions (.*?)^\}/ms;
+my @options = (page_text('clients/typescript/src/options.ts') . $of_stop) =~ /^\t(\w+)\??:/mg;
+my $of_library = join('', map { page_text($_) } qw(docs/typescript.md docs/libraries.md clients/typescript/README.md));
+
+ok((grep { $_ eq 'timeoutMs' } @options), "the options of the TypeScript library are found");
+is(join(' ', grep { $of_library !~ /`$_\b|\b$_:/ } @options), '', 'a page names each of them');
 
 done_testing();

@@ -2,6 +2,7 @@
 # against a server and NATS; what it enqueues is published. Links and anchors lead
 # somewhere. Messages, and outbox.health()'s remedies, name sections of
 # docs/failures.md that exist. OutboxDocs.pm tells how an example says what it needs.
+# The steps for a new index also run beside a handler.
 # "prove test/t/manual/pages.pl :: docs/producing.md" runs only the examples of that page.
 
 use strict;
@@ -168,6 +169,60 @@ sub run_example
 	return '' if $fails ne '' && $error =~ /ERROR:  \Q$fails\E: /;
 	return $fails ne '' && $error eq '' ? "it doesn't fail with $fails" : $error;
 }
+
+# Returns a session that has taken a message as the loop of docs/consuming.md does, and is still at its work.
+sub start_handler
+{
+	my ($database) = @_;
+	my ($seal) = page_text('docs/consuming.md') =~ /^(DECLARE outbox_seal .*)/m or die 'the loop has no cursor';
+	my $id = $node->safe_psql($database, q{SELECT outbox.put_message('indexing', 'order', '1', 'placed', '{}')});
+	my $handler = $node->background_psql($database);
+
+	$handler->query_safe(q{SELECT FROM outbox.receive('indexing')});
+	$handler->query_safe("BEGIN; $seal SELECT outbox.take('indexing', '$id')");
+	return $handler;
+}
+
+# A migration's lock_timeout leaves an invalid index beside a running handler, and the page's steps mend that.
+sub check_index_beside_handler
+{
+	my $database = 'indexing';
+	my $timeout = "SET lock_timeout = '10ms';\n";
+	my $create = 'CREATE INDEX CONCURRENTLY IF NOT EXISTS invoices_order_id ON invoices (order_id)';
+	my $is_valid = q{SELECT indisvalid FROM pg_index WHERE indrelid = 'invoices'::regclass};
+
+	ensure_database($database);
+	$node->safe_psql($database,
+		q{CREATE TABLE invoices (order_id text); SELECT outbox.subscribe_queue('OUTBOX', 'indexing')});
+	my $handler = start_handler($database);
+
+	like(run_sql($database, $timeout . $create), qr/ERROR:  55P03/, "a handler outlasts an index's lock_timeout");
+	is(run_sql($database, $timeout . $create), '', 'a retry with IF NOT EXISTS succeeds');
+	is($node->safe_psql($database, $is_valid), 'f', 'but the index is invalid');
+
+	my @texts = map { $_->{text} } blocks('docs/schema-migrations.md');
+	my ($search) = grep { /indisvalid/ } @texts or die 'the page finds no invalid index';
+	my ($steps) = grep { /CREATE INDEX CONCURRENTLY/ } @texts or die 'the page creates no index';
+
+	is($node->safe_psql($database, $search), 'invoices_order_id', "the page's query finds it");
+
+	my $migration = $node->background_psql($database);
+	$migration->query_until(qr/begun/, "$timeout\\echo begun\n$steps");
+	ok(wait_for_query($node, $database, q{
+			SELECT EXISTS (SELECT FROM pg_stat_progress_create_index WHERE phase = 'waiting for old snapshots')}),
+		"the page's steps wait for the handler");
+	is(run_sql($database, "$timeout INSERT INTO invoices VALUES ('1')"), '', 'and block no writer meanwhile');
+
+	# This outlasts the migration's own lock_timeout.
+	$handler->query_safe('SELECT pg_sleep(0.1); CLOSE outbox_seal; COMMIT');
+	ok(wait_for_query($node, $database, $is_valid), 'after the handler has committed, the index is valid');
+	$_->quit foreach $handler, $migration;
+	is($node->safe_psql($database, $search), '', 'and no invalid one is left');
+	$node->safe_psql('postgres', "DROP DATABASE $database WITH (FORCE)");
+	return;
+}
+
+check_index_beside_handler() unless @ARGV;
 
 my ($run, $not_run) = (0, 0);
 # These pages have tests of their own, which run all their blocks and look at more.

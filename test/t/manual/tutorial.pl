@@ -10,10 +10,10 @@ use OutboxTutorial;
 use Test::More;
 
 my ($start) = page_text('README.md') =~ /^## (.*?)^## /ms;
-my ($first_pages) = $start =~ /^(.*four pages.*)$/m;
 
 like($start, qr{scripts/demo.*docker compose up.*\(#install\)}s, 'the README begins with the three ways in');
-is_deeply([ $first_pages =~ m{\(docs/(\w+)\.md\)}g ], [qw(tutorial concepts testing production)], 'and four pages');
+like($start, qr{\(docs/tutorial\.md\).*\(docs/README\.md#read-these-first\)},
+	"and leads to the tutorial, and to the index's list of first pages");
 
 my $page = page_text('docs/tutorial.md');
 my ($recommended) = page_text('docs/subjects.md') =~ /SET outbox\.subject_template = 'outbox([^']+)'/
@@ -32,12 +32,26 @@ my $node = new_cluster('main', nats => $nats);
 $node->safe_psql('postgres', q{SELECT outbox.enqueue('order', '42', 'placed', '{}')});
 ok(wait_published($node, 'postgres', 1), 'the default stream has an earlier event');
 
+# The reader looks at health() during the outage, so the step must name all that it comes to report.
+sub end_outage
+{
+	my ($step) = $page =~ /^## 5\. (.*?)^## /ms;
+	my $named = join(',', sort($step =~ /`([a-z]+_[a-z_]+)`/g));
+	my $reasons = q{SELECT string_agg(DISTINCT reason, ',' ORDER BY reason) FROM outbox.health()};
+
+	ok(wait_for_query($node, 'shop', "SELECT ($reasons) LIKE '%subscription_stopped%'"),
+		'the queue notices the outage');
+	is($node->safe_psql('shop', $reasons), $named, 'the page names the reasons that health() reports without NATS');
+	$nats->restart;
+	return;
+}
+
 follow_tutorial(
 	$page,
 	wait_until => \&wait_until,
 	psql => sub { $node->safe_psql('postgres', $_[0]) },
 	stop_nats => sub { $nats->stop },
-	start_nats => sub { $nats->restart });
+	start_nats => \&end_outage);
 
 my %subjects_in = map { $_ => [ map { $_->{subject} } $nats->dump($_) ] } qw(OUTBOX SHOP BILLING);
 is_deeply(
@@ -48,6 +62,24 @@ is_deeply(
 		BILLING => [ ('billing.invoice.written') x 3 ]
 	},
 	'each service has its three events in its own stream, on the subjects that the page names');
+
+# The guides go on from here. Their first steps give a role that can log in, and a queue without the earlier event.
+foreach my $guide (qw(docs/python.md docs/typescript.md))
+{
+	my ($setup, $migration) = map { $_->{text} } grep { $_->{language} =~ /sql$/ } blocks($guide);
+	my ($option) = page_text($guide) =~ /add `(from_now[^`]+)` to `subscribe_queue\(\)`/ or die "$guide: no from_now";
+	my $as_app = sub { return $node->safe_psql('app', $_[0], extra_params => [ '--username', 'app' ]) };
+	my $received = '';
+
+	$node->safe_psql('postgres', $setup . $migration =~ s/subscribe_queue\(.*\K\);/, $option);/r);
+	ok(wait_for_query($node, 'app', q{SELECT state = 'active' FROM outbox.subscriptions}), "$guide: the queue starts");
+	$as_app->(q{SELECT outbox.enqueue('order', 'first', 'placed', '{}')});
+	wait_until(60, sub { $received = $as_app->(q{SELECT aggregate_id FROM outbox.receive('billing')}) });
+	is($received, 'first', "$guide: the application's role gets its own event first");
+
+	$node->safe_psql('postgres', 'DROP DATABASE app WITH (FORCE); DROP ROLE app');
+	$nats->api('CONSUMER.DELETE.OUTBOX.billing', '');
+}
 
 check_no_crash($node);
 done_testing();

@@ -39,6 +39,7 @@ class Options(MessageOptions, total=False):
     subject: str | None
     occurred_at: datetime | None
     not_before: datetime | None
+    """Holds the event back until this time. Later events of its aggregate wait behind it."""
     priority: int | None
     content_type: str | None
     dataschema: str | None
