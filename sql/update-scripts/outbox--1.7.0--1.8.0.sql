@@ -1310,20 +1310,102 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/queue/order.sql
 
+CREATE FUNCTION outbox.queued_is_too_new(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF clock_timestamp() - stored_at NOT BETWEEN '0' AND '100 ms' THEN
+        RETURN false;
+    END IF;
+    RETURN (SELECT m.leased FROM outbox.queued_message m WHERE m.order_key = order_key AND m.id < id
+            ORDER BY m.id DESC LIMIT 1) IS TRUE;
+END $$;
+COMMENT ON FUNCTION outbox.queued_is_too_new IS
+'part of outbox.receive(): whether a message follows a leased one, and is too new to be put off';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
              check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'queued_is_too_new', '1.8.0');
 
 -- ---- sql/install/queue/handle.sql
 
+CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed_error text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
+          AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed_error);
+END $$;
+COMMENT ON FUNCTION outbox.last_turn_is_taken IS
+'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
+CREATE OR REPLACE FUNCTION outbox.lease_queued(
+    q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
+    began timestamptz := clock_timestamp();
+    attempts_before_turn integer := CASE WHEN q.max_attempts >= 3 THEN q.max_attempts - 1 END;
+    due_messages CURSOR (since timestamptz) FOR
+        SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
+               m.last_error, m.message
+        FROM outbox.queued_message m
+        WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
+          AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
+                   WHEN m.attempts = attempts_before_turn AND m.last_error IN (lapsed, outbox.overdue_error())
+                   THEN NOT (SELECT outbox.last_turn_is_taken(q, lapsed))
+                   ELSE true END
+        ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
+    next_place timestamptz := began - interval '100 ms';
+    given outbox.message;
+    given_rows tid[];
+    given_bytes integer := 0;
+BEGIN
+    FOR due IN due_messages(place) LOOP
+        next_place := least(next_place, due.due_at);
+        CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
+        EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
+        IF due.leased THEN
+            -- A first attempt parks nothing here, because another message of its batch may have ended the process.
+            IF due.attempts >= greatest(q.max_attempts, 2) THEN
+                PERFORM outbox.fail_queued(due.order_key, due.id, lapsed, NULL);
+                CONTINUE;
+            ELSIF due.last_error IS DISTINCT FROM outbox.overdue_error() THEN
+                UPDATE outbox.queued_message m
+                SET due_at = clock_timestamp() + interval '1 s', last_error = outbox.overdue_error()
+                WHERE m.order_key = due.order_key AND m.id = due.id;
+                CONTINUE;
+            END IF;
+            PERFORM outbox.count_for_queue(due.subscription, 'failed');
+        END IF;
+        given := due.message;
+        given.attempt := due.attempts + 1;
+        messages := messages || given;
+        given_rows := given_rows || due.ctid;
+        EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size;
+        given_bytes := given_bytes + pg_column_size(given);
+        EXIT WHEN given_bytes >= outbox.most_batch_bytes();
+    END LOOP;
+    place := next_place;
+    IF given_rows IS NOT NULL THEN
+        UPDATE outbox.queued_message m
+        SET attempts = m.attempts + 1, leased = true, behind = false,
+            due_at = clock_timestamp() + lease + outbox.back_off(m.attempts + 1),
+            failed_at = CASE WHEN m.leased THEN began ELSE m.failed_at END,
+            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN lapsed ELSE m.last_error END
+        WHERE m.ctid = ANY (given_rows);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'last_turn_is_taken', '1.8.0');
 
 -- ---- sql/install/queue/batches.sql
 

@@ -72,38 +72,50 @@ COMMENT ON FUNCTION outbox.due_reads IS
 CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
 COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
 
+CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed_error text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
+          AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed_error);
+END $$;
+COMMENT ON FUNCTION outbox.last_turn_is_taken IS
+'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
+
 -- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
--- A process with several handlers can still lose two messages twice, so the third attempts of those take turns.
+-- A process with several handlers can still lose two messages again and again. Only a last attempt can park a message,
+-- so the last attempts of those take turns.
+-- Locking a row writes to the WAL. So the cursor itself leaves out the messages that the loop would only pass over:
+-- one that waits for its turn, and a new one behind a leased message, which queued_is_first() would not yet put off.
 CREATE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
     began timestamptz := clock_timestamp();
+    attempts_before_turn integer := CASE WHEN q.max_attempts >= 3 THEN q.max_attempts - 1 END;
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
                m.last_error, m.message
-        FROM outbox.queued_message m WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
+        FROM outbox.queued_message m
+        WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
+          AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
+                   WHEN m.attempts = attempts_before_turn AND m.last_error IN (lapsed, outbox.overdue_error())
+                   THEN NOT (SELECT outbox.last_turn_is_taken(q, lapsed))
+                   ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
     next_place timestamptz := began - interval '100 ms';
     given outbox.message;
     given_rows tid[];
     given_bytes integer := 0;
-    turn_is_taken boolean;
 BEGIN
     FOR due IN due_messages(place) LOOP
         next_place := least(next_place, due.due_at);
         CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
         EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
-        IF due.attempts = 2 AND due.last_error IN (lapsed, outbox.overdue_error()) THEN
-            turn_is_taken := coalesce(turn_is_taken, EXISTS (
-                SELECT FROM outbox.queued_message m
-                WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
-                  AND NOT m.parked AND m.failed_at > began - interval '1 min'
-                  AND m.leased AND m.attempts = 3 AND m.last_error = lapsed));
-            CONTINUE WHEN turn_is_taken;
-        END IF;
         IF due.leased THEN
             -- A first attempt parks nothing here, because another message of its batch may have ended the process.
             IF due.attempts >= greatest(q.max_attempts, 2) THEN
@@ -140,7 +152,8 @@ COMMENT ON FUNCTION outbox.lease_queued IS
 
 -- The search begins at the start of the index, unless hundreds of dead rows lie there, as they do during a dump. Then
 -- the session goes on from a bookmark, and spends only a hundredth of its time on searches from the start. No due_at is
--- ever set to the past, so a bookmark can hide only what another transaction was working on during an earlier call.
+-- ever set to the past, so a bookmark can hide only what was another transaction's work, or waited for its turn, during
+-- an earlier call.
 CREATE FUNCTION outbox.receive_for(caller oid, queue text, batch_size integer, lease interval)
 RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off
@@ -286,3 +299,4 @@ SELECT 'owner', 'ALL',
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'last_turn_is_taken', '1.8.0');

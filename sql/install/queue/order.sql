@@ -97,6 +97,20 @@ END $$;
 COMMENT ON FUNCTION outbox.store_messages IS
 'part of outbox.fill_queue(): stores new messages behind those of their aggregates';
 
+-- It locks nothing. The 100 ms are those of queued_is_first(), and those by which a bookmark stays behind the clock.
+CREATE FUNCTION outbox.queued_is_too_new(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF clock_timestamp() - stored_at NOT BETWEEN '0' AND '100 ms' THEN
+        RETURN false;
+    END IF;
+    RETURN (SELECT m.leased FROM outbox.queued_message m WHERE m.order_key = order_key AND m.id < id
+            ORDER BY m.id DESC LIMIT 1) IS TRUE;
+END $$;
+COMMENT ON FUNCTION outbox.queued_is_too_new IS
+'part of outbox.receive(): whether a message follows a leased one, and is too new to be put off';
+
 -- The caller has locked the message, which is due and behind.
 CREATE FUNCTION outbox.queued_is_first(order_key bigint, id bigint, stored_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -211,3 +225,4 @@ SELECT 'owner', 'ALL',
     unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
              check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'queued_is_too_new', '1.8.0');

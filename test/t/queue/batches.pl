@@ -264,5 +264,17 @@ app('CALL deliver()');
 is(sql(q{SELECT string_agg(order_id, ' '), (SELECT count(*) FROM outbox.queued_message) FROM deliveries}), 'a b a|0',
 	'the loop of the reference handles each message');
 
+new_queue('max_attempts => 3');
+put(qw(a/1 bad/1 a/2 bad/2));
+sql(q{TRUNCATE deliveries; ALTER TABLE deliveries ADD CONSTRAINT is_good CHECK (order_id <> 'bad')});
+is(error_of('SET ROLE app; CALL deliver()') =~ s/.*(?:WARNING|HINT).*\n?//gr, '', 'it outlasts a failure of its work');
+wait_until(30, sub {
+	error_of('SET ROLE app; CALL deliver()');
+	return sql('SELECT count(*) FROM outbox.queued_message') == 2 && app('TABLE outbox.own_parked_messages') ne '';
+});
+is(sql(q{SELECT string_agg(order_id, ' ') FROM deliveries}), 'a a', 'it handles the sound messages of a failed batch');
+like(app('SELECT aggregate_id, attempts, last_error FROM outbox.own_parked_messages ORDER BY id LIMIT 1'),
+	qr/^bad\|3\|.*is_good/, 'and gives the guilty one back with its error');
+
 check_no_crash($node);
 done_testing();

@@ -151,6 +151,106 @@ receive('0');
 sql('SELECT pg_sleep(0.15)');
 is(receive() . error_of(take('b/1')), '', 'a late handler can also still take its message');
 
+# ------------------------------------------------ handlers that give nothing back
+
+sql(<<'SQL');
+-- Receives all that is due, and returns the number of messages. Their leases have ended, as have all other waits.
+CREATE PROCEDURE lose_all(INOUT lost integer DEFAULT 0) LANGUAGE plpgsql AS $$
+BEGIN
+	FOR look IN 1 .. 2 LOOP
+		UPDATE outbox.queued_message SET due_at = clock_timestamp() WHERE due_at IS NOT NULL;
+		LOOP
+			COMMIT;
+			PERFORM outbox.receive('billing', 1, '1 hour');
+			EXIT WHEN NOT FOUND;
+			lost := lost + 1;
+		END LOOP;
+		EXIT WHEN lost > 0;
+	END LOOP;
+END $$;
+
+-- A transaction that gets no id has locked and changed no row, and its commit writes nothing.
+CREATE PROCEDURE poll(function text, INOUT outcome text DEFAULT NULL) LANGUAGE plpgsql AS $$
+BEGIN
+	COMMIT;
+	EXECUTE format('SELECT count(*) || '' found'' FROM outbox.%I(''billing'')', function) INTO outcome;
+	outcome := outcome || CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN ', only read' ELSE ', written' END;
+END $$;
+SQL
+
+sub lose_all { return sql('CALL lose_all()') }
+
+sub polls_only_read
+{
+	my ($name) = @_;
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	foreach my $function (qw(receive receive_many))
+	{
+		my $explain = "EXPLAIN (ANALYZE, WAL) SELECT FROM outbox.$function('billing')";
+
+		is(app("CALL poll('$function')"), '0 found, only read', "$name: an empty $function() locks no row");
+		# Any reader may prune a page, but not again and again.
+		ok(within(30, sub { app($explain) !~ /WAL:/ }), '... and writes no WAL') or diag(app($explain));
+	}
+	return;
+}
+
+sub put_many
+{
+	my ($count) = @_;
+
+	return app("SELECT FROM generate_series(1, $count) i, outbox.put_message('billing', 'order', i::text, '1', '{}')");
+}
+
+new_queue();
+put_many(300);
+is(join(' ', map { lose_all() } 1 .. 3), '300 300 300', 'messages whose leases have lapsed twice are all retried');
+polls_only_read('beside 300 messages that have failed twice');
+
+new_queue('max_attempts => 3');
+put_many(300);
+is(join(' ', map { lose_all() } 1 .. 3), '300 300 1', 'only their last attempts take turns');
+polls_only_read('beside 299 messages that wait for their turn');
+put('new/1');
+is(receive(), 'new/1', 'those hold up no other message');
+
+# The later message is due for a look, which is of no use in its first 100 ms. A slow machine needs several tries.
+new_queue();
+put('a/1');
+receive();
+put('a/2');
+foreach my $function (qw(receive receive_many))
+{
+	my $poll = qq{DO \$\$ DECLARE outcome text; BEGIN
+		CALL poll('$function', outcome);
+		UPDATE outbox.queued_message SET stored_at = clock_timestamp(), due_at = clock_timestamp() WHERE behind;
+		CALL poll('$function', outcome);
+		ASSERT outcome = '0 found, only read'; END \$\$};
+
+	ok(within(10, sub { error_of($poll) eq '' }), "$function() does not lock a new message behind a leased one");
+}
+
+# One process receives all that is due, and ends if the guilty message is among it. It comes first or last.
+foreach my $max_attempts (3, 4, 25)
+{
+	foreach my $names ([qw(guilty/1 a/1 b/1)], [qw(a/1 b/1 guilty/1)])
+	{
+		new_queue($max_attempts == 25 ? '' : "max_attempts => $max_attempts");
+		put(@$names);
+		wait_until(120, sub {
+			lose_all();
+			my @running = split(/\n/, sql(q{SELECT (message).aggregate_id || '/1' FROM outbox.queued_message
+				WHERE leased AND due_at > now() + '30 min'}));
+
+			app(join('', map { 'BEGIN;' . take($_) . 'COMMIT;' } @running)) if !grep { /guilty/ } @running;
+			return sql('SELECT count(*) FROM outbox.queued_message WHERE NOT parked') == 0;
+		});
+		like(parked(), qr/^guilty:1:$max_attempts:[^,]*$/,
+			"max_attempts $max_attempts, @$names: only the message that ends its process is parked");
+	}
+}
+
 # ------------------------------------------------------------ large messages
 
 new_queue();

@@ -1,11 +1,11 @@
-# The update from the last release keeps a queue's stored, leased, failing and parked messages in their order, while
-# handlers run the manual's loop. None of their transactions fails because of it. That holds for the extension, with
-# the library or the SQL first, and for the kit.
+# The update from a release keeps a queue's stored, leased, failing and parked messages in their order, while handlers
+# run the manual's loop. None of their transactions fails because of it. That holds for the extension, with the library
+# or the SQL first, and for the kit.
+# Runs for each release since 1.6.0.
 
 use strict;
 use warnings;
 
-use OutboxDifferences;
 use OutboxListener;
 use OutboxPsql;
 use OutboxQueue;
@@ -17,8 +17,9 @@ use PostgreSQL::Test::Utils qw(append_to_file slurp_file);
 use Test::More;
 use Time::HiRes qw(sleep);
 
-my $release = OutboxDifferences::last_release();
+my $release = release_to_update();
 my %installs = map { $_ => release_install($release) } qw(library_first sql_first sidecar sidecar_first);
+my @LAPSED = qw(lapsed third);
 my @BUSY = map { "busy$_" } 1 .. 6;
 my ($node, $error_file, @handlers);
 
@@ -130,6 +131,18 @@ sub fill
 	return stored($before + @names);
 }
 
+# Lets the leases of a message lapse, until it has begun this attempt. Its last lease lasts for an hour.
+sub lapse_until
+{
+	my ($name, $attempt) = @_;
+
+	wait_until(30, sub {
+		sql("UPDATE outbox.queued_message SET due_at = clock_timestamp() WHERE event_id = id_of('$name')");
+		return receive() eq "$name#$attempt";
+	});
+	return;
+}
+
 # Each aggregate is named for the state of its first message, and has a second one behind it.
 sub prepare_states
 {
@@ -138,11 +151,13 @@ sub prepare_states
 	sql(q{CREATE ROLE by_hand; GRANT EXECUTE ON FUNCTION outbox.receive TO by_hand;
 		CREATE ROLE auditor; SELECT outbox.grant_reader('auditor')});
 	new_queue(q{subject => 'outbox.order.>', max_attempts => 1});
-	fill(map { ("$_/1", "$_/2") } qw(parked waiting leased returned abandoned taken));
+	fill(map { ("$_/1", "$_/2") } qw(parked waiting leased returned abandoned taken), @LAPSED);
 	receive();
 	give_back('parked/1', 1, q{'no customer'});
 	app(q{SELECT outbox.subscribe_queue('OUTBOX', 'billing', max_attempts => 1000000)});
 	give_back('waiting/1', 1, q{'no stock'}, q{'1 hour'});
+	lapse_until('lapsed/1', 2);
+	lapse_until('third/1', 3);
 	fill(events_of_busy(1 .. 30));
 	$error_file = PostgreSQL::Test::Utils::tempdir() . '/errors';
 	append_to_file($error_file, '');
@@ -205,15 +220,20 @@ sub can_listen
 sub check_queue
 {
 	my ($way, $parked) = @_;
+	my @waiting = (qw(parked waiting leased returned abandoned), @LAPSED);
 	my %expected = ((map { $_ => join(' ', 1 .. 35) } @BUSY), taken => '1 2');
 
-	enqueue(events_of_busy(31 .. 35), map { "$_/3" } qw(parked waiting leased returned abandoned));
+	enqueue(events_of_busy(31 .. 35), map { "$_/3" } @waiting);
 	open_gate(35);
 	wait_for_effects(35 * @BUSY + 2);
-	stored(5 * 3);
+	stored(3 * @waiting);
 	is_deeply(effects_by_aggregate(), \%expected, "$way: stored and new messages are handled, and the others wait");
 	like(parked(), qr/\A\Q$parked\E\n.*\z/, "$way: parked messages are as they were, and hold up a new one");
 
+	sql(q{UPDATE outbox.queued_message SET due_at = clock_timestamp() WHERE event_id = id_of('lapsed/1')});
+	ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 3 FROM effects WHERE name ^@ 'lapsed/'}),
+		"$way: a message whose lease lapses a second time goes on beside a third attempt");
+	app('BEGIN;' . take('third/1') . q{SELECT work('third', 1, 3); COMMIT});
 	app('BEGIN;' . take('leased/1') . q{SELECT work('leased', 1, 1); COMMIT});
 	is(give_back('returned/1', 1, q{'too slow'}, q{'0'}), 't', "$way: a leased message can be given back");
 	is(app(q{SELECT outbox.retry_parked('OUTBOX', 'billing')}), 3, "$way: the parked messages can be retried");
@@ -222,14 +242,17 @@ sub check_queue
 	stored(0);
 	stop_handlers();
 
-	$expected{$_} = '1 2 3' foreach qw(parked waiting leased returned abandoned);
+	$expected{$_} = '1 2 3' foreach @waiting;
 	is_deeply(effects_by_aggregate(), \%expected, "$way: each event has one effect, in the order of its aggregate");
-	is(sql(q{SELECT string_agg(name, ' ' ORDER BY name) FROM effects WHERE attempt = 2 AND name !~ '^busy'}),
-		'abandoned/1 parked/1 returned/1 waiting/1', "$way: the attempts before the update count");
+	is( sql(q{SELECT string_agg(name || '#' || attempt, ' ' ORDER BY name) FROM effects
+			WHERE attempt > 1 AND name !~ '^busy'}),
+		'abandoned/1#2 lapsed/1#3 parked/1#2 returned/1#2 third/1#3 waiting/1#2',
+		"$way: the attempts before the update count");
 	is(sql(q{SELECT string_agg(r, ' ') FROM unnest('{app, by_hand, auditor}'::text[]) r
 		WHERE (SELECT bool_and(has_function_privilege(r, ('outbox.' || f)::regproc, 'EXECUTE'))
 			FROM unnest('{park_message, receive_many, take_many, listen}'::text[]) f)}),
-		'app by_hand', "$way: whoever may receive may park, handle batches and listen");
+		$release eq '1.6.0' ? 'app by_hand' : 'app',
+		"$way: whoever could receive gets the calls that the release lacked, and no others");
 	ok(wait_until(30, sub { can_listen() eq 'yes' }), "$way: a handler can listen");
 	is(slurp_file($error_file), '', "$way: no handler meets an error");
 	check_no_crash($node);
