@@ -35,7 +35,8 @@ BEGIN
     END IF;
     RAISE object_not_in_prerequisite_state USING MESSAGE = 'the source may be a copy: ' || difference,
         DETAIL = 'The sidecar of a copy would publish and erase in the streams of the original.',
-        HINT = format('If it is a copy, run SELECT outbox.source_detach(); there as its owner. '
+        HINT = format('If it is a copy, give its sidecar its own NATS account, '
+                      'and run SELECT outbox.source_detach(); there as its owner. '
                       'If it is the original or replaces it, run SELECT outbox.source_confirm(%L);',
                       coalesce(stream, recorded.streams[1], 'OUTBOX'));
 END $$;

@@ -69,8 +69,8 @@ BEGIN
         RAISE WARNING object_not_in_prerequisite_state USING
             MESSAGE = format('capture "%s" of table %s has missed a change', definition->>'name', target),
             DETAIL = format('The cause is: %s.', cause),
-            HINT = 'Call outbox.capture() again with the arguments in outbox.captures, and then outbox.backfill(). '
-                   'See docs/managed.md.';
+            HINT = 'Call outbox.capture() again with the arguments in outbox.captures. Then empty the consumer''s '
+                   'copy, and call outbox.backfill(), which does not report deleted rows. See docs/managed.md.';
     END IF;
     INSERT INTO outbox.source_own_gap
     SELECT target, definition->>'name'

@@ -24,7 +24,9 @@ BEGIN
         LEFT JOIN outbox.source_fillers w ON w.subscription = s.id AND NOT s.paused AND NOT is_too_old,
         LATERAL (VALUES
             (s.paused, 'subscription_paused', 'is paused',
-             format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)),
+             format('If this database is a copy, first give its sidecar its own NATS server or account, or it takes '
+                    'the original''s messages. To resume the queue, run SELECT outbox.resume_subscription(%L, %L);',
+                    s.stream, s.durable)),
             (NOT s.paused AND is_too_old, 'queue_not_filled', 'is not filled, because the sidecar is older than 1.6.0',
              'Update the sidecar to the version of the kit.'),
             (NOT s.paused AND NOT is_too_old AND (clock_timestamp() - r.reported_at <= '1 min') IS NOT TRUE,
@@ -70,8 +72,9 @@ BEGIN
                            ELSE format('has missed at least %s messages', l.missed) END,
                       l.first_sequence, l.last_sequence, l.first_at, l.last_at),
                format('Have their publisher repair the stream, or replay them into this stream (see "A consumer needs '
-                      'old events again" in docs/replay.md). Replayed events arrive after newer ones. Replay nothing '
-                      'from before a partial rewind. When they are handled, end this alarm with '
+                      'old events again" in docs/replay.md). Replayed events arrive after newer ones, and overwrite '
+                      'them unless the handler checks versions. Replay nothing from before a partial rewind. When the '
+                      'events are handled, end this alarm with '
                       'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
         WHERE (l.first_sequence, l.missed, l.doubts) <> (0, 0, 1);
@@ -81,7 +84,8 @@ BEGIN
                       'has taken the earlier messages from its NATS consumer; noticed at %s',
                       s.stream, s.durable, l.last_sequence, l.first_at),
                format('If this database needs those events, have their publisher replay them into this stream (see '
-                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones. '
+                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
+                      'and overwrite them unless the handler checks versions. '
                       'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
                       'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
@@ -107,13 +111,15 @@ BEGIN
         JOIN (VALUES
             ('queue_not_filled', 'critical', 'Queue is not filled',
              'Start a sidecar. If one runs, look into its outbox.subscriptions for an error, or for a subscription of '
-             'its own that has the same name.'),
+             'its own that has the same name. If this database is a copy, detach it first, or its sidecar may take '
+             'the original''s messages.'),
             ('subscription_stopped', 'critical', 'Consumer not connected',
              'Check that the sidecar reaches NATS, that the stream exists, and that its NATS user may create '
              'consumers on it. The sidecar keeps trying.'),
             ('consumer_in_use', 'critical', 'Consumer in use', NULL),
             ('queue_unattended', 'critical', 'Queue is not handled',
-             'Start the handlers of this queue, and look for errors in their logs.'),
+             'Start the handlers of this queue, and look for errors in their logs. If this database is a copy, detach '
+             'it first, or they repeat the original''s work.'),
             ('subscription_blocked', 'critical', 'Too many messages fail', NULL),
             ('messages_missed', 'critical', 'Messages missed', NULL),
             ('messages_in_doubt', 'warning', 'Messages missed', NULL),
@@ -131,6 +137,7 @@ BEGIN
         ORDER BY 1, 2, 3;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     RETURN QUERY VALUES ('critical', 'tables_locked', 'a table of the queues is locked, so no message is handled',
-        'Find the session in pg_locks, and end its transaction. See docs/failures.md, "Tables locked".');
+        outbox.standby_warning()
+        || 'Find the session in pg_locks, and end its transaction. See docs/failures.md, "Tables locked".');
 END $$;
 COMMENT ON FUNCTION outbox.source_queue_findings IS 'the rows of outbox.health() for queues';

@@ -517,6 +517,81 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_servers', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    many_subjects CONSTANT bigint := 100000;
+    has_events boolean;
+BEGIN
+    IF NOT outbox.library_fits() THEN
+        RETURN;
+    END IF;
+    -- A database that only consumes has a subject template too, but the stream's subjects are not made from it.
+    has_events := EXISTS (SELECT FROM outbox.log) OR EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0);
+    RETURN QUERY
+    SELECT 'stream ' || s.stream, f.problem, f.reason, f.remedy, f.severity
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s
+    CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
+                               count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
+                        FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (SELECT min(d.minor_version) AS minor
+                        FROM outbox.stream_servers() d WHERE d.stream = s.stream) server
+    CROSS JOIN LATERAL (VALUES
+        (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
+         'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or '
+                '"max_bytes" in outbox.stream_config. A consumer loses the messages that the limit removes before it '
+                'has read them.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_age BETWEEN 1 AND 59999999999,
+         'keeps events for less than a minute',
+         format('Its max_age is %s seconds. A max_age without a unit is in nanoseconds.', trim_scale(s.max_age / 1e9)),
+         format('Raise it: nats stream edit %s --max-age=7d. In a stream_config, write "max_age": "7d".',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_bytes BETWEEN 1 AND 102399,
+         'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
+         format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
+                outbox.shell_word(s.stream)), 'warning'),
+        -- A server of 2.10 does not say which patch release it is.
+        (s.discards_new AND s.max_bytes > 0 AND server.minor <= 10,
+         'can lose events at max_bytes on nats-server before 2.10.5',
+         format('Those versions can remove old messages in spite of "discard": "new". Its server has version 2.%s.',
+                server.minor),
+         'Use nats-server 2.10.5 or later, or limit the stream with max_msgs instead.',
+         CASE server.minor WHEN 9 THEN 'warning' ELSE 'info' END),
+        (s.clustered AND s.replicas = 1,
+         'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
+         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting AND has_events OR ids.by_route),
+         'has a number of subjects that grows with the aggregates',
+         format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
+         format('Leave the aggregate''s id out of the subjects: %s, after changing the filters of consumers.',
+                CASE WHEN ids.routed AND NOT ids.by_setting THEN 'call outbox.route() with another subject_template'
+                     ELSE 'set outbox.subject_template to ''outbox.{aggregate_type}.{event_path}''' END),
+         CASE WHEN s.subjects >= many_subjects THEN 'warning' ELSE 'info' END),
+        (s.in_memory OR s.persists_late,
+         'acknowledges events that are not on disk', 'Published events are lost when its servers stop.',
+         'Create the stream with file storage and the default persist_mode.', 'warning'),
+        (NOT s.seen,
+         'takes events, but JetStream''s API does not show it', 'Its limits and storage are not checked, and batches, times to live and schedules are not used.',
+         'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
+    ) f (found, problem, reason, remedy, severity)
+    WHERE f.found
+    UNION ALL
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.lacking,
+           'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
+           format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
+                  outbox.shell_word(s.stream)), 'warning'
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_details() ORDER BY stream, looked_at DESC) s
+    WHERE s.lacking <> ''
+    UNION ALL
+    SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
+           'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',
+           format('Update outbox, or install libnats %s.', l.known_up_to), 'warning'
+    FROM outbox.nats_library() l WHERE NOT l.known;
+END $$;
 CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
     section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
     remedy => 'Raise the limit. Or give the account''s streams a max_age or max_bytes, or remove messages: a '
@@ -550,7 +625,9 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'When the original database has stopped publishing, run SELECT outbox.arm();');
+    remedy => 'A staging copy first needs its own NATS server and archive, and that of a sidecar must drop its bridge: '
+              'see docs/backups.md. Otherwise wait until the original database has stopped publishing. '
+              'Then run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
@@ -759,9 +836,45 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L); -- This gives up the events that no verify can judge.',
+                                l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
+                         ' Consumers get old events again, after newer ones, and can take them for the newest. '
+                         'So rebuild your read models afterwards.'
+                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones. First prepare the '
+                         'readers, see docs/recovery.md. With several servers or sidecars, repair on one at a time.' END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
-    remedy => 'SELECT * FROM outbox.verify(repair => true);');
+    remedy => 'SELECT * FROM outbox.verify(repair => true); -- First prepare the readers, see docs/recovery.md. '
+              'With several servers or sidecars, repair on one at a time.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
@@ -1224,6 +1337,24 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/partitions.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_room_for_partitions() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    subscribed bigint := (SELECT count(*) FROM outbox.subscription);
+    running bigint := (SELECT count(*) FROM outbox.subscription s WHERE NOT s.paused);
+    -- The launcher and the relays need one worker each, and so does the launcher of logical replication.
+    needed bigint := running + 2 + least(current_setting('max_logical_replication_workers')::integer, 1);
+BEGIN
+    IF subscribed > 32 THEN
+        RAISE program_limit_exceeded USING MESSAGE = 'too many subscriptions', DETAIL = format('With one for each partition, there would be %s, and the limit is 32.', subscribed),
+            HINT = 'Use fewer partitions, or subscribe to single partitions from several databases.';
+    ELSIF needed > current_setting('max_worker_processes')::integer THEN
+        RAISE configuration_limit_exceeded USING MESSAGE = 'too few background workers for all partitions',
+            DETAIL = format('With one for each partition, %s subscriptions would run, and max_worker_processes is %s.', running, current_setting('max_worker_processes')),
+            HINT = format('Raise max_worker_processes to at least %s, on standbys first, and restart. '
+                          'See docs/workers.md.', needed);
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_partitions_for');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -1238,6 +1369,38 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, 
 
 -- ---- sql/install/consume/missed.sql
 
+CREATE OR REPLACE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE WHEN l.missed > 0 THEN 'messages_missed' ELSE 'messages_in_doubt' END,
+               format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
+                      CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
+                          ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               CASE WHEN EXISTS (SELECT FROM outbox.stream_losses x WHERE x.stream = s.stream COLLATE "C")
+                    THEN 'Resolve stream_lost_events first: repair the stream as in docs/recovery.md. ' ELSE '' END ||
+               format('Unless a repair has sent all events again, backfill() a capture, or replay them into this '
+                      'stream (see "A consumer needs old events again" in docs/replay.md). '
+                      'Replayed events arrive after newer ones, and overwrite '
+                      'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '
+                      'partial rewind: rebuild as in "From a replay" in docs/read-models.md instead. When the '
+                      'events are handled, end this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
+        WHERE (l.first_sequence, l.missed, l.doubts) <> (0, 0, 1);
+    RETURN QUERY
+        SELECT 'messages_in_doubt',
+               format('queue %s/%s began after sequence %s, because another database, or this one before a restore, '
+                      'has taken the earlier messages from its NATS consumer; noticed at %s',
+                      s.stream, s.durable, l.last_sequence, l.first_at),
+               format('If this database needs those events, have their publisher replay them into this stream (see '
+                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
+                      'and overwrite them unless the handler checks versions. '
+                      'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
+        WHERE (l.first_sequence, l.missed, l.doubts) = (0, 0, 1);
+END $$;
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
     remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
@@ -1297,6 +1460,24 @@ CALL outbox.declare_reason('subscription_late', 'warning', found_by => 'outbox.s
 CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Message parked', meaning => 'a subscription has parked messages',
     remedy => 'Repair the handler and retry the messages, or discard them.');
+CREATE OR REPLACE FUNCTION outbox.blocked_subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'subscription_blocked',
+               format('subscription %s/%s has more than 1000 failed messages, which hold up all aggregates; '
+                      'messages waiting in the stream: %s', s.stream, s.durable, w.pending),
+               CASE WHEN s.poison_policy = 'block'
+                    THEN format('Repair the handler. To let other aggregates go on until then, unless the errors are '
+                                'temporary ones such as deadlocks, as role %I run '
+                                'SELECT outbox.alter_subscription(%L, %L, poison_policy => ''park'');',
+                                s.run_as, coalesce(s.route, s.stream), s.durable) END
+        FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+        WHERE w.state = 'active' AND w.pending > 0
+          AND EXISTS (SELECT FROM outbox.subscription_failure f WHERE f.subscription = s.id)
+          AND EXISTS (SELECT FROM outbox.parked_message p
+                      WHERE p.subscription = s.id AND p.due_at IS NOT NULL OFFSET 999);
+END $$;
 CALL outbox.declare_reason('subscription_blocked', 'critical', found_by => 'outbox.blocked_subscription_findings',
     section => 'Too many messages fail', meaning => 'so many messages fail that a subscription takes no new ones',
     remedy => 'Repair the handler, or what it depends on. Its role sees the whole error in outbox.subscriptions.');
@@ -1461,6 +1642,27 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
 -- ---- sql/install/queue/extension.sql
 
 CALL outbox.fix_settings('outbox.subscribe_queue_for');
+CREATE OR REPLACE FUNCTION outbox.warn_of_unfilled_queues() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    here bigint := (SELECT count(*) FROM outbox.subscription s WHERE NOT s.paused);
+    elsewhere bigint := (SELECT count(*) FROM pg_stat_activity a
+                         WHERE a.backend_type = 'outbox consumer' AND a.datname <> current_database());
+    -- The launcher and the relays need one worker each, and so does the launcher of logical replication.
+    needed bigint := here + elsewhere + 2 + least(current_setting('max_logical_replication_workers')::integer, 1);
+BEGIN
+    IF here > 32 THEN
+        RAISE WARNING program_limit_exceeded USING MESSAGE = 'too many queues and subscriptions',
+            DETAIL = format('This database has %s, and only 32 can run.', here),
+            HINT = 'Use fewer queues, or spread them over several databases.';
+    ELSIF needed > current_setting('max_worker_processes')::integer THEN
+        RAISE WARNING configuration_limit_exceeded USING MESSAGE = 'too few background workers to fill all queues',
+            DETAIL = format('%s queues and subscriptions of this server need one each, and max_worker_processes is %s.',
+                            here + elsewhere, current_setting('max_worker_processes')),
+            HINT = format('Raise max_worker_processes to at least %s, on standbys first, and restart. '
+                          'See docs/workers.md.', needed);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe_queue, receive, take, give_back, put_message, erase_received}'::name[]), '1.6.0';
@@ -1473,6 +1675,49 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'warn_of_unfilled_queues',
 
 -- ---- sql/install/queue/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.queue_handler_findings(
+    q outbox.queue, label text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    too_early timestamptz := clock_timestamp() - outbox.lag_limit();
+    due_since timestamptz := (SELECT m.due_at FROM outbox.queued_message m
+                              WHERE m.queue = q.id AND m.due_at IS NOT NULL ORDER BY m.due_at LIMIT 1);
+    handlers integer[];
+BEGIN
+    IF (due_since < too_early) IS NOT TRUE THEN
+        RETURN;
+    END IF;
+    handlers := ARRAY(
+        SELECT l.pid FROM pg_locks l JOIN pg_database d ON d.oid = l.database AND d.datname = current_database()
+        WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
+          AND (l.classid::bigint << 32 | l.objid::bigint) = outbox.queue_lock_key(q.id));
+    RETURN QUERY
+        SELECT 'subscription_stopped',
+               concat(format('queue %s has a handler (process %s) that ', label, a.pid),
+                      coalesce('is in one transaction since ' || a.xact_start,
+                               'has outlasted its lease since before ' || m.due_at),
+                      ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(a.pid), ', '), ''),
+                      '; it has event ' || m.event_id),
+               concat(outbox.standby_warning(), 'If the handler hangs, end its session as a superuser or as its role. ',
+                      CASE WHEN m.event_id IS NOT NULL THEN format(
+                          'If this event makes it hang, run '
+                          'SELECT pg_terminate_backend(%s, 5000), outbox.park_message(%L, %L); '
+                          'if both return true, the event is parked until you retry or discard it. ',
+                          a.pid, q.name, m.event_id) END,
+                      format('To give the message another attempt, run only SELECT pg_terminate_backend(%s); ', a.pid),
+                      'To prevent hangs, give the role an idle_in_transaction_session_timeout.')
+        FROM pg_stat_activity a LEFT JOIN outbox.taken_messages(q) m USING (pid)
+        WHERE a.pid = ANY (handlers) AND coalesce(a.xact_start, m.due_at) < too_early
+          -- This one has committed here, and waits for a standby.
+          AND a.wait_event IS DISTINCT FROM 'SyncRep';
+    RETURN QUERY
+        SELECT 'queue_unattended',
+               format('queue %s has had due messages since %s, and no handler has received any%s', label,
+                      date_trunc('second', due_since), ' since ' || date_trunc('second', q.received_at)), NULL
+        WHERE handlers = '{}' AND (q.received_at > too_early - interval '5 s') IS NOT TRUE
+          AND outbox.queue_hindrance() IS NULL
+          AND NOT EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = q.name AND s.paused);
+END $$;
 CALL outbox.declare_reason('queue_unattended', 'critical', found_by => 'outbox.queue_findings',
     section => 'Queue is not handled', meaning => 'a queue has due messages that no handler receives',
     remedy => 'Start the handlers of this queue, and look for errors in their logs.');
@@ -1688,13 +1933,57 @@ CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.w
     remedy => 'If the launcher does not return within seconds, see the server log.');
 CALL outbox.declare_reason('waits_for_worker', 'warning', found_by => 'outbox.worker_findings',
     section => 'No background worker free', meaning => 'a process waits for a background worker',
-    remedy => 'Raise max_worker_processes and restart the server; docs/workers.md says how many are needed.');
+    remedy => 'Raise max_worker_processes, on standbys first, and restart; docs/workers.md says how many are needed.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
 
 -- ---- sql/install/monitor/transactions.sql
 
+CREATE OR REPLACE FUNCTION outbox.transaction_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    moment timestamptz := clock_timestamp();
+    lag interval := outbox.lag_limit();
+BEGIN
+    -- pg_locks stops the lock manager for a moment: only when there is something to see.
+    IF NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) a WHERE a.xact_start < moment - lag)
+        AND NOT EXISTS (SELECT FROM pg_prepared_xact() p WHERE p.prepared < moment - lag) THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        WITH writer AS (
+            SELECT l.pid, l.virtualtransaction FROM pg_locks l
+            JOIN pg_class c ON c.oid = l.relation AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$'
+            WHERE l.locktype = 'relation' AND l.granted AND l.mode = 'RowExclusiveLock' AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
+        ), open AS (
+            SELECT format('the transaction of process %s (%s, %s)', a.pid, a.usename, a.application_name) AS who, a.xact_start AS since, coalesce(a.backend_xmin, a.backend_xid) IS NOT NULL AS holds,
+                   format('End the transaction in its session, or as a superuser run SELECT pg_terminate_backend(%s);',
+                          a.pid) AS remedy,
+                   EXISTS (SELECT FROM writer w WHERE w.pid = a.pid) AS writes
+            FROM pg_stat_activity a
+            WHERE a.datname = current_database() AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND a.xact_start < moment - lag
+              -- This one has committed here. Ending it would publish events that no standby has.
+              AND a.wait_event IS DISTINCT FROM 'SyncRep'
+            UNION ALL
+            SELECT format('the prepared transaction "%s" of %s', p.gid, p.owner), p.prepared, true,
+                   format('As %s, run COMMIT PREPARED %L; or ROLLBACK PREPARED %2$L;',
+                          coalesce('role ' || quote_ident(p.owner), 'a superuser'), p.gid),
+                   EXISTS (SELECT FROM writer w JOIN pg_locks x ON x.virtualtransaction = w.virtualtransaction AND x.pid IS NULL AND x.locktype = 'transactionid'
+                           WHERE w.pid IS NULL AND x.transactionid = p.transaction)
+            FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < moment - lag
+        )
+        SELECT 'transaction_open', format('%s has uncommitted events, and has been in progress since %s', o.who, o.since),
+               'Other transactions that enqueue for the same aggregates have to wait. ' || o.remedy
+               || ' -- Unless it commits, its changes and its events are lost.'
+        FROM open o WHERE o.writes
+        UNION ALL
+        SELECT 'snapshot_held',
+               format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since),
+               o.remedy || ' -- Unless it commits, its changes are lost.'
+        FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
+END $$;
 CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction',
     meaning => 'a transaction with events has been open for longer than outbox.lag_warning',
@@ -1708,12 +1997,19 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 
 CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.standby_findings',
     section => 'Synchronous standby absent', meaning => 'commits wait for a synchronous standby that is away or hangs',
-    remedy => 'Start the standby, or repair its connection. Do not cancel or end the waiting sessions: that '
-              'publishes events that no standby has. If the standby is lost, have a superuser remove it from '
-              'synchronous_standby_names and reload. That gives up durability: a failover can then lose events. '
-              'If a failover tool manages that setting, change it only in the tool.');
+    remedy => 'Start the standby, or repair its connection. Do not cancel or end the waiting sessions, and do not '
+              'restart the primary: that publishes events that no standby has. If the standby is lost, have a '
+              'superuser remove it from synchronous_standby_names and reload. That gives up durability: a failover '
+              'can then lose events. If a failover tool manages that setting, change it only in the tool.');
+CREATE FUNCTION outbox.standby_warning() RETURNS text LANGUAGE sql STABLE
+RETURN CASE WHEN pg_catalog.current_setting('synchronous_standby_names') = '' THEN ''
+            ELSE 'Do not end a session whose commit waits for a synchronous standby: that publishes events that no '
+                 'standby has. ' END;
+COMMENT ON FUNCTION outbox.standby_warning() IS
+'what comes before a remedy that ends a session; empty if the server has no synchronous standby';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{commits_are_stuck, standby_findings}'::name[]), '1.5.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'standby_warning', '1.8.0');
 
 -- ---- sql/install/monitor/trace.sql
 
@@ -1748,7 +2044,8 @@ CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
 CALL outbox.declare_reason('wrong_version', 'critical', found_by => 'outbox.version_findings',
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
-    remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
+    remedy => 'Update standbys first. Restart the server if it has the old library. Set lock_timeout, because new '
+              'events wait behind the update. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
     section => 'Standby', meaning => 'this server publishes nothing',
     remedy => 'Connect to the primary.');

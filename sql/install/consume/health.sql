@@ -153,7 +153,8 @@ BEGIN
                format('subscription %s/%s has more than 1000 failed messages, which hold up all aggregates; '
                       'messages waiting in the stream: %s', s.stream, s.durable, w.pending),
                CASE WHEN s.poison_policy = 'block'
-                    THEN format('Repair the handler. To let other aggregates go on until then, as role %I run '
+                    THEN format('Repair the handler. To let other aggregates go on until then, unless the errors are '
+                                'temporary ones such as deadlocks, as role %I run '
                                 'SELECT outbox.alter_subscription(%L, %L, poison_policy => ''park'');',
                                 s.run_as, coalesce(s.route, s.stream), s.durable) END
         FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)

@@ -40,7 +40,8 @@ BEGIN
                       'has taken the earlier messages from its NATS consumer; noticed at %s',
                       s.stream, s.durable, l.last_sequence, l.first_at),
                format('If this database needs those events, have their publisher replay them into this stream (see '
-                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones. '
+                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
+                      'and overwrite them unless the handler checks versions. '
                       'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
                       'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription

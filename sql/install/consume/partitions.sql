@@ -54,7 +54,8 @@ BEGIN
     ELSIF needed > current_setting('max_worker_processes')::integer THEN
         RAISE configuration_limit_exceeded USING MESSAGE = 'too few background workers for all partitions',
             DETAIL = format('With one for each partition, %s subscriptions would run, and max_worker_processes is %s.', running, current_setting('max_worker_processes')),
-            HINT = format('Raise max_worker_processes to at least %s, and restart. See docs/workers.md.', needed);
+            HINT = format('Raise max_worker_processes to at least %s, on standbys first, and restart. '
+                          'See docs/workers.md.', needed);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_room_for_partitions() IS 'part of outbox.subscribe(): refuses partitions that cannot all run';

@@ -86,7 +86,8 @@ CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
 CALL outbox.declare_reason('wrong_version', 'critical', found_by => 'outbox.version_findings',
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
-    remedy => 'Restart the server if it has the old library. As a superuser, run ALTER EXTENSION outbox UPDATE;');
+    remedy => 'Update standbys first. Restart the server if it has the old library. Set lock_timeout, because new '
+              'events wait behind the update. As a superuser, run ALTER EXTENSION outbox UPDATE;');
 CALL outbox.declare_reason('standby', 'warning', found_by => NULL,
     section => 'Standby', meaning => 'this server publishes nothing',
     remedy => 'Connect to the primary.');

@@ -71,10 +71,19 @@ END $$;
 COMMENT ON FUNCTION outbox.standby_findings() IS 'a synchronous standby that confirms no commits, for outbox.health()';
 CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.standby_findings',
     section => 'Synchronous standby absent', meaning => 'commits wait for a synchronous standby that is away or hangs',
-    remedy => 'Start the standby, or repair its connection. Do not cancel or end the waiting sessions: that '
-              'publishes events that no standby has. If the standby is lost, have a superuser remove it from '
-              'synchronous_standby_names and reload. That gives up durability: a failover can then lose events. '
-              'If a failover tool manages that setting, change it only in the tool.');
+    remedy => 'Start the standby, or repair its connection. Do not cancel or end the waiting sessions, and do not '
+              'restart the primary: that publishes events that no standby has. If the standby is lost, have a '
+              'superuser remove it from synchronous_standby_names and reload. That gives up durability: a failover '
+              'can then lose events. If a failover tool manages that setting, change it only in the tool.');
+
+-- standby_findings() can miss a standby that hangs, above all for a kit's owner without pg_read_all_stats.
+CREATE FUNCTION outbox.standby_warning() RETURNS text LANGUAGE sql STABLE
+RETURN CASE WHEN pg_catalog.current_setting('synchronous_standby_names') = '' THEN ''
+            ELSE 'Do not end a session whose commit waits for a synchronous standby: that publishes events that no '
+                 'standby has. ' END;
+COMMENT ON FUNCTION outbox.standby_warning() IS
+'what comes before a remedy that ends a session; empty if the server has no synchronous standby';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{commits_are_stuck, standby_findings}'::name[]), '1.5.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'standby_warning', '1.8.0');

@@ -40,7 +40,9 @@ BEGIN
                || ' -- Unless it commits, its changes and its events are lost.'
         FROM open o WHERE o.writes
         UNION ALL
-        SELECT 'snapshot_held', format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since), o.remedy
+        SELECT 'snapshot_held',
+               format('%s holds a snapshot or a transaction id, and has been in progress since %s', o.who, o.since),
+               o.remedy || ' -- Unless it commits, its changes are lost.'
         FROM open o WHERE o.holds AND o.since < moment - 12 * lag;
 END $$;
 COMMENT ON FUNCTION outbox.transaction_findings() IS 'transactions that are open for longer than outbox.lag_limit(), for outbox.health()';

@@ -86,7 +86,8 @@ BEGIN
         RAISE WARNING configuration_limit_exceeded USING MESSAGE = 'too few background workers to fill all queues',
             DETAIL = format('%s queues and subscriptions of this server need one each, and max_worker_processes is %s.',
                             here + elsewhere, current_setting('max_worker_processes')),
-            HINT = format('Raise max_worker_processes to at least %s, and restart. See docs/workers.md.', needed);
+            HINT = format('Raise max_worker_processes to at least %s, on standbys first, and restart. '
+                          'See docs/workers.md.', needed);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.warn_of_unfilled_queues IS

@@ -88,7 +88,7 @@ BEGIN
                                'has outlasted its lease since before ' || m.due_at),
                       ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(a.pid), ', '), ''),
                       '; it has event ' || m.event_id),
-               concat('If the handler hangs, end its session as a superuser or as its role. ',
+               concat(outbox.standby_warning(), 'If the handler hangs, end its session as a superuser or as its role. ',
                       CASE WHEN m.event_id IS NOT NULL THEN format(
                           'If this event makes it hang, run '
                           'SELECT pg_terminate_backend(%s, 5000), outbox.park_message(%L, %L); '
@@ -97,7 +97,9 @@ BEGIN
                       format('To give the message another attempt, run only SELECT pg_terminate_backend(%s); ', a.pid),
                       'To prevent hangs, give the role an idle_in_transaction_session_timeout.')
         FROM pg_stat_activity a LEFT JOIN outbox.taken_messages(q) m USING (pid)
-        WHERE a.pid = ANY (handlers) AND coalesce(a.xact_start, m.due_at) < too_early;
+        WHERE a.pid = ANY (handlers) AND coalesce(a.xact_start, m.due_at) < too_early
+          -- This one has committed here, and waits for a standby.
+          AND a.wait_event IS DISTINCT FROM 'SyncRep';
     RETURN QUERY
         SELECT 'queue_unattended',
                format('queue %s has had due messages since %s, and no handler has received any%s', label,

@@ -81,7 +81,9 @@ BEGIN
     CROSS JOIN LATERAL (VALUES
         (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
          'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
-         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or "max_bytes" in outbox.stream_config.',
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or '
+                '"max_bytes" in outbox.stream_config. A consumer loses the messages that the limit removes before it '
+                'has read them.',
                 outbox.shell_word(s.stream)), 'warning'),
         (s.max_age BETWEEN 1 AND 59999999999,
          'keeps events for less than a minute',

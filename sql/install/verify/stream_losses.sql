@@ -341,8 +341,10 @@ BEGIN
                     WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
                     THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
                          'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
-                         ' Consumers get old events again, after newer ones.'
-                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones.' END
+                         ' Consumers get old events again, after newer ones, and can take them for the newest. '
+                         'So rebuild your read models afterwards.'
+                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones. First prepare the '
+                         'readers, see docs/recovery.md. With several servers or sidecars, repair on one at a time.' END
         FROM outbox.stream_losses l;
     -- A relay that is connected reports the missing stream by itself.
     IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) AND outbox.library_fits() THEN
@@ -359,7 +361,8 @@ END $$;
 COMMENT ON FUNCTION outbox.stream_loss_findings() IS 'streams that may have lost events, for outbox.health()';
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
-    remedy => 'SELECT * FROM outbox.verify(repair => true);');
+    remedy => 'SELECT * FROM outbox.verify(repair => true); -- First prepare the readers, see docs/recovery.md. '
+              'With several servers or sidecars, repair on one at a time.');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)

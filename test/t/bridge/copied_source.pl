@@ -59,7 +59,8 @@ owner('staging', (run_command([ 'pg_dump', source_conninfo($source, 'owner') ]))
 invoice('staging', 'trial');
 add_sidecar('trial', 'STAGING', 'staging');
 like(first_answer('trial'), qr/^unreachable\|.*"shop".*source_detach/, 'the sidecar of a copy waits for the owner');
-is(on('trial', 'SELECT count(*) FROM outbox.routes'), 0, 'and does not get the routes');
+like(first_answer('trial'), qr/own NATS account.*source_detach/, 'who is told what that sidecar needs');
+is(on('trial', 'SELECT count(*) FROM outbox.routes'), 0, 'it does not get the routes');
 
 owner('staging', 'SELECT outbox.source_detach()');
 ok(stream_has('STAGING', 'trial'), 'a detached copy publishes to its own stream');

@@ -129,7 +129,8 @@ is( app(q{BEGIN; INSERT INTO t SELECT generate_series(1, 300); UPDATE t SET id =
 
 app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $capture");
 like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
-	qr/\A(?!.*ERROR).*has missed a change/s, 'a key that has outgrown its former domain fails no write');
+	qr/\A(?!.*ERROR).*has missed a change.*empty the consumer's copy/s,
+	'a key that has outgrown its former domain fails no write, and the hint covers deleted rows');
 
 app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)");
 like(problem(), qr/no longer unique/, 'health() reports a primary key that has become wider');

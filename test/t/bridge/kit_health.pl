@@ -3,6 +3,7 @@ use strict;
 use warnings;
 
 use OutboxBridge;
+use OutboxPsql;
 use OutboxSource;
 use OutboxTest;
 use Sys::Hostname;
@@ -129,6 +130,57 @@ foreach my $view (qw(pg_stat_activity pg_stat_replication))
 		qr/^critical\|sidecar_silent\|/, "health() answers without $view");
 }
 $replica->quit;
+
+# ------------------------------------------- a handler that waits for the standby
+
+sub remedy_of { return source_sql($node, 'watcher', "SELECT remedy FROM outbox.health() WHERE reason = '$_[0]'") }
+
+require_standbys('', 'on');
+owner('CREATE TABLE effects (n integer); GRANT INSERT ON effects TO app');
+source_sql($node, 'app', q{SELECT outbox.subscribe_queue('OUTBOX', 'billing');
+	SELECT outbox.put_message('billing', 'order', '1', 'placed', '{}')});
+my $event = source_sql($node, 'app', q{SELECT event_id FROM outbox.receive('billing')});
+owner(q{UPDATE outbox.queued_message SET due_at = now() - interval '1 hour';
+	UPDATE outbox.queue SET received_at = now() - interval '1 hour'});
+like(remedy_of($_), qr/copy.*detach/, "$_: a copy must be detached before anything starts")
+  foreach qw(sidecar_silent queue_not_filled queue_unattended);
+
+require_standbys('east', 'on');
+# Commits wait only when the checkpointer has read the setting.
+$node->safe_psql('shop', 'CHECKPOINT');
+my $handler = OutboxPsql::session($node, user => 'app', database => 'shop');
+$handler->start(qq{DO \$\$ BEGIN
+	PERFORM outbox.take('billing', '$event'); INSERT INTO effects VALUES (1);
+	END \$\$});
+wait_for_query($node, 'shop', q{SELECT count(*) = 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'
+	AND query ~ 'effects'});
+like(health(), qr/\Acritical\|standby_absent\|/, 'the standby comes before the findings of queues');
+like(remedy(), qr/\A[^\n]*do not restart the primary/i, 'its remedy also warns of a restart');
+like(remedy_of('subscription_stopped'), qr/\AResolve standby_absent first/,
+	'nobody is told to end a committing handler before the standby is back');
+
+# The owner cannot see that a standby which is connected confirms nothing.
+$replica = $node->background_psql('shop', replication => 'database');
+$replica->query_safe(q{SET application_name = 'east'});
+unlike(health(), qr/standby_absent/, 'a standby that hangs is not noticed');
+like(remedy_of('subscription_stopped'), qr/\ADo not end a session .* standby.*terminate/, 'so that remedy warns first');
+foreach my $lock (qw(source_event queue_room))
+{
+	my $locker = $node->background_psql('shop');
+
+	$locker->query_safe("BEGIN; LOCK outbox.$lock");
+	like(remedy_of('tables_locked'), qr/\ADo not end a session .* standby/, "and so does that for a lock of $lock");
+	$locker->quit;
+}
+$replica->quit;
+
+unlike($node->safe_psql('shop', q{
+	BEGIN; GRANT pg_read_all_stats TO owner;
+	CREATE OR REPLACE FUNCTION outbox.lag_limit() RETURNS interval RETURN interval '0';
+	SELECT remedy FROM outbox.health(); ROLLBACK}),
+	qr/terminate/, 'with pg_read_all_stats, a handler that commits is not said to hang');
+require_standbys('', 'on');
+is(($handler->finish)[1] . owner('SELECT count(*) FROM effects'), 1, 'it commits once nothing waits for the standby');
 
 $node->set_standby_mode;
 $node->restart;

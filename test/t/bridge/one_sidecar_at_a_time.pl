@@ -128,6 +128,7 @@ put($source, 1, 'c');
 reason('critical', 'stream_lost_events', 'OUTBOX');
 on($second, 'SELECT outbox.verify(repair => true)');
 like(remedy('stream_lost_events'), qr/source_resend/, 'a repair from a part of the events does not end the alarm');
+like(remedy('stream_lost_events'), qr/rebuild/i, 'the remedy says what a resend does to read models');
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
 like(($source->psql('shop', 'SELECT outbox.source_resend()'))[2], qr/Stop all/, 'nothing is resent beside a sidecar');
 $second->stop;

@@ -27,7 +27,7 @@ unlike(reasons(), qr/subscription_blocked/, 'so the subscription is not blocked'
 publish((map { "s.$_" } 101 .. 1500), 's.good');
 reason('critical', 'subscription_blocked', 'S/d');
 is(sql('SELECT applied FROM outbox.subscriptions'), 1, 'behind 1,500 it waits');
-remedy('subscription_blocked', run => 1);
+like(remedy('subscription_blocked', run => 1), qr/unless .* temporary/, 'the remedy says when it does not help');
 shows('applied = 2 AND pending = 0', 'after the remedy it goes on');
 unlike(reasons(), qr/subscription_blocked/, 'and the reason ends');
 

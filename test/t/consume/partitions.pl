@@ -95,7 +95,8 @@ is(sql('SELECT count(*), count(DISTINCT event_id) FROM effects'), '120|120', 'no
 # ------------------------------------------------------------ limits, and the end
 
 refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 0)}, '22023', 'between 1 and 64');
-refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 5)}, '53400', 'Raise max_worker_processes to at least 11');
+refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 5)}, '53400',
+	'Raise max_worker_processes to at least 11, on standbys first');
 refused(q{SELECT outbox.subscribe_partitions('X', 'd', 'public.handle', 30)}, '54000', 'the limit is 32');
 refused(q{SELECT outbox.subscribe_partitions('ORDERS', 'd', 'public.handle', 1)}, '55000', 'in another way');
 my $keeps_options = qr/without from_now\. In the same transaction, restore .*alter_subscription/;

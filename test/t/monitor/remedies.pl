@@ -48,6 +48,16 @@ sub cure
 my @general = split(/\n/, sql(q{SELECT DISTINCT remedy FROM outbox.health_reasons WHERE reason <> 'citus_not_atomic'}));
 follow_remedy($_) foreach grep { remedy_statements($_) } @general;
 
+# --- the warnings that the manual gives for the same steps
+my %warning_of = (
+	standby_absent => qr/do not restart the primary/i,
+	stream_lost_events => qr/readers.*one at a time/,
+	waits_for_worker => qr/standbys first/,
+	wrong_version => qr/standbys first.*lock_timeout.*ALTER EXTENSION/i);
+
+like(sql("SELECT remedy FROM outbox.health_reasons WHERE reason = '$_'"), $warning_of{$_}, "$_ has its warning")
+  foreach sort keys %warning_of;
+
 # --- causes and consequences
 sub remedy_beside
 {
@@ -71,6 +81,8 @@ like(remedy_beside($_, 'invalid_setting', 'x; stopped: removal, publishing, repl
 sql(q{SELECT outbox.pause('it''s; odd', 'outbox.>')});
 cure('paused');
 sql('SELECT outbox.disarm()');
+await('not_armed', 1);
+like(remedy('not_armed'), qr/own NATS server and archive.*outbox\.arm/, 'a staging copy is warned before it is armed');
 cure('not_armed');
 foreach my $archive (q{archive_url = 'http://user:secret@archive.invalid/events'}, q{archive_directory = '/secret'})
 {
@@ -214,6 +226,8 @@ foreach my $choice (qr/COMMIT/, qr/ROLLBACK/)
 	cure('transaction_open', $choice);
 }
 $session->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+await('snapshot_held', 1);
+like(remedy('snapshot_held'), qr/changes are lost/, 'the remedy names the price of ending a transaction');
 cure('snapshot_held');
 $session->{run}->kill_kill;
 

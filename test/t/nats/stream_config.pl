@@ -34,6 +34,8 @@ $node->safe_psql($db, q{SELECT outbox.enqueue('order', '1', 'placed', '{}'); SEL
 ok(findings($node, 'OUTBOX', $no_limit, $subjects), 'lint() finds no limit, and subjects that grow');
 is($node->safe_psql($db, q{CREATE ROLE watcher; SELECT FROM outbox.grant_monitor('watcher'); SET ROLE watcher;
 	SELECT count(*) FROM outbox.lint() WHERE remedy ~ 'nats stream edit OUTBOX --max-age|outbox\.subject_template'}), 2, '... with remedies, for a monitor too');
+like($node->safe_psql($db, q{SELECT remedy FROM outbox.lint() WHERE remedy ~ 'max-age'}), qr/consumer loses/,
+	'... and the price of a limit');
 make_stream($nats, 'OUTBOX', verb => 'UPDATE', subjects => ['outbox.>'], max_age => 3600e9);
 alter_system($node, q{outbox.subject_template = 'outbox.{aggregate_type}.{event_path}'});
 ok(findings($node, 'OUTBOX'), 'both findings end with their remedies');

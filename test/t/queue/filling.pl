@@ -221,7 +221,7 @@ send_events('used.a', 21);
 has_effects('a new queue continues the consumer of another database', 21);
 send_events('used.a', 1 .. 21);
 has_effects('a replay into its stream brings the rest, and repeats nothing', 21, 1 .. 20);
-remedy('messages_in_doubt', run => 1);
+like(remedy('messages_in_doubt', run => 1), qr/overwrite/, 'the remedy warns of what a replay can do');
 healthy('after the replay');
 
 acknowledged('USED', 42);
@@ -264,6 +264,7 @@ wait_until(30, sub {
 send_events('quiet.a', 761 .. 765);
 $nats->tool('purge', 'QUIET');
 reason('warning', 'messages_in_doubt', 'QUIET/d may have missed messages between sequences \d+ and 765');
+like(remedy('messages_in_doubt'), qr/overwrite/, 'the remedy for a loss warns of what a replay can do');
 app(q{SELECT outbox.unsubscribe('QUIET', 'd', forget => true)});
 
 # ------------------------------------------------------------------ partitions

@@ -4,6 +4,7 @@ use warnings;
 
 use OutboxBridge qw(bridge_to end_lease);
 use OutboxDocs;
+use OutboxHealth qw(remedy_statements);
 use OutboxQueue;
 use OutboxSource;
 use OutboxSql qw(use_node sql_in);
@@ -129,6 +130,9 @@ use_node($node, 'copy');
 like(error_of('SELECT outbox.source_detach()'), qr/WARNING: .*own NATS/s, 'a copy is told what its queues need');
 is(receive() . sql('SELECT state FROM outbox.subscriptions; SELECT list FROM outbox.source_queues'), "paused\n[]",
 	'a detached copy gives its handlers nothing, and its sidecar no queue to fill');
+my $resume = sql(q{SELECT remedy FROM outbox.health() WHERE reason = 'subscription_paused'});
+like($resume, qr/copy.*own NATS server or account.*resume_subscription/, 'health() warns before it advises to resume');
+is(sql(remedy_statements($resume)) . sql('SELECT paused FROM outbox.subscription'), 'tf', 'and its statement runs');
 use_node($node, 'shop');
 
 # ------------------------------------------------- the move to the extension

@@ -84,6 +84,7 @@ $node->reload;
 wait_until(60, sub { alarms('UNSURE') }) or die 'the loss was not noticed';
 like(verified($node, q{stream => 'UNSURE'}), qr/missing=.*unverifiable=/, 'a verify finds missing events beside unverifiable ones');
 like(advice('UNSURE'), qr/repair => true.*after newer/, 'health() still advises the repair');
+like(advice('UNSURE'), qr/readers.*one at a time/, 'with the warnings of the manual');
 run_remedy('UNSURE');
 like(advice('UNSURE'), qr/forget_loss.*gives up/, 'and only then to forget the loss');
 
