@@ -4,6 +4,7 @@
 use strict;
 use warnings;
 
+use IPC::Run;
 use OutboxDocs;
 use OutboxSource;
 use OutboxSql;
@@ -11,6 +12,7 @@ use OutboxTest;
 use Test::More;
 
 my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = warning\n");
+my $frameworks = page_text('docs/reference/frameworks.md');
 my @blocks = map { $_->{text} } map { blocks($_) } 'docs/migrating.md', 'docs/reference/frameworks.md';
 my @tables = page_text('sql/adopt.sql') =~ /^(CREATE TABLE (?:"OutboxMessage"|event_publication) .*?;)$/msg;
 my %untried = map { $_ => 1 } map { /adopt\('([^']+)'/ } @blocks;
@@ -42,7 +44,8 @@ sub check_masstransit
 	my $insert = <<'SQL';
 INSERT INTO "OutboxMessage" ("MessageId", "SentTime", "ContentType", "MessageType", "Body", "EnqueueTime", "RequestId",
 	"OutboxId", "InboxMessageId")
-SELECT gen_random_uuid(), now(), 'application/json', format('urn:message:Shop:%s;urn:message:Shop:Any', type),
+SELECT gen_random_uuid(), now(), 'application/vnd.masstransit+json',
+	format('urn:message:Shop:%s;urn:message:Shop:Any', type),
 	format('{"message": %s}', body), now() + delay, md5(request)::uuid, md5(save)::uuid, md5(consumed)::uuid
 FROM (VALUES
 	('OrderChanged', '{"orderId": 7}', interval '1 day', NULL, 'a', NULL),
@@ -68,6 +71,106 @@ SQL
 	return;
 }
 
+# An INSERT of rows as MassTransit 8.5 writes them while a consumer handles a request. Each is an OrderChanged of
+# order 7, and is published unless it names a queue. Only a response has the RequestId. Headers is null without any.
+sub consumer_saves
+{
+	my @rows = @_;
+	my @values;
+
+	foreach my $row (@rows)
+	{
+		my $headers = $row->{trace} && qq({"MT-Activity-Id": "$row->{trace}"});
+		my $message = '{"orderId": 7}';
+		my $envelope = qq({"message": $message, "headers": @{[ $headers // '{}' ]}});
+		my $path = $row->{response} ? 'requester' : $row->{queue} && "$row->{queue}?bind=true";
+		my @texts = (
+			$row->{raw} ? ('application/json', $message) : ('application/vnd.masstransit+json', $envelope),
+			$headers,
+			'loopback://localhost/' . ($path // 'urn:message:Shop:OrderChanged'));
+
+		push @values, join(', ', (map { defined ? "'$_'" : 'NULL' } @texts), $row->{response} ? 'true' : 'false');
+	}
+	return qq{
+		INSERT INTO "OutboxMessage" ("MessageId", "SentTime", "InboxMessageId", "MessageType",
+			"ContentType", "Body", "Headers", "DestinationAddress", "RequestId")
+		SELECT gen_random_uuid(), now(), md5('consumed')::uuid, 'urn:message:Shop:OrderChanged',
+			content_type, body, headers, destination, CASE WHEN is_response THEN md5('request')::uuid END
+		FROM (VALUES (@{[ join('), (', @values) ]})) v(content_type, body, headers, destination, is_response)};
+}
+
+sub check_masstransit_consumers
+{
+	my ($call) = documented('"OutboxMessage"');
+	my $preset = q{SELECT outbox.adopt('"OutboxMessage"', 'masstransit')};
+	my $left = q{SELECT substring("DestinationAddress", 'localhost/(\w+)') FROM "OutboxMessage"};
+	my $answering = consumer_saves({}, { response => 1 });
+
+	is_deeply(adopted($call, $answering, q{'event'}, $left), [ 'event event', 'requester requester' ],
+		'a type that a consumer publishes and responds with makes one event, and the response stays on the bus');
+	is_deeply(adopted($preset, $answering, q{'event'}, $left), [ 'event event', 'requester requester' ],
+		'... also with the preset alone');
+
+	my $taking_responses = $call =~ s/"RequestId" IS NULL/true/r;
+	my $again = qq{$taking_responses; SELECT outbox.unadopt('"OutboxMessage"'); $call};
+	like(sql("BEGIN; $again; $answering; SELECT count(*) FROM outbox.events; $left; ROLLBACK"),
+		qr/^1\nrequester\z/m, '... and after a repeated adoption');
+
+	is(adopted($call, consumer_saves({}, { raw => 1 }), 'aggregate_id', $left)->[0],
+		'7 7 7 7', "raw JSON has its order's aggregate, like an envelope");
+
+	my $sending = consumer_saves({}, { queue => 'billing' }, { queue => 'mails' });
+	my $exclusion = join(' ', $frameworks =~ /`(AND [^`]*"DestinationAddress"[^`]*)`/);
+	my $excluding = $call =~ s/(condition => \$\$.*?)\$\$/$1 $exclusion\$\$/sr;
+	is_deeply(adopted($call, $sending, 'aggregate_id', $left), ['7 7 7 7 7 7'], 'each Send() makes an event');
+	is_deeply(adopted($excluding, $sending, 'aggregate_id', $left), [ '7 7 7 7', 'billing billing' ],
+		'... unless the condition excludes its queue, as the page shows');
+
+	my $trace = '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01';
+	my $header = q{coalesce(headers->>'traceparent', CASE WHEN headers ? 'outbox-drift' THEN 'drift' END, 'none')};
+	is(adopted($call, consumer_saves({ trace => $trace }, { trace => $trace, raw => 1 }), $header, $left)->[0],
+		join(' ', ($trace) x 4), 'an event continues the trace, also with raw JSON');
+	is_deeply(adopted($call, consumer_saves({}, { trace => 'no\r\n\u0000' }, { trace => '|1.2.' }), $header, $left),
+		['none drift drift none drift drift'], 'a missing or malformed trace costs no event');
+	return;
+}
+
+# One consumer makes the change, and inserts its message once another waits for that row. The other runs its statements
+# in one transaction. Returns the errors of both.
+sub race
+{
+	my ($database, $change, @others) = @_;
+	my $consumer = $node->background_psql($database, on_error_stop => 0);
+	my $errors = '';
+
+	$consumer->query_safe("BEGIN; $change");
+	my $other = IPC::Run::start(
+		[ qw(psql -Xq --dbname), $node->connstr($database), '--command', join('; ', @others) ],
+		'<', '/dev/null', '>', '/dev/null', '2>', \$errors);
+	wait_for_query($node, $database, 'SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)')
+	  or die 'the other consumer does not wait for the row';
+	$consumer->query(consumer_saves({}) . '; COMMIT');
+	$errors .= $consumer->{stderr};
+	$other->finish;
+	$consumer->quit;
+	return $errors;
+}
+
+# EF Core sorts the statements of one save by their tables, so the message precedes a change of "Shipments".
+sub check_masstransit_deadlock
+{
+	my ($database) = @_;
+	my $change = 'UPDATE "Shipments" SET changes = changes + 1';
+
+	sql(join('; ', 'CREATE TABLE "Shipments" AS SELECT 0 AS changes', documented('"OutboxMessage"')));
+	is(race($database, $change, $change, consumer_saves({})), '',
+		'consumers that save before they publish both commit');
+	is(sql('SELECT count(*) FROM outbox.events'), 2, '... with their events');
+	like(race($database, $change, consumer_saves({}), $change), qr/deadlock detected/,
+		'one that saves its row with its message deadlocks, as the page warns');
+	return;
+}
+
 sub check_spring_modulith
 {
 	my $insert = <<'SQL';
@@ -85,7 +188,7 @@ SQL
 		[ 'SaleStarted OrderChanged OrderChanged SaleStarted', 'OrderChanged OrderChanged ShipOrder ShipOrder' ],
 		'Spring Modulith keeps other types and listeners, and its backlog is sorted');
 
-	my ($payload) = page_text('docs/reference/frameworks.md') =~ /`(payload => .*?serialized_event.*?)`/;
+	my ($payload) = $frameworks =~ /`(payload => .*?serialized_event.*?)`/;
 	my ($call) = map { s/\);$/, $payload)/r } documented('event_publication');
 	is( adopted($call, $insert, 'payload::text', $left)->[0],
 		join(' ', ('{"n": 1}') x 4), "... and the recipe's payload leaves out a private field");
@@ -117,9 +220,15 @@ foreach my $database (qw(postgres shop))
 	use_node($node, $database);
 	sql($_) foreach @tables, grep { /^CREATE FUNCTION/ } @blocks;
 	check_masstransit();
+	check_masstransit_consumers();
 	check_spring_modulith();
 	check_any_table();
+	check_masstransit_deadlock($database);
 }
+
+# No SQL cures these.
+like($frameworks, qr/\Q$_\E/, "MassTransit's recipe warns of $_")
+  foreach 'Envelope<T>', 'Send()', 'SaveChangesAsync()', 'Quartz';
 
 my $real = page_text('test/t/dotnet/adoptions.pl');
 is_deeply([ grep { $real !~ /move\(.*'\Q$_\E'/ } sort keys %untried ],
