@@ -12,18 +12,13 @@ builder.Logging.SetMinimumLevel(LogLevel.Warning);
 builder.Services.AddDbContext<Shop>(options => options.UseNpgsql(connection));
 if (kind == "queue")
 {
-#if RELEASED
-    builder.Services.AddOutboxQueue<Shop, Handler>(name, concurrency: size);
-#else
     builder.Services.AddOutboxQueue<Shop>(name, queue =>
     {
         queue.Concurrency = size;
         queue.Timeout = TimeSpan.FromMinutes(1);
         queue.On<Order, TypedHandler>("placed");
     });
-#endif
 }
-#if !RELEASED
 else if (kind == "batches")
 {
     builder.Services.AddOutboxBatchQueue<Shop, Order, BatchHandler>(name, queue =>
@@ -33,7 +28,6 @@ else if (kind == "batches")
         queue.On<Order>("placed");
     });
 }
-#endif
 else
 {
     builder.Services.AddOutboxConsumer<Shop, DirectHandler>(new()
@@ -83,13 +77,6 @@ internal sealed class DirectHandler : IOutboxHandler<Shop>
     }
 }
 
-#if RELEASED
-internal sealed class Handler : IQueueHandler<Shop>
-{
-    public Task HandleAsync(Shop db, QueueMessage message, CancellationToken cancellationToken) =>
-        db.ApplyAsync(message.Read<Order>());
-}
-#else
 internal sealed class TypedHandler : IQueueHandler<Shop, Order>
 {
     public Task HandleAsync(Shop db, Order payload, QueueMessage message, CancellationToken cancellationToken) =>
@@ -101,4 +88,3 @@ internal sealed class BatchHandler : IQueueBatchHandler<Shop, Order>
     public Task HandleAsync(Shop db, IReadOnlyList<QueueBatchItem<Order>> batch, CancellationToken cancellationToken) =>
         db.ApplyAsync(batch.Select(item => item.Payload));
 }
-#endif

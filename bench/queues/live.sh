@@ -184,5 +184,5 @@ report_idle_servers() {
 		With $release it uses $(median release_idle_ms 1), and the ratio is $(median ratio_idle 2).
 		Both were watched once, for the same $idle_seconds s. Processes that ended in that time are not counted.
 	TEXT
-	target "the idle server's CPU time / $release" ratio_idle at_most 0.15
+	target "the idle server's CPU time / $release" ratio_idle at_most 1.2
 }

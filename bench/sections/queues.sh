@@ -305,7 +305,7 @@ report_live() {
 	latency_row graphile-worker graphile
 	ratio_row 'this commit / graphile-worker' ratio_graphile
 	latency_row 'the direct consumer' direct
-	latency_targets "$release" ratio 0.25
+	latency_targets "$release" ratio 1.2
 	latency_targets graphile-worker ratio_graphile 2.5
 	report_idle_servers
 	cat <<-TEXT

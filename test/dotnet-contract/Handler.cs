@@ -6,7 +6,7 @@ using PgOutbox;
 
 namespace Contract;
 
-#if RELEASED
+#if RELEASE_1_6_0
 internal sealed class Handler(Setup setup, DbContextOptions<Store> options) : IQueueHandler<Store>
 {
     public Task HandleAsync(Store db, QueueMessage message, CancellationToken cancellationToken) =>
@@ -72,7 +72,7 @@ internal sealed class Run(
         "await_cancel" => AwaitCancelAsync(),
         "fail" => throw new FormatException(step.Text.Replace("<nul>", "\0").Replace("<surrogate>", "\ud800")),
         "fail_oddly" => throw new OddException(),
-#if !RELEASED
+#if !RELEASE_1_6_0
         "retry_after" => throw new RetryAfterException(
             TimeSpan.FromMilliseconds(int.Parse(step.Text, CultureInfo.InvariantCulture))),
         "park" => throw new ParkException(step.Text),

@@ -14,7 +14,7 @@ var builder = Host.CreateEmptyApplicationBuilder(settings: null);
 builder.Logging.AddProvider(output);
 builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = TimeSpan.FromSeconds(1));
 builder.Services.AddSingleton(setup).AddDbContext<Store>(options => options.UseNpgsql(connection).UseOutbox());
-#if RELEASED
+#if RELEASE_1_6_0
 builder.Services.AddOutboxQueue<Store, Handler>(setup.Queue, setup.Concurrency);
 #else
 if (setup.BatchSize is { } size)

@@ -186,12 +186,13 @@ sub _check_batches
 
 sub _check_versions
 {
-	my ($released_command, @first) = @_;
+	my ($released_commands, @first) = @_;
 
 	_check_alone(\&check_batches_on_old_database, 'old_batches', \@first, database => 'old',
 		options => { batchSize => 10 });
 	_check_alone(\&check_old_database, 'old', \@first, database => 'old');
-	_check_alone(\&check_plain_work, 'released', \@places, command => $released_command) if $released_command;
+	_check_alone(\&check_plain_work, 'release_' . tr/./_/r, \@places, command => $released_commands->{$_})
+	  foreach sort keys %$released_commands;
 	return;
 }
 
@@ -225,7 +226,7 @@ sub check_contract
 {
 	my %library = @_;
 
-	$command = $library{ $ENV{CONTRACT_RELEASED} ? 'released_command' : 'command' };
+	$command = $ENV{CONTRACT_RELEASED} ? $library{released_commands}{ newest_release() } : $library{command};
 	_start_server();
 	_choose_places(@{ $library{clients} });
 	my @first = ($places[0]);
@@ -252,7 +253,7 @@ sub check_contract
 	_check_alone(\&check_crashes, 'crashes', \@first, max_attempts => 3) if _runs('crashes');
 	_check_batches(@first) if _runs('batches');
 	_check_without_listener(@first) if _runs('waking');
-	_check_versions($library{released_command}, @first) if _runs('versions');
+	_check_versions($library{released_commands} // {}, @first) if _runs('versions');
 	$_->() foreach @slow;
 	_check_page(@{ $library{clients} });
 	check_no_crash($node);

@@ -8,7 +8,7 @@ import { Extractor, ExtractorConfig } from '@microsoft/api-extractor'
 const TRACE = 'OpenTelemetry: trace: { getTracer(name: string): { startSpan(name: string, options: object, ' +
 	'context: unknown): Span; }; setSpan(context: unknown, span: Span): unknown;'
 
-/** The released lines that have changed, each with its new form. No caller and no implementer may notice. */
+/** The lines of 1.6.0 that have changed, each with its new form. No caller and no implementer may notice. */
 const CHANGED: Record<string, string> = {
 	'Adapter: queryAlone(statement: string): Promise<object[]>;':
 		'Adapter: queryAlone(statement: string, session?: Session): Promise<object[]>;',

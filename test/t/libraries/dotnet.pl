@@ -5,14 +5,17 @@ use warnings;
 
 use OutboxContract;
 use OutboxDotnet;
+use OutboxRelease qw(newest_release);
 use Test::More;
 
 needs_dotnet();
 needs_contract_servers();
-my $released = $ENV{OUTBOX_DOTNET_RELEASED} or die 'the library of the last release was not built';
+my $released = $ENV{OUTBOX_DOTNET_RELEASED} or die 'the libraries of the releases were not built';
+my %released_commands =
+  map { $_ => [ 'dotnet', "$released/$_/bin/Contract/release/Contract.dll" ] } '1.6.0', newest_release();
 
 check_contract(
 	clients => ['efcore'],
 	command => [ 'dotnet', assembly('Contract') ],
-	released_command => [ 'dotnet', "$released/bin/Contract/release/Contract.dll" ]);
+	released_commands => \%released_commands);
 done_testing();

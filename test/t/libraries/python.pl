@@ -6,14 +6,19 @@ use warnings;
 
 use OutboxContract;
 use OutboxPython;
+use OutboxRelease qw(newest_release);
 use Test::More;
 
 needs_python();
 needs_contract_servers();
 
 my ($oldest) = python_bins();
+my @command = ("$oldest/python", python_library() . '/tests/contract/program.py');
+my %released_commands =
+  map { $_ => [ 'env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$_/clients/python/src", @command ] } '1.7.0', newest_release();
 
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
-	command => [ "$oldest/python", python_library() . '/tests/contract/program.py' ]);
+	command => \@command,
+	released_commands => \%released_commands);
 done_testing();

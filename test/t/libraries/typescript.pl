@@ -14,9 +14,10 @@ needs_contract_servers();
 
 my $library = typescript_library();
 my @node = ("$ENV{NEWER_NODE_BIN}/node", '--experimental-strip-types');
+my %released_commands = map { $_ => [ @node, "$library/release-$_/test/contract/program.ts" ] } typescript_releases();
 
 check_contract(
 	clients => [qw(pg postgres kysely drizzle typeorm prisma)],
 	command => [ @node, "$library/test/contract/program.ts" ],
-	released_command => [ @node, "$library/released/test/contract/program.ts" ]);
+	released_commands => \%released_commands);
 done_testing();

@@ -1,7 +1,8 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
 # The page's code for NestJS and PGlite runs in test/nestjs.
-# Its API is compared with that of the last release. test/t/libraries/typescript.pl tests what all libraries promise.
+# Its API is compared with those of its first and its last release.
+# test/t/libraries/typescript.pl tests what all libraries promise.
 
 use strict;
 use warnings;
@@ -89,9 +90,10 @@ foreach my $name (qw(extension kit))
 
 # ------------------------------------------------------------------ the suite
 
-my $linting = start_in($library, "tsc and ESLint find nothing, and the last release's tests still compile",
+my $linting = start_in($library, "tsc and ESLint find nothing, and the releases' tests still compile",
 	qw(npm run --silent lint));
-run_in($library, 'the API has all that the last release had', qw(node --experimental-strip-types test/api.ts released));
+run_in($library, "the API has all that $_ had", qw(node --experimental-strip-types test/api.ts), "release-$_")
+  foreach typescript_releases();
 
 local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
