@@ -72,10 +72,11 @@ COMMENT ON FUNCTION outbox.due_reads IS
 CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
 COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
 
+-- With fewer than three attempts nothing takes turns, because one lost batch would make all its messages wait.
 CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed_error text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN EXISTS (
+    RETURN q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
           AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
@@ -96,14 +97,13 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
     began timestamptz := clock_timestamp();
-    attempts_before_turn integer := CASE WHEN q.max_attempts >= 3 THEN q.max_attempts - 1 END;
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
                m.last_error, m.message
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
-                   WHEN m.attempts = attempts_before_turn AND m.last_error IN (lapsed, outbox.overdue_error())
+                   WHEN m.attempts = q.max_attempts - 1 AND m.last_error IN (lapsed, outbox.overdue_error())
                    THEN NOT (SELECT outbox.last_turn_is_taken(q, lapsed))
                    ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;

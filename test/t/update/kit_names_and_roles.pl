@@ -58,7 +58,7 @@ foreach my $object (
 		"the update refuses a user's $object");
 }
 
-foreach my $release (newest_release(), '1.5.0')
+foreach my $release (newest_release(), '1.6.0', '1.5.0')
 {
 	use_release($release);
 	my %is_released = map { $_ => 1 } names_in($db);
