@@ -1512,14 +1512,14 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/queue/handle.sql
 
-CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed_error text) RETURNS boolean
+CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
           AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
-          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed_error);
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed);
 END $$;
 COMMENT ON FUNCTION outbox.last_turn_is_taken IS
 'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
