@@ -132,6 +132,8 @@ typedef struct BrokerStream
 	const char *wider;			/* of broker_widen(), until it was tried */
 } BrokerStream;
 
+#define BROKER_REPLICA_LAGS "a replica lacks the newest messages"
+
 /* What the API has said of a stream. */
 typedef enum BrokerSight
 {
@@ -179,6 +181,7 @@ extern int	broker_side_measure_line(BrokerSide *side, int suspect, int known);
 /* broker_stream.c */
 extern BrokerSight broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, char *text);
 extern BrokerSight broker_stream_look(BrokerSide *side, bool glance, bool may_create, BrokerStream *stream, char *text);
+extern BrokerSight broker_stream_ask_next(BrokerSide *side, const char *filter, uint64_t after, uint64_t *next, char *text);
 extern bool broker_stream_has_replaced(BrokerSide *side, const BrokerNamed *named, BrokerStream *stream);
 
 /* Never NULL, which libnats gives for an empty payload since 3.14. */

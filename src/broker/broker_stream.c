@@ -85,6 +85,40 @@ broker_stream_ask(BrokerSide *side, const char *request, BrokerStream *stream, c
 	return BROKER_SIGHT_NO_API;
 }
 
+/*
+ * Asks the leader for the first message with this filter ("": any) after a sequence. The answer has the whole message
+ * and can exceed max_payload, so ask only where a replica has shown none. Unless there is none, text says what is wrong.
+ */
+BrokerSight
+broker_stream_ask_next(BrokerSide *side, const char *filter, uint64_t after, uint64_t *next, char *text)
+{
+	const BrokerConfig *config = &side->settings->config;
+	const char *subjects = filter[0] == '\0' ? ">" : filter;
+	OutboxBuffer json = {0};
+	natsMsg *answer = NULL;
+	AckReply refusal;
+
+	outbox_buffer_put_text(&json, "{\"seq\":");
+	outbox_buffer_put_integer(&json, (int64_t) after + 1);
+	outbox_buffer_put_text(&json, ",\"next_by_subj\":");
+	outbox_buffer_put_json(&json, subjects, strlen(subjects));
+	outbox_buffer_put(&json, "}", sizeof("}"));
+	broker_text(side->error, "out of memory");
+	if (!json.no_memory)
+		(void) broker_side_ask(side, "STREAM.MSG.GET.", config->stream, json.data, config->connect_timeout_ms, &answer);
+	free(json.data);
+	*next = answer == NULL ? 0 : outbox_stored_message_sequence(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer));
+	if (!broker_side_read_refusal(side, answer, &refusal) || *next > 0)
+		refusal = (AckReply) {.description = BROKER_REPLICA_LAGS};
+	natsMsg_Destroy(answer);
+	broker_side_describe(side, text, "read to the end of", &refusal, "");
+	if (refusal.error_code == JSNoMessageFoundErr)
+		return BROKER_SIGHT_ABSENT;
+	if (side->denied)
+		return BROKER_SIGHT_NO_API;
+	return *next > 0 ? BROKER_SIGHT_SEEN : BROKER_SIGHT_NONE;
+}
+
 /* If this fails, the message that needs the subjects is refused. */
 static void
 widen(BrokerSide *side, const char *subjects)

@@ -337,6 +337,8 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 		read_subscription(consumer);
 	load_position(consumer, config);
 	load_account(consumer);
+	if (consumer->account.awaited_count > 0)
+		config->awaited = consumer->account.awaited[consumer->account.awaited_count - 1].sequence;
 	consumer->account.mark = config->mark;
 	consumer->account.reached = Max(config->reached, config->position);
 	outbox_consumer_commit();

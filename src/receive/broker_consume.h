@@ -58,6 +58,7 @@ typedef struct BrokerConsumeConfig
 	int64_t		start_age_us;	/* ... so long ago, when broker_consume_start() is called */
 	int			ack_wait_ms;
 	uint64_t	reached;		/* the owner has accounted for all messages up to this sequence; 0: unknown */
+	uint64_t awaited; /* the last message that the owner has received and not finished; 0: none */
 	uint64_t	delivery;		/* the durable consumer's last delivery that the owner has on record; 0: unknown */
 	BrokerStreamMark mark;		/* the last one that the owner has on record */
 	int			window;			/* messages received and not finished, at most */

@@ -150,6 +150,47 @@ broker_consume_ask_durable(BrokerConsumer *consumer, jsConsumerInfo **info, char
 	return BROKER_SIGHT_NONE;
 }
 
+/* Whether the stream's own counts allow that all messages after one sequence, up to another, are gone. */
+bool
+broker_consume_may_be_gone(const BrokerConsumer *consumer, uint64_t after, uint64_t last)
+{
+	const BrokerStream *stream = &consumer->stream;
+	uint64_t beginning = stream->extent.first_sequence;
+	uint64_t first = after < beginning ? beginning : after + 1;
+
+	return stream->facts.messages == 0 || last < first || last + 1 - first <= stream->extent.last_sequence + 1 - beginning - stream->facts.messages;
+}
+
+/*
+ * A consumer has delivered no message with this filter after one sequence, up to another. Returns whether the stream's
+ * leader has none either. For a user who may not ask, the consumer's word counts.
+ */
+bool
+broker_consume_leader_has_none(BrokerConsumer *consumer, const char *filter, uint64_t after, uint64_t last, char *error)
+{
+	BrokerSide side = {.settings = consumer->settings, .nc = consumer->nc, .borrowed = true};
+	BrokerSight sight;
+	uint64_t next;
+
+	if (consumer->stream.facts.replicas <= 1 || after >= last)
+		return true;
+	consumer->was_denied = false;
+	consumer->may_be_denied = true;
+	sight = broker_stream_ask_next(&side, filter, after, &next, error);
+	consumer->may_be_denied = false;
+	return sight == BROKER_SIGHT_ABSENT || (sight == BROKER_SIGHT_SEEN && next > last) || consumer->was_denied;
+}
+
+/* A consumer that does not exist counts as deleted. */
+bool
+broker_consume_delete(BrokerConsumer *consumer, const char *durable, char *error)
+{
+	jsErrCode	code = 0;
+	natsStatus	status = js_DeleteConsumer(consumer->js, consumer->settings->config.stream, durable, &consumer->bounds, &code);
+
+	return status == NATS_OK || code == JSConsumerNotFoundErr || broker_consume_complain(error, "remake consumer", durable, status, code);
+}
+
 bool
 broker_consume_complain(char *error, const char *action, const char *what, natsStatus status, jsErrCode code)
 {

@@ -36,6 +36,7 @@ struct BrokerConsumer
 	uint64_t	delivery_at_look;
 	uint64_t	ack_floor_at_look; /* the delivery up to which all were acknowledged by then */
 	uint64_t	removed_at_look; /* how many messages the stream had removed by then */
+	char counter_at_look[BROKER_TEXT_SIZE]; /* the server that had counted the backlog */
 	int			held_at_look;
 	int			failed_looks;	/* in a row */
 	uint64_t	removed_at_holes; /* how many it had removed when its holes were last read */
@@ -44,6 +45,7 @@ struct BrokerConsumer
 	pthread_cond_t work;		/* for the thread */
 	natsConnection *_Atomic nc;	/* changed by the thread */
 	atomic_bool may_be_denied;	/* the current request is optional */
+	atomic_bool was_denied; /* and the server has denied it */
 
 	/* changed under the lock */
 	atomic_bool stop;
@@ -81,6 +83,9 @@ extern void broker_consume_wait(BrokerConsumer *consumer, int64_t until_us);
 extern void broker_consume_pause(BrokerConsumer *consumer, int64_t us);
 extern BrokerSight broker_consume_ask_stream(BrokerConsumer *consumer, const char *request, char *error);
 extern BrokerSight broker_consume_ask_durable(BrokerConsumer *consumer, jsConsumerInfo **info, char *error);
+extern bool broker_consume_may_be_gone(const BrokerConsumer *consumer, uint64_t after, uint64_t last);
+extern bool broker_consume_leader_has_none(BrokerConsumer *consumer, const char *filter, uint64_t after, uint64_t last, char *error);
+extern bool broker_consume_delete(BrokerConsumer *consumer, const char *durable, char *error);
 extern bool broker_consume_complain(char *error, const char *action, const char *what, natsStatus status, jsErrCode code);
 
 /* broker_consume_claim.c */
@@ -92,6 +97,11 @@ extern bool broker_consume_claim(BrokerConsumer *consumer, bool *has_waited, cha
 /* broker_consume_limits.c */
 extern bool broker_consume_configure(BrokerConsumer *consumer, jsConsumerConfig *wanted, bool exists, char *error);
 extern bool broker_consume_adjust(BrokerConsumer *consumer, int ack_wait_ms, char *error);
+
+/* broker_consume_probe.c */
+extern bool broker_consume_is_probe(const jsConsumerInfo *info);
+extern bool broker_consume_find_time(BrokerConsumer *consumer, int64_t time_ns, uint64_t enough, uint64_t *position, char *error);
+extern bool broker_consume_find_start(BrokerConsumer *consumer, char *error);
 
 /* broker_consume_receive.c */
 extern void broker_consume_receive(natsConnection *nc, natsSubscription *sub, natsMsg *msg, void *closure);

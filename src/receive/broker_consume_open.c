@@ -14,21 +14,11 @@
  */
 #include <stdio.h>
 #include <string.h>
-#include <time.h>
 
 #include "receive/broker_consume_internal.h"
-#include "wire/ack.h"
-
-/* The description of a consumer that is there only to find out where to begin. */
-#define PROBE BROKER_DESCRIPTION_PREFIX "finds out where to begin"
-
-#define MAX_PROBES 5
 
 /* With this suffix, a second consumer keeps the messages of an interest stream while the durable one is replaced. */
 #define KEEPER "_outbox_keeper"
-
-/* The server's clock is known well enough. */
-#define GOOD_PROBE_US 20000
 
 /* ----------------------------------------------------- the library's threads */
 
@@ -45,7 +35,9 @@ take_error(natsConnection *nc, natsSubscription *sub, natsStatus status, void *c
 
 	(void) nc;
 	(void) sub;
-	if (status == NATS_NOT_PERMITTED && !consumer->may_be_denied)
+	if (status == NATS_NOT_PERMITTED && consumer->may_be_denied)
+		consumer->was_denied = true;
+	else if (status == NATS_NOT_PERMITTED)
 		broker_consume_end(consumer, broker_nats_error(status));
 }
 
@@ -104,9 +96,10 @@ look_at_stream(BrokerConsumer *consumer, char *error)
 	BrokerConsumeStatus *known = &consumer->status;
 	const OutboxStreamExtent *extent = &consumer->stream.extent;
 	BrokerSight sight = broker_consume_ask_stream(consumer, "", error);
-	uint64_t expected = config->rewinds ? config->mark.sequence : config->position;
+	uint64_t expected = config->mark.sequence > config->position ? config->mark.sequence : config->position;
 	bool		is_new = false;
 
+	/* A new leader may not have applied all of its log yet. */
 	if (sight == BROKER_SIGHT_SEEN && consumer->stream.facts.replicas > 1 && expected > (uint64_t) extent->last_sequence)
 	{
 		broker_consume_pause(consumer, BROKER_NEW_LEADER_US);
@@ -180,21 +173,13 @@ create_consumer(BrokerConsumer *consumer, const char *name, char *error)
 	return broker_consume_configure(consumer, &wanted, false, error);
 }
 
-static bool
-is_probe(const jsConsumerInfo *info)
-{
-	const char *description = info->Config->Description;
-
-	return description != NULL && strcmp(description, PROBE) == 0;
-}
-
 /* Returns whether the consumer delivers what ours would; its ack wait and window can be changed in place. */
 static bool
 is_like_ours(const BrokerConsumer *consumer, const jsConsumerInfo *info)
 {
 	const jsConsumerConfig *found = info->Config;
 
-	return !is_probe(info) && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 && found->BackOffLen == 0 &&
+	return !broker_consume_is_probe(info) && found->AckPolicy == js_AckExplicit && found->MaxDeliver <= 0 && found->BackOffLen == 0 &&
 		found->OptStartTime == 0 && !found->HeadersOnly &&
 		strcmp(found->FilterSubject == NULL ? "" : found->FilterSubject, consumer->config.filter) == 0;
 }
@@ -210,116 +195,6 @@ is_clean(const BrokerConsumer *consumer, const jsConsumerInfo *info)
 }
 
 /* ------------------------------------------------------- where to begin */
-
-static bool
-delete_consumer(BrokerConsumer *consumer, const char *durable, char *error)
-{
-	jsErrCode	code = 0;
-	natsStatus	status = js_DeleteConsumer(consumer->js, consumer->settings->config.stream, durable, &consumer->bounds, &code);
-
-	return status == NATS_OK || code == JSConsumerNotFoundErr || broker_consume_complain(error, "remake consumer", durable, status, code);
-}
-
-static void
-write_start(char *to, size_t size, int64_t start_ns)
-{
-	time_t		seconds = (time_t) (start_ns / 1000000000);
-	struct tm	utc;
-	char		text[20];
-
-	gmtime_r(&seconds, &utc);
-	strftime(text, sizeof(text), "%Y-%m-%dT%H:%M:%S", &utc);
-	snprintf(to, size, "\"deliver_policy\":\"by_start_time\",\"opt_start_time\":\"%s.%09dZ\"", text, (int) (start_ns % 1000000000));
-}
-
-/*
- * Makes the consumer for a moment, to read from it the server's time, and behind
- * which sequence one begins that takes what was stored since start_ns (0: from now on).
- * In JetStream's own JSON: the library (3.4 to 3.14, nats_EncodeTimeUTC()) writes
- * fractions of a second without their leading zeros, so that .05 s becomes .5 s.
- */
-static bool
-probe(BrokerConsumer *consumer, int64_t start_ns, int64_t *created_ns, uint64_t *position, char *error)
-{
-	const char *stream = consumer->settings->config.stream;
-	const char *durable = consumer->config.durable;
-	char		subject[BROKER_API_SUBJECT_SIZE];
-	char		start[96] = "\"deliver_policy\":\"new\"";
-	char		json[4 * BROKER_TEXT_SIZE];
-	natsMsg	   *answer = NULL;
-	jsConsumerInfo *info = NULL;
-	natsStatus	status;
-	AckReply reply;
-	bool was_created;
-
-	if (start_ns != 0)
-		write_start(start, sizeof(start), start_ns);
-	snprintf(subject, sizeof(subject), "%s.CONSUMER.DURABLE.CREATE.%s.%s", consumer->settings->api, stream, durable);
-	snprintf(json, sizeof(json),
-			 "{\"stream_name\":\"%s\",\"config\":{\"durable_name\":\"%s\",\"description\":\"" PROBE
-			 "\",\"ack_policy\":\"explicit\",\"replay_policy\":\"instant\",%s}}",
-			 stream, durable, start);
-	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, consumer->bounds.Wait);
-	if (status != NATS_OK)
-		return broker_consume_complain(error, "create consumer", durable, status, 0);
-	ack_parse(natsMsg_GetData(answer), (size_t) natsMsg_GetDataLength(answer), &reply);
-	natsMsg_Destroy(answer);
-	if (reply.kind == ACK_ERROR)
-	{
-		broker_text(error, "could not create consumer \"%s\": %s (%d)", durable, reply.description, reply.error_code);
-		return false;
-	}
-	if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
-		return false;
-	*created_ns = info->Created;
-	*position = info->Delivered.Stream;
-	was_created = is_probe(info);
-	jsConsumerInfo_Destroy(info);
-	if (!was_created)
-		broker_text(error, "another client has just created consumer \"%s\"", durable);
-	return was_created && delete_consumer(consumer, durable, error);
-}
-
-/*
- * The server's time at start_at_us, whatever clock it has. That is known but for
- * the time until the server's answer is here, and the earliest possible time is
- * taken: better a message too many than one too few. So a slow answer is asked for again.
- */
-static bool
-find_start_time(BrokerConsumer *consumer, int64_t *start_ns, char *error)
-{
-	int64_t		unsure_us = INT64_MAX;
-
-	for (int i = 0; i < MAX_PROBES && unsure_us > GOOD_PROBE_US; i++)
-	{
-		int64_t		before_us = broker_now_us();
-		int64_t		created_ns = 0;
-		uint64_t	position;
-		int64_t		took_us;
-
-		if (!probe(consumer, 0, &created_ns, &position, error))
-			return false;
-		took_us = broker_now_us() - before_us;
-		if (took_us < unsure_us)
-			*start_ns = created_ns - (before_us + took_us - consumer->start_at_us) * 1000;
-		unsure_us = earlier(unsure_us, took_us);
-	}
-	return true;
-}
-
-/* Finds the start of a new from_now subscription: behind what the stream had at start_at_us. */
-static bool
-find_start(BrokerConsumer *consumer, char *error)
-{
-	int64_t		start_ns = 0;
-	int64_t		created_ns;
-
-	/* In most cases nothing was stored since then. */
-	if (!find_start_time(consumer, &start_ns, error))
-		return false;
-	consumer->config.position = consumer->stream.extent.last_sequence;
-	return outbox_stream_time_ns(consumer->stream.extent.last_time) < start_ns || probe(consumer, start_ns, &created_ns, &consumer->config.position, error);
-}
 
 /* Where a consumer stands: its acknowledgements tell, unless there was none. */
 static uint64_t
@@ -344,7 +219,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 
 	if (has_other_work || (!config->has_position && config->rewinds))
 		config->position = 0;
-	else if (!config->has_position && info != NULL && !is_probe(info))
+	else if (!config->has_position && info != NULL && !broker_consume_is_probe(info))
 	{
 		config->position = position_of(info, clean);
 		pthread_mutex_lock(&consumer->lock);
@@ -354,7 +229,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 	else if (!config->has_position && config->start_new && !consumer->stream.facts.workqueue_retention)
 	{
 		/* A probe would be refused while there is another one. */
-		if ((info != NULL && !delete_consumer(consumer, config->durable, error)) || !find_start(consumer, error))
+		if ((info != NULL && !broker_consume_delete(consumer, config->durable, error)) || !broker_consume_find_start(consumer, error))
 			return false;
 	}
 	config->has_position = true;
@@ -384,7 +259,7 @@ follow_earlier_stream(BrokerConsumer *consumer, const jsConsumerInfo *info)
 {
 	BrokerConsumeConfig *config = &consumer->config;
 	const OutboxStreamExtent *extent = &consumer->stream.extent;
-	uint64_t handled = info == NULL || is_probe(info) ? 0 : position_of(info, false);
+	uint64_t handled = info == NULL || broker_consume_is_probe(info) ? 0 : position_of(info, false);
 
 	if (handled < config->position && consumer->stream.facts.messages > 0 && outbox_stream_time_ns(extent->first_time) < config->stream_created_ns &&
 		outbox_stream_time_ns(extent->created) != config->stream_created_ns && !extent->is_mirror)
@@ -400,7 +275,6 @@ follow_restored_stream(BrokerConsumer *consumer, char *error)
 {
 	BrokerConsumeConfig *config = &consumer->config;
 	uint64_t	unchanged = 0;
-	int64_t		created_ns;
 
 	/* A work queue allows no probe, and holds only what is not acknowledged. */
 	if (consumer->stream.facts.workqueue_retention)
@@ -413,7 +287,7 @@ follow_restored_stream(BrokerConsumer *consumer, char *error)
 						   "or let outbox.rewind_subscription() repeat all effects");
 		return false;
 	}
-	if (!probe(consumer, config->mark.stored_ns + 1, &created_ns, &unchanged, error))
+	if (!broker_consume_find_time(consumer, config->mark.stored_ns + 1, config->mark.sequence, &unchanged, error))
 		return false;
 	if (unchanged >= config->mark.sequence)
 		return true;
@@ -457,13 +331,13 @@ replace_consumer(BrokerConsumer *consumer, bool exists, char *error)
 
 	snprintf(keeper, sizeof(keeper), "%.200s" KEEPER, durable);
 	/* An interrupted attempt may have left its keeper. */
-	if (exists && interest && !(delete_consumer(consumer, keeper, error) && create_consumer(consumer, keeper, error)))
+	if (exists && interest && !(broker_consume_delete(consumer, keeper, error) && create_consumer(consumer, keeper, error)))
 		return false;
-	if ((exists && !delete_consumer(consumer, durable, error)) || !create_consumer(consumer, durable, error))
+	if ((exists && !broker_consume_delete(consumer, durable, error)) || !create_consumer(consumer, durable, error))
 		return false;
 	if (!exists)
 		return consumer->stream.extent.consumers == 0 || delete_stray_keeper(consumer, error);
-	return !interest || delete_consumer(consumer, keeper, error);
+	return !interest || broker_consume_delete(consumer, keeper, error);
 }
 
 /* Creates the durable consumer, which does not exist. */
@@ -507,7 +381,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 
 	follow_earlier_stream(consumer, info);
 	if (!retains && consumer->config.mark.sequence > 0 && behind)
-		return delete_consumer(consumer, consumer->config.durable, error) && begin_consumer(consumer, error);
+		return broker_consume_delete(consumer, consumer->config.durable, error) && begin_consumer(consumer, error);
 	/* A consumer that has not delivered what the owner has handled was restored, and its stream may give these sequences to other messages. */
 	if (consumer->config.delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < consumer->config.position)
 		consumer->config.position = position_of(info, false);

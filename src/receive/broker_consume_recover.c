@@ -43,10 +43,26 @@ fetch(BrokerConsumer *consumer, int count)
 	return held;
 }
 
+/*
+ * The server counts open messages that do not come. Returns whether they are gone. A replica that lags cannot deliver
+ * them either, and would do so only after newer ones, which the owner would take for a gap.
+ */
+static bool
+rest_is_gone(BrokerConsumer *consumer, uint64_t delivered, char *error)
+{
+	uint64_t after;
+
+	pthread_mutex_lock(&consumer->lock);
+	after = consumer->last_sequence > consumer->config.position ? consumer->last_sequence : consumer->config.position;
+	pthread_mutex_unlock(&consumer->lock);
+	return broker_consume_leader_has_none(consumer, consumer->config.filter, after, delivered, error);
+}
+
 /* Nothing is acknowledged meanwhile, so all open messages are here once the server counts no more than we hold. */
 static bool
 fetch_open_messages(BrokerConsumer *consumer, char *error)
 {
+	uint64_t delivered = 0;
 	int held = 0;
 
 	for (int fruitless = 0; fruitless < MAX_FRUITLESS_ROUNDS;)
@@ -58,9 +74,10 @@ fetch_open_messages(BrokerConsumer *consumer, char *error)
 		if (broker_consume_ask_durable(consumer, &info, error) != BROKER_SIGHT_SEEN)
 			return false;
 		open = (int) info->NumAckPending;
+		delivered = info->Delivered.Stream;
 		jsConsumerInfo_Destroy(info);
 		if (open <= held)
-			break;
+			return true;
 		/* This lets the short ack wait run out. */
 		broker_consume_pause(consumer, INT64_C(1500) * ROUND_MS);
 		held = fetch(consumer, open);
@@ -68,7 +85,7 @@ fetch_open_messages(BrokerConsumer *consumer, char *error)
 			return false;
 		fruitless = held > before ? 0 : fruitless + 1;
 	}
-	return true;
+	return rest_is_gone(consumer, delivered, error);
 }
 
 /* The list is nearly in order, so most messages go straight to its end. The caller holds the lock. */

@@ -17,6 +17,8 @@
  */
 #include "receive/broker_consume_internal.h"
 
+#include <string.h>
+
 /* The server can only list all holes of a stream, so a longer list is not asked for. */
 #define MAX_HOLES 10000
 
@@ -74,11 +76,13 @@ broker_consume_note_history(BrokerConsumer *consumer)
 /*
  * Returns whether messages that waited for us have gone. The count of nats-server 2.9
  * is off while acknowledged messages are removed, so it is compared only while we acknowledge none.
+ * Each replica counts in its own copy, so the counts of two servers are not compared either.
  */
 static bool
 backlog_has_shrunk(BrokerConsumer *consumer, const jsConsumerInfo *info, bool exhausted)
 {
 	uint64_t removed = consumer->stream.extent.last_sequence - consumer->stream.facts.messages;
+	const char *counter = info->Cluster != NULL && info->Cluster->Leader != NULL ? info->Cluster->Leader : "";
 	int held;
 	bool still;
 	bool shrunk;
@@ -87,7 +91,9 @@ backlog_has_shrunk(BrokerConsumer *consumer, const jsConsumerInfo *info, bool ex
 	held = consumer->unfinished_count;
 	pthread_mutex_unlock(&consumer->lock);
 	still = exhausted && held == consumer->held_at_look && info->Delivered.Consumer == consumer->delivery_at_look;
-	shrunk = still && info->NumPending < consumer->backlog && removed > consumer->removed_at_look;
+	shrunk = still && info->NumPending < consumer->backlog && removed > consumer->removed_at_look &&
+		strcmp(counter, consumer->counter_at_look) == 0;
+	broker_text(consumer->counter_at_look, "%s", counter);
 	consumer->backlog = still ? info->NumPending : 0;
 	consumer->held_at_look = held;
 	consumer->delivery_at_look = info->Delivered.Consumer;
@@ -116,14 +122,29 @@ look_for_holes(BrokerConsumer *consumer)
 	consumer->removed_at_holes = removed;
 }
 
-/* Whether the stream's own counts allow that all messages after one sequence, up to another, are gone. */
+/*
+ * Returns whether the consumer has come to this sequence, or the stream has removed all up to it. In a cluster, that
+ * nothing is pending proves neither: the count is from the copy of the consumer's leader, which may lag.
+ */
 static bool
-may_be_gone(const BrokerStream *stream, uint64_t after, uint64_t last)
+has_passed(const BrokerConsumer *consumer, const jsConsumerInfo *info, uint64_t sequence)
 {
-	uint64_t beginning = stream->extent.first_sequence;
-	uint64_t first = after < beginning ? beginning : after + 1;
+	return consumer->stream.facts.replicas <= 1 || info->Delivered.Stream >= sequence ||
+		(uint64_t) consumer->stream.extent.first_sequence > sequence;
+}
 
-	return stream->facts.messages == 0 || last < first || last + 1 - first <= stream->extent.last_sequence + 1 - beginning - stream->facts.messages;
+/* Returns how many messages wait for the consumer. Without a filter, the stream's leader knows of those that a replica lacks. */
+static uint64_t
+count_pending(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const BrokerStream *stream = &consumer->stream;
+	int64_t come_to = (int64_t) (info->Delivered.Stream > consumer->status.position ? info->Delivered.Stream : consumer->status.position);
+	int64_t passed = come_to < stream->extent.first_sequence ? 0 : come_to + 1 - stream->extent.first_sequence;
+	int64_t at_least = stream->facts.messages - passed;
+
+	if (stream->facts.replicas > 1 && consumer->status.contiguous && at_least > (int64_t) info->NumPending)
+		return (uint64_t) at_least;
+	return info->NumPending;
 }
 
 /*
@@ -137,7 +158,7 @@ note_backlog(BrokerConsumer *consumer, const jsConsumerInfo *info)
 	if (info->Delivered.Consumer != consumer->status.pending_after)
 		consumer->clock_offset_us = info->Delivered.Last / 1000 - broker_now_us();
 	consumer->status.counted = true;
-	consumer->status.pending = info->NumPending;
+	consumer->status.pending = count_pending(consumer, info);
 	consumer->status.pending_after = info->Delivered.Consumer;
 }
 
@@ -190,12 +211,10 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.ack_confirmed |= info->AckFloor.Consumer > 0 && info->AckFloor.Stream > consumer->status.position;
 	note_backlog(consumer, info);
-	/*
-	 * The server's count can lag behind the stream, so a loss is declared only of what the previous look saw.
-	 * In a cluster it comes from a replica that can lag for longer, so the stream's leader must agree.
-	 */
+	/* The server's count can lag behind the stream, so a loss is declared only of what the previous look saw. */
 	if (!exhausted && info->NumPending == 0 && info->Delivered.Consumer == consumer->last_delivery && consumer->last_at_look > 0 &&
-		(!contiguous || may_be_gone(&consumer->stream, consumer->accounted, consumer->last_at_look)))
+		(!contiguous || broker_consume_may_be_gone(consumer, consumer->accounted, consumer->last_at_look)) &&
+		has_passed(consumer, info, contiguous ? consumer->last_at_look : consumer->config.awaited))
 		drained = consumer->status.drained_up_to = contiguous ? consumer->last_at_look : last;
 	pthread_mutex_unlock(&consumer->lock);
 	jsConsumerInfo_Destroy(info);

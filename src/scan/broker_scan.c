@@ -130,24 +130,15 @@ has_read_enough(BrokerScan *scan, int64_t up_to)
 static bool
 leader_has_no_next(BrokerScan *scan)
 {
-	const BrokerConfig *config = &scan->settings->config;
-	natsMsg *answer = NULL;
-	natsStatus status;
-	AckReply refusal;
-	char json[64];
+	uint64_t next;
+	BrokerSight sight = broker_stream_ask_next(&scan->side, "", (uint64_t) scan->sequence, &next, scan->result.text);
 
-	snprintf(json, sizeof(json), "{\"seq\":%lld,\"next_by_subj\":\">\"}", (long long) scan->sequence + 1);
-	status = broker_side_ask(&scan->side, "STREAM.MSG.GET.", config->stream, json, config->connect_timeout_ms, &answer);
-	if (!broker_side_read_refusal(&scan->side, answer, &refusal))
-		refusal = (AckReply) {.description = "a replica lacks the newest messages"};
-	natsMsg_Destroy(answer);
-	broker_side_describe(&scan->side, scan->result.text, "read to the end of", &refusal, "");
-	return status == NATS_NOT_PERMITTED || refusal.error_code == JSNoMessageFoundErr;
+	return sight == BROKER_SIGHT_ABSENT || sight == BROKER_SIGHT_NO_API;
 }
 
 /*
- * A lagging replica still has what earlier erasures have deleted, and that can make up for the newest messages in the
- * count. So an erasure asks the leader for its holes. The next message would say as much, but its size is unknown, and
+ * A lagging replica still has messages that the leader has deleted, and those can make up for the newest ones in the
+ * count. So the leader is asked for its holes. The next message would say as much, but its size is unknown, and
  * its answer could exceed max_payload. The caller has just looked at the stream.
  */
 static bool
@@ -156,10 +147,13 @@ leader_has_no_more(BrokerScan *scan, int64_t up_to)
 	const char *name = scan->settings->config.stream;
 	BrokerStream stream = {0};
 
-	if (scan->erasure == NULL || scan->result.facts.replicas <= 1 || scan->sequence >= up_to || scan->result.facts.messages == 0)
+	if (scan->result.facts.replicas <= 1 || scan->sequence >= up_to || scan->result.facts.messages == 0)
 		return true;
 	/* These servers can omit the holes at a stream's end from their list. */
 	if (scan->result.facts.minor_version <= 10)
+		return leader_has_no_next(scan);
+	/* An erasure must not go by the count, as a user would who may not ask. */
+	if (!scan->holes_fit && scan->erasure == NULL)
 		return leader_has_no_next(scan);
 	if (!scan->holes_fit)
 	{
@@ -168,7 +162,7 @@ leader_has_no_more(BrokerScan *scan, int64_t up_to)
 	}
 	if (broker_stream_ask(&scan->side, "{\"deleted_details\":true}", &stream, scan->result.text) != BROKER_SIGHT_SEEN)
 		return false;
-	broker_text(scan->result.text, "could not read to the end of stream \"%s\": a replica lacks the newest messages", name);
+	broker_text(scan->result.text, "could not read to the end of stream \"%s\": " BROKER_REPLICA_LAGS, name);
 	return stream.extent.last_kept <= scan->sequence;
 }
 

@@ -346,6 +346,14 @@ outbox_stream_time_ns(const char *text)
 	return outbox_read_time(text, &us, &ns) && us >= 0 && us < INT64_MAX / 1000 ? us * 1000 + ns : 0;
 }
 
+uint64_t
+outbox_stored_message_sequence(const char *text, size_t len)
+{
+	OutboxJson answer;
+
+	return begin(&answer, text, len) ? (uint64_t) number(member(answer, "message"), "seq") : 0;
+}
+
 bool
 outbox_stored_message_lacks(const char *text, size_t len, const char *id)
 {

@@ -100,6 +100,9 @@ extern bool outbox_stream_info_widen(const char *text, size_t len, const char *s
 /* Nanoseconds since 1970 of a time as JetStream writes it; 0 if there is none. */
 extern int64_t outbox_stream_time_ns(const char *text);
 
+/* The sequence of the message in an answer to STREAM.MSG.GET; 0 if it has none. */
+extern uint64_t outbox_stored_message_sequence(const char *text, size_t len);
+
 /* Whether an answer to STREAM.MSG.GET has a message, and that message's headers don't contain the id. */
 extern bool outbox_stored_message_lacks(const char *text, size_t len, const char *id);
 

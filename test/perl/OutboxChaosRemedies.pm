@@ -85,8 +85,6 @@ sub apply_remedies
 	# Otherwise the relay takes 20 seconds to see that a stream has room again.
 	eval { $self->sql('SELECT pg_reload_conf()') } if $says{storage_nearly_full};
 	$self->follow('messages_missed|messages_in_doubt', @wiped) if @wiped && ($says{messages_missed} || $says{messages_in_doubt});
-	# A replica that lags looks like a restored stream to a subscription. The oracle still checks that each message had its effect.
-	$self->follow('messages_in_doubt') if $says{messages_in_doubt} && $self->{deployment}{replicas} > 1;
 	$self->repair_alarmed_streams if $says{stream_lost_events};
 	$self->make_way_in_archive($sample->{details}) if $says{archive_failing};
 	return;

@@ -85,6 +85,7 @@ test_stored_messages(void)
 	const char *message = "{\"message\":{\"seq\":7,\"hdrs\":\"TmF0cy1Nc2ctSWQ6IGFiYw==\"}}";
 
 	ok(!lacks(message, "abc") && lacks(message, "abd"), "a message is known by the id in its headers");
+	ok(outbox_stored_message_sequence(message, strlen(message)) == 7 && outbox_stored_message_sequence(message, 20) == 0, "only a whole answer has a sequence");
 	ok(lacks("{\"message\":{\"seq\":7}}", "abc"), "one without headers is another message");
 	ok(!lacks("{\"error\":{\"err_code\":10037}}", "abc") && !lacks("{\"message\":{\"seq\":7", "abc"), "an error or a broken answer proves nothing");
 	ok(!lacks("{\"message\":{\"seq\":7,\"hdrs\":\"?\"}}", "abc"), "nor do headers that are not base64");

@@ -60,6 +60,23 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 		end_case();
 	}
 
+	# An old server cannot tell where a time falls if the messages after it are deleted.
+	begin_case('"retention": "limits"');
+	publish(('s.old') x 5);
+	shows('position = 5', 'five messages are handled');
+	pause();
+	sql('DELETE FROM outbox.inbox');
+	$nats->api('CONSUMER.DELETE.S.d', '');
+	publish('s.deleted');
+	$nats->api('STREAM.MSG.DELETE.S', '{"seq": 6}');
+	resume();
+	shows(q{state = 'active'}, 'the consumer is created again');
+	publish('s.new');
+	shows('position = 7', 'the only newer message was deleted');
+	is(subjects() . ', ' . sql('SELECT doubts FROM outbox.subscriptions'), 'old old old old old new, 0',
+		'which does not make the stream look restored');
+	end_case();
+
 	if ($program)
 	{
 		$nats->tool('create', 'S', 'old.>');

@@ -1,6 +1,6 @@
 # outbox.erase() calls a stream read only if it has seen what the stream's leader counts. A scan's consumer may sit on a
 # replica that lags: it lacks the newest messages, and still has old ones that the stream's limit has removed.
-# No real cluster lags on demand, so a single server is that replica, and the test answers for the leader.
+# A single server is that replica, and the test answers for the leader. consume/lagging_replica.pl has a real cluster.
 
 use strict;
 use warnings;
