@@ -625,9 +625,9 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'A staging copy first needs its own NATS server and archive, and that of a sidecar must drop its bridge: '
-              'see docs/backups.md. Otherwise wait until the original database has stopped publishing. '
-              'Then run SELECT outbox.arm();');
+    remedy => 'A staging copy first needs its own NATS server and archive. A copy of a sidecar must also call '
+              'outbox.unbridge(): see docs/backups.md. Otherwise wait until the original database has stopped '
+              'publishing. Then run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '
@@ -1512,14 +1512,36 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/queue/handle.sql
 
-CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed text) RETURNS boolean
+CREATE FUNCTION outbox.lapsed_error() RETURNS text LANGUAGE sql IMMUTABLE
+RETURN 'the handler neither committed nor gave the message back';
+COMMENT ON FUNCTION outbox.lapsed_error IS 'the last_error of a message whose lease has lapsed';
+CREATE FUNCTION outbox.third_turn_is_taken(queue_id integer) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    moment CONSTANT timestamptz := clock_timestamp();
+    subscriptions CONSTANT integer[] := ARRAY(
+        SELECT s.id FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE q.id = queue_id);
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '2 s'
+          AND m.leased AND m.attempts = 3 AND m.last_error = outbox.lapsed_error())
+    AND NOT EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '10 s'
+          AND m.leased AND m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'));
+END $$;
+COMMENT ON FUNCTION outbox.third_turn_is_taken IS
+'part of outbox.receive(): whether a message has just begun its third attempt, after a lapsed lease';
+CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
           AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
-          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed);
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error());
 END $$;
 COMMENT ON FUNCTION outbox.last_turn_is_taken IS
 'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
@@ -1527,7 +1549,6 @@ CREATE OR REPLACE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
     began timestamptz := clock_timestamp();
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
@@ -1535,8 +1556,10 @@ DECLARE
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
-                   WHEN m.attempts = q.max_attempts - 1 AND m.last_error IN (lapsed, outbox.overdue_error())
-                   THEN NOT (SELECT outbox.last_turn_is_taken(q, lapsed))
+                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error()) THEN NOT CASE m.attempts
+                       WHEN q.max_attempts - 1 THEN (SELECT outbox.last_turn_is_taken(q))
+                       WHEN 2 THEN outbox.third_turn_is_taken(m.queue)
+                       ELSE false END
                    ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
     next_place timestamptz := began - interval '100 ms';
@@ -1551,7 +1574,7 @@ BEGIN
         IF due.leased THEN
             -- A first attempt parks nothing here, because another message of its batch may have ended the process.
             IF due.attempts >= greatest(q.max_attempts, 2) THEN
-                PERFORM outbox.fail_queued(due.order_key, due.id, lapsed, NULL);
+                PERFORM outbox.fail_queued(due.order_key, due.id, outbox.lapsed_error(), NULL);
                 CONTINUE;
             ELSIF due.last_error IS DISTINCT FROM outbox.overdue_error() THEN
                 UPDATE outbox.queued_message m
@@ -1575,7 +1598,8 @@ BEGIN
         SET attempts = m.attempts + 1, leased = true, behind = false,
             due_at = clock_timestamp() + lease + outbox.back_off(m.attempts + 1),
             failed_at = CASE WHEN m.leased THEN began ELSE m.failed_at END,
-            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN lapsed ELSE m.last_error END
+            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN outbox.lapsed_error()
+                              ELSE m.last_error END
         WHERE m.ctid = ANY (given_rows);
     END IF;
 END $$;
@@ -1585,7 +1609,8 @@ SELECT 'owner', 'ALL',
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'last_turn_is_taken', '1.8.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lapsed_error, third_turn_is_taken, last_turn_is_taken}'::name[]), '1.8.0';
 
 -- ---- sql/install/queue/batches.sql
 
@@ -2002,8 +2027,8 @@ CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.sta
               'can then lose events. If a failover tool manages that setting, change it only in the tool.');
 CREATE FUNCTION outbox.standby_warning() RETURNS text LANGUAGE sql STABLE
 RETURN CASE WHEN pg_catalog.current_setting('synchronous_standby_names') = '' THEN ''
-            ELSE 'Do not end a session whose commit waits for a synchronous standby: that publishes events that no '
-                 'standby has. ' END;
+            ELSE 'Do not end a session whose commit waits for a synchronous standby (its wait_event is SyncRep): '
+                 'that publishes events that no standby has. ' END;
 COMMENT ON FUNCTION outbox.standby_warning() IS
 'what comes before a remedy that ends a session; empty if the server has no synchronous standby';
 INSERT INTO outbox.privileges (kind, privilege, object, since)

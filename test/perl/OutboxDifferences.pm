@@ -23,10 +23,11 @@ use PostgreSQL::Test::Utils qw(slurp_file);
 sub _warns_of_copy
 {
 	my (undef, $new) = @_;
-	my $harm = join('|', "its sidecar may take the original's messages", "they repeat the original's work",
-		"its sidecar may publish and erase in the original's streams");
+	my $separate = 'first detach it and give its sidecar its own NATS account, or that may';
+	my $warning = join('|', "detach it first, or they repeat the original's work",
+		"$separate take the original's messages", "$separate publish and erase in the original's streams");
 
-	$_->{text} =~ s/ If this database is a copy, detach it first, or (?:$harm)\.(?= See docs)// foreach @$new;
+	$_->{text} =~ s/ If this database is a copy, (?:$warning)\.(?= See docs)// foreach @$new;
 	return;
 }
 

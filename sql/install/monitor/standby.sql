@@ -79,8 +79,8 @@ CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.sta
 -- standby_findings() can miss a standby that hangs, above all for a kit's owner without pg_read_all_stats.
 CREATE FUNCTION outbox.standby_warning() RETURNS text LANGUAGE sql STABLE
 RETURN CASE WHEN pg_catalog.current_setting('synchronous_standby_names') = '' THEN ''
-            ELSE 'Do not end a session whose commit waits for a synchronous standby: that publishes events that no '
-                 'standby has. ' END;
+            ELSE 'Do not end a session whose commit waits for a synchronous standby (its wait_event is SyncRep): '
+                 'that publishes events that no standby has. ' END;
 COMMENT ON FUNCTION outbox.standby_warning() IS
 'what comes before a remedy that ends a session; empty if the server has no synchronous standby';
 

@@ -60,6 +60,10 @@ COMMENT ON FUNCTION outbox.fail_queued IS 'records a failed attempt, and parks t
 CREATE FUNCTION outbox.overdue_error() RETURNS text LANGUAGE sql IMMUTABLE RETURN 'the handler has outlasted its lease';
 COMMENT ON FUNCTION outbox.overdue_error IS 'the last_error of a message whose lease has got its extra second';
 
+CREATE FUNCTION outbox.lapsed_error() RETURNS text LANGUAGE sql IMMUTABLE
+RETURN 'the handler neither committed nor gave the message back';
+COMMENT ON FUNCTION outbox.lapsed_error IS 'the last_error of a message whose lease has lapsed';
+
 -- A SQL-standard body would keep the index's OID, which REINDEX CONCURRENTLY changes.
 CREATE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -72,30 +76,53 @@ COMMENT ON FUNCTION outbox.due_reads IS
 CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
 COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
 
--- With fewer than three attempts nothing takes turns, because one lost batch would make all its messages wait.
-CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue, lapsed text) RETURNS boolean
+-- Third attempts take turns, so that sound messages soon get away from one that ends their process. A handler that
+-- merely gives nothing back must not be slowed down, so these turns stop once one has lasted for two seconds.
+-- After a lapsed lease, failed_at is the start of the next attempt.
+CREATE FUNCTION outbox.third_turn_is_taken(queue_id integer) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    moment CONSTANT timestamptz := clock_timestamp();
+    subscriptions CONSTANT integer[] := ARRAY(
+        SELECT s.id FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE q.id = queue_id);
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '2 s'
+          AND m.leased AND m.attempts = 3 AND m.last_error = outbox.lapsed_error())
+    AND NOT EXISTS (
+        SELECT FROM outbox.queued_message m
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '10 s'
+          AND m.leased AND m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'));
+END $$;
+COMMENT ON FUNCTION outbox.third_turn_is_taken IS
+'part of outbox.receive(): whether a message has just begun its third attempt, after a lapsed lease';
+
+-- Last attempts take turns in any case, because they can park a message. With fewer than three attempts they do not,
+-- because one lost batch would make all its messages wait.
+CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
           AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
-          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = lapsed);
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error());
 END $$;
 COMMENT ON FUNCTION outbox.last_turn_is_taken IS
 'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
 
 -- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
--- A process with several handlers can still lose two messages again and again. Only a last attempt can park a message,
--- so the last attempts of those take turns.
+-- A process with several handlers can still lose two messages again and again. So the third and the last attempts
+-- of those take turns.
 -- Locking a row writes to the WAL. So the cursor itself leaves out the messages that the loop would only pass over:
 -- one that waits for its turn, and a new one behind a leased message, which queued_is_first() would not yet put off.
 CREATE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    lapsed CONSTANT text := 'the handler neither committed nor gave the message back';
     began timestamptz := clock_timestamp();
     due_messages CURSOR (since timestamptz) FOR
         SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
@@ -103,8 +130,10 @@ DECLARE
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
-                   WHEN m.attempts = q.max_attempts - 1 AND m.last_error IN (lapsed, outbox.overdue_error())
-                   THEN NOT (SELECT outbox.last_turn_is_taken(q, lapsed))
+                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error()) THEN NOT CASE m.attempts
+                       WHEN q.max_attempts - 1 THEN (SELECT outbox.last_turn_is_taken(q))
+                       WHEN 2 THEN outbox.third_turn_is_taken(m.queue)
+                       ELSE false END
                    ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
     next_place timestamptz := began - interval '100 ms';
@@ -119,7 +148,7 @@ BEGIN
         IF due.leased THEN
             -- A first attempt parks nothing here, because another message of its batch may have ended the process.
             IF due.attempts >= greatest(q.max_attempts, 2) THEN
-                PERFORM outbox.fail_queued(due.order_key, due.id, lapsed, NULL);
+                PERFORM outbox.fail_queued(due.order_key, due.id, outbox.lapsed_error(), NULL);
                 CONTINUE;
             ELSIF due.last_error IS DISTINCT FROM outbox.overdue_error() THEN
                 UPDATE outbox.queued_message m
@@ -143,7 +172,8 @@ BEGIN
         SET attempts = m.attempts + 1, leased = true, behind = false,
             due_at = clock_timestamp() + lease + outbox.back_off(m.attempts + 1),
             failed_at = CASE WHEN m.leased THEN began ELSE m.failed_at END,
-            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN lapsed ELSE m.last_error END
+            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN outbox.lapsed_error()
+                              ELSE m.last_error END
         WHERE m.ctid = ANY (given_rows);
     END IF;
 END $$;
@@ -299,4 +329,5 @@ SELECT 'owner', 'ALL',
              receive_for, take_for, give_back_for}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'last_turn_is_taken', '1.8.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{lapsed_error, third_turn_is_taken, last_turn_is_taken}'::name[]), '1.8.0';

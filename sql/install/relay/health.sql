@@ -52,9 +52,9 @@ END $$;
 COMMENT ON FUNCTION outbox.relay_findings() IS 'what is wrong with this database''s relays, for outbox.health()';
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'A staging copy first needs its own NATS server and archive, and that of a sidecar must drop its bridge: '
-              'see docs/backups.md. Otherwise wait until the original database has stopped publishing. '
-              'Then run SELECT outbox.arm();');
+    remedy => 'A staging copy first needs its own NATS server and archive. A copy of a sidecar must also call '
+              'outbox.unbridge(): see docs/backups.md. Otherwise wait until the original database has stopped '
+              'publishing. Then run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',
     remedy => 'If no relay starts within seconds, see the server log, and check that one of max_worker_processes is '

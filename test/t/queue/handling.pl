@@ -154,17 +154,23 @@ is(receive() . error_of(take('b/1')), '', 'a late handler can also still take it
 # ------------------------------------------------ handlers that give nothing back
 
 sql(<<'SQL');
--- Receives all that is due, and returns the number of messages. Their leases have ended, as have all other waits.
+-- Receives all that is due, and returns the number of messages.
+CREATE PROCEDURE receive_all(INOUT received integer DEFAULT 0) LANGUAGE plpgsql AS $$
+BEGIN
+	LOOP
+		COMMIT;
+		PERFORM outbox.receive('billing', 1, '1 hour');
+		EXIT WHEN NOT FOUND;
+		received := received + 1;
+	END LOOP;
+END $$;
+
+-- The same after all leases and other waits have ended.
 CREATE PROCEDURE lose_all(INOUT lost integer DEFAULT 0) LANGUAGE plpgsql AS $$
 BEGIN
 	FOR look IN 1 .. 2 LOOP
 		UPDATE outbox.queued_message SET due_at = clock_timestamp() WHERE due_at IS NOT NULL;
-		LOOP
-			COMMIT;
-			PERFORM outbox.receive('billing', 1, '1 hour');
-			EXIT WHEN NOT FOUND;
-			lost := lost + 1;
-		END LOOP;
+		CALL receive_all(lost);
 		EXIT WHEN lost > 0;
 	END LOOP;
 END $$;
@@ -178,6 +184,7 @@ BEGIN
 END $$;
 SQL
 
+sub receive_all { return sql('CALL receive_all()') }
 sub lose_all { return sql('CALL lose_all()') }
 
 sub polls_only_read
@@ -204,13 +211,17 @@ sub put_many
 }
 
 new_queue();
-put_many(300);
-is(join(' ', map { lose_all() } 1 .. 3), '300 300 300', 'messages whose leases have lapsed twice are all retried');
+put_many(301);
+is(join(' ', map { lose_all() } 1 .. 3), '301 301 1', 'after two lapsed leases, the third attempts take turns');
+app(q{SELECT outbox.take('billing', event_id) FROM outbox.own_failing_messages WHERE attempts = 3});
+is(receive_all(), 1, 'so a sound message is handled alone, and the next one follows');
+ok(wait_until(30, sub { receive_all(); sql('SELECT min(attempts) FROM outbox.queued_message') == 3 }),
+	'but they do not wait for a handler that gives nothing back');
 polls_only_read('beside 300 messages that have failed twice');
 
 new_queue('max_attempts => 3');
 put_many(300);
-is(join(' ', map { lose_all() } 1 .. 3), '300 300 1', 'only their last attempts take turns');
+is(join(' ', map { lose_all() } 1 .. 3), '300 300 1', 'last attempts take turns');
 polls_only_read('beside 299 messages that wait for their turn');
 put('new/1');
 is(receive(), 'new/1', 'those hold up no other message');
