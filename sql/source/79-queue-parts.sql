@@ -141,7 +141,7 @@ DROP FUNCTION IF EXISTS outbox.store_queued(integer, integer, outbox.message, in
 -- @from queue/order.sql order_key aggregate_order_key queue_lock_key queued_predecessor store_messages queued_is_first
 -- @from queue/order.sql queued_is_too_new check_queue_isolation remove_queued stop_handlers empty_queue
 -- @from queue/handle.sql own_queue queue_is_testing back_off fail_queued overdue_error due_reads lease_queued
--- @from queue/handle.sql most_batch_bytes lapsed_error third_turn_is_taken last_turn_is_taken
+-- @from queue/handle.sql most_batch_bytes lapsed_error taken_turns
 -- @from queue/handle.sql receive_for take_for give_back_for
 -- @from queue/batches.sql lease_runs receive_many_for lock_runs take_runs take_many_for
 -- @from queue/listen.sql queue_channel listener_lock_key queue_has_listener may_notify wake_queue listen_for

@@ -1515,14 +1515,16 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 CREATE FUNCTION outbox.lapsed_error() RETURNS text LANGUAGE sql IMMUTABLE
 RETURN 'the handler neither committed nor gave the message back';
 COMMENT ON FUNCTION outbox.lapsed_error IS 'the last_error of a message whose lease has lapsed';
-CREATE FUNCTION outbox.third_turn_is_taken(queue_id integer) RETURNS boolean
+CREATE FUNCTION outbox.taken_turns(q outbox.queue, OUT turns integer[])
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     moment CONSTANT timestamptz := clock_timestamp();
-    subscriptions CONSTANT integer[] := ARRAY(
-        SELECT s.id FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE q.id = queue_id);
+    subscriptions CONSTANT integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name);
 BEGIN
-    RETURN EXISTS (
+    turns := '{}';
+    -- Third attempts take turns, so that sound messages soon get away from one that ends their process. A handler that
+    -- merely gives nothing back must not be slowed down, so these turns pause once one has lasted for two seconds.
+    IF q.max_attempts > 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '2 s'
           AND m.leased AND m.attempts = 3 AND m.last_error = outbox.lapsed_error())
@@ -1530,21 +1532,22 @@ BEGIN
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '10 s'
           AND m.leased AND m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
-          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'));
-END $$;
-COMMENT ON FUNCTION outbox.third_turn_is_taken IS
-'part of outbox.receive(): whether a message has just begun its third attempt, after a lapsed lease';
-CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN q.max_attempts >= 3 AND EXISTS (
+          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'))
+    THEN
+        turns := turns || 3;
+    END IF;
+    -- Last attempts take turns in any case, because they can park a message. With fewer than three attempts they do
+    -- not, because one lost batch would make all its messages wait.
+    IF q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
-        WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
-          AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
-          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error());
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '1 min'
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error())
+    THEN
+        turns := turns || q.max_attempts;
+    END IF;
 END $$;
-COMMENT ON FUNCTION outbox.last_turn_is_taken IS
-'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
+COMMENT ON FUNCTION outbox.taken_turns IS
+'part of outbox.receive(): the numbers of the attempts for which a message must wait, if its lease has lapsed';
 CREATE OR REPLACE FUNCTION outbox.lease_queued(
     q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -1556,10 +1559,9 @@ DECLARE
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
-                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error()) THEN NOT CASE m.attempts
-                       WHEN q.max_attempts - 1 THEN (SELECT outbox.last_turn_is_taken(q))
-                       WHEN 2 THEN outbox.third_turn_is_taken(m.queue)
-                       ELSE false END
+                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+                        AND m.attempts IN (2, q.max_attempts - 1)
+                   THEN m.attempts + 1 <> ALL ((SELECT outbox.taken_turns(q))::integer[])
                    ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
     next_place timestamptz := began - interval '100 ms';
@@ -1603,6 +1605,72 @@ BEGIN
         WHERE m.ctid = ANY (given_rows);
     END IF;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.receive_for(caller oid, queue text, batch_size integer, lease interval)
+RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    is_testing boolean := outbox.queue_is_testing();
+    began timestamptz := clock_timestamp();
+    bookmark_name text := 'outbox_receive.bookmark_' || q.id::text;
+    bookmark json := nullif(current_setting(bookmark_name, true), '');
+    expiry timestamptz := bookmark ->> 1;
+    reads bigint := outbox.due_reads();
+    leased record;
+    m outbox.message;
+    ignored text;
+BEGIN
+    IF (batch_size BETWEEN 1 AND 1000 AND lease BETWEEN '0' AND '1 day') IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is null or out of its range',
+            DETAIL = 'batch_size must be 1 to 1000, and lease 0 to 1 day.';
+    ELSIF NOT is_testing AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+        RAISE invalid_transaction_state USING MESSAGE = 'outbox.receive() needs a transaction of its own',
+            DETAIL = 'A rollback would undo its count of attempts.',
+            HINT = 'Commit first. In a test that is rolled back, use SET LOCAL outbox.queue_testing = on.';
+    ELSIF NOT is_testing AND outbox.queue_hindrance() IS NOT NULL THEN
+        RETURN;
+    ELSIF EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = q.name AND s.paused) THEN
+        RETURN;
+    END IF;
+    IF expiry NOT BETWEEN began AND began + interval '10 s' THEN
+        expiry := NULL;
+    END IF;
+    leased := outbox.lease_queued(
+        q, batch_size, lease, CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END);
+    IF expiry IS NOT NULL OR outbox.due_reads() - reads > 200 + 4 * batch_size THEN
+        -- The bookmark stays before the messages that may have been left out to wait for their turn.
+        leased.place := coalesce((
+            SELECT w.due_at FROM outbox.queued_message w
+            WHERE w.queue = q.id AND w.attempts IN (2, q.max_attempts - 1)
+              AND w.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+              AND w.due_at <= leased.place
+              AND w.due_at >= CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END
+            ORDER BY w.due_at LIMIT 1), leased.place);
+        expiry := coalesce(expiry, began + least(100 * (clock_timestamp() - began), '10 s'));
+        ignored := set_config(bookmark_name, json_build_array(leased.place, expiry)::text, false);
+    END IF;
+    IF NOT is_testing AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+        -- A crash of the server would lose the count of an attempt that has caused it. So the attempts that can follow
+        -- a crash are flushed: a session's first one, and each repeated one.
+        IF (leased.messages[1]).attempt > 1
+            OR leased.messages IS NOT NULL AND current_setting('outbox_receive.has_leased', true) IS DISTINCT FROM 'on'
+        THEN
+            ignored := set_config('synchronous_commit', 'local', true)
+                    || set_config('outbox_receive.has_leased', 'on', false);
+        ELSE
+            ignored := set_config('synchronous_commit', 'off', true);
+        END IF;
+        ignored := set_config('outbox_receive.called', 'on', true);
+        IF leased.messages IS NOT NULL AND (began - q.received_at BETWEEN '0' AND '5 s') IS NOT TRUE THEN
+            UPDATE outbox.queue t SET received_at = began
+            WHERE t.id = (SELECT o.id FROM outbox.queue o WHERE o.id = q.id FOR NO KEY UPDATE SKIP LOCKED);
+        END IF;
+    END IF;
+    FOREACH m IN ARRAY coalesce(leased.messages, '{}') LOOP
+        RETURN NEXT m;
+    END LOOP;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL',
     unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
@@ -1610,7 +1678,7 @@ SELECT 'owner', 'ALL',
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lapsed_error, third_turn_is_taken, last_turn_is_taken}'::name[]), '1.8.0';
+SELECT 'owner', 'ALL', unnest('{lapsed_error, taken_turns}'::name[]), '1.8.0';
 
 -- ---- sql/install/queue/batches.sql
 

@@ -23,7 +23,7 @@ use PostgreSQL::Test::Utils qw(slurp_file);
 sub _warns_of_copy
 {
 	my (undef, $new) = @_;
-	my $separate = 'first detach it and give its sidecar its own NATS account, or that may';
+	my $separate = 'first detach it and give its sidecar its own NATS account, or the copy may';
 	my $warning = join('|', "detach it first, or they repeat the original's work",
 		"$separate take the original's messages", "$separate publish and erase in the original's streams");
 

@@ -76,17 +76,17 @@ COMMENT ON FUNCTION outbox.due_reads IS
 CREATE FUNCTION outbox.most_batch_bytes() RETURNS integer LANGUAGE sql IMMUTABLE RETURN 16 * 1024 * 1024;
 COMMENT ON FUNCTION outbox.most_batch_bytes IS 'the size at which a batch of received messages ends';
 
--- Third attempts take turns, so that sound messages soon get away from one that ends their process. A handler that
--- merely gives nothing back must not be slowed down, so these turns stop once one has lasted for two seconds.
 -- After a lapsed lease, failed_at is the start of the next attempt.
-CREATE FUNCTION outbox.third_turn_is_taken(queue_id integer) RETURNS boolean
+CREATE FUNCTION outbox.taken_turns(q outbox.queue, OUT turns integer[])
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     moment CONSTANT timestamptz := clock_timestamp();
-    subscriptions CONSTANT integer[] := ARRAY(
-        SELECT s.id FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE q.id = queue_id);
+    subscriptions CONSTANT integer[] := ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name);
 BEGIN
-    RETURN EXISTS (
+    turns := '{}';
+    -- Third attempts take turns, so that sound messages soon get away from one that ends their process. A handler that
+    -- merely gives nothing back must not be slowed down, so these turns pause once one has lasted for two seconds.
+    IF q.max_attempts > 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '2 s'
           AND m.leased AND m.attempts = 3 AND m.last_error = outbox.lapsed_error())
@@ -94,24 +94,22 @@ BEGIN
         SELECT FROM outbox.queued_message m
         WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '10 s'
           AND m.leased AND m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
-          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'));
-END $$;
-COMMENT ON FUNCTION outbox.third_turn_is_taken IS
-'part of outbox.receive(): whether a message has just begun its third attempt, after a lapsed lease';
-
--- Last attempts take turns in any case, because they can park a message. With fewer than three attempts they do not,
--- because one lost batch would make all its messages wait.
-CREATE FUNCTION outbox.last_turn_is_taken(q outbox.queue) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN q.max_attempts >= 3 AND EXISTS (
+          AND (m.attempts > 3 OR m.attempts = 3 AND m.failed_at <= moment - interval '2 s'))
+    THEN
+        turns := turns || 3;
+    END IF;
+    -- Last attempts take turns in any case, because they can park a message. With fewer than three attempts they do
+    -- not, because one lost batch would make all its messages wait.
+    IF q.max_attempts >= 3 AND EXISTS (
         SELECT FROM outbox.queued_message m
-        WHERE m.subscription = ANY (ARRAY(SELECT s.id FROM outbox.subscription s WHERE s.durable = q.name))
-          AND NOT m.parked AND m.failed_at > (SELECT clock_timestamp() - interval '1 min')
-          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error());
+        WHERE m.subscription = ANY (subscriptions) AND NOT m.parked AND m.failed_at > moment - interval '1 min'
+          AND m.leased AND m.attempts = q.max_attempts AND m.last_error = outbox.lapsed_error())
+    THEN
+        turns := turns || q.max_attempts;
+    END IF;
 END $$;
-COMMENT ON FUNCTION outbox.last_turn_is_taken IS
-'part of outbox.receive(): whether a message has begun its last attempt within a minute, after a lapsed lease';
+COMMENT ON FUNCTION outbox.taken_turns IS
+'part of outbox.receive(): the numbers of the attempts for which a message must wait, if its lease has lapsed';
 
 -- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
@@ -130,10 +128,9 @@ DECLARE
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
-                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error()) THEN NOT CASE m.attempts
-                       WHEN q.max_attempts - 1 THEN (SELECT outbox.last_turn_is_taken(q))
-                       WHEN 2 THEN outbox.third_turn_is_taken(m.queue)
-                       ELSE false END
+                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+                        AND m.attempts IN (2, q.max_attempts - 1)
+                   THEN m.attempts + 1 <> ALL ((SELECT outbox.taken_turns(q))::integer[])
                    ELSE true END
         ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
     next_place timestamptz := began - interval '100 ms';
@@ -182,8 +179,7 @@ COMMENT ON FUNCTION outbox.lease_queued IS
 
 -- The search begins at the start of the index, unless hundreds of dead rows lie there, as they do during a dump. Then
 -- the session goes on from a bookmark, and spends only a hundredth of its time on searches from the start. No due_at is
--- ever set to the past, so a bookmark can hide only what was another transaction's work, or waited for its turn, during
--- an earlier call.
+-- ever set to the past, so a bookmark can hide only what another transaction was working on during an earlier call.
 CREATE FUNCTION outbox.receive_for(caller oid, queue text, batch_size integer, lease interval)
 RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off
@@ -218,6 +214,14 @@ BEGIN
     leased := outbox.lease_queued(
         q, batch_size, lease, CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END);
     IF expiry IS NOT NULL OR outbox.due_reads() - reads > 200 + 4 * batch_size THEN
+        -- The bookmark stays before the messages that may have been left out to wait for their turn.
+        leased.place := coalesce((
+            SELECT w.due_at FROM outbox.queued_message w
+            WHERE w.queue = q.id AND w.attempts IN (2, q.max_attempts - 1)
+              AND w.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+              AND w.due_at <= leased.place
+              AND w.due_at >= CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END
+            ORDER BY w.due_at LIMIT 1), leased.place);
         expiry := coalesce(expiry, began + least(100 * (clock_timestamp() - began), '10 s'));
         ignored := set_config(bookmark_name, json_build_array(leased.place, expiry)::text, false);
     END IF;
@@ -330,4 +334,4 @@ SELECT 'owner', 'ALL',
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lapsed_error, third_turn_is_taken, last_turn_is_taken}'::name[]), '1.8.0';
+SELECT 'owner', 'ALL', unnest('{lapsed_error, taken_turns}'::name[]), '1.8.0';

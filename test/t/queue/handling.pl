@@ -226,6 +226,22 @@ polls_only_read('beside 299 messages that wait for their turn');
 put('new/1');
 is(receive(), 'new/1', 'those hold up no other message');
 
+# A poll that passes over hundreds of messages leaves a bookmark in its session.
+sql(q{UPDATE outbox.queued_message SET due_at = due_at - interval '1 s' WHERE attempts = 2});
+is(error_of(<<'SQL'), '', 'and each gets its turn at once, in a session that has polled meanwhile');
+DO $$ BEGIN
+	FOR turn IN 1 .. 20 LOOP
+		PERFORM outbox.receive('billing', 1, '1 hour');
+		ASSERT NOT FOUND, 'two turns at a time';
+		PERFORM outbox.take('billing', event_id) FROM outbox.own_failing_messages WHERE attempts = 3;
+		COMMIT;
+		PERFORM outbox.receive('billing', 1, '1 hour');
+		ASSERT FOUND, 'the next message is hidden';
+		COMMIT;
+	END LOOP;
+END $$
+SQL
+
 # The later message is due for a look, which is of no use in its first 100 ms. A slow machine needs several tries.
 new_queue();
 put('a/1');
