@@ -625,8 +625,8 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
-    remedy => 'A staging copy first needs its own NATS server and archive. A copy of a sidecar must also call '
-              'outbox.unbridge(): see docs/backups.md. Otherwise wait until the original database has stopped '
+    remedy => 'A staging copy first needs its own NATS server and archive. A copy of a sidecar must also drop '
+              'its bridge: see docs/backups.md. Otherwise wait until the original database has stopped '
               'publishing. Then run SELECT outbox.arm();');
 CALL outbox.declare_reason('relay_missing', 'critical', found_by => 'outbox.relay_findings',
     section => 'No background worker free', meaning => 'this database has no relay',

@@ -3,6 +3,7 @@
  *	  What the clients in publish/, receive/ and scan/ share; nobody else includes it.
  *
  *	  broker_create.c	creates a stream
+ *	  broker_inbox.c	takes delivered messages one by one
  *	  broker_nkey.c		a user's NKey and JWT
  *	  broker_options.c	the library's options: credentials, TLS, their files
  *	  broker_settings.c	the configuration, and the list of servers in it
@@ -167,6 +168,14 @@ typedef struct BrokerSide
 	int			questions;		/* asked on this connection */
 	char		error[BROKER_TEXT_SIZE];
 } BrokerSide;
+
+/* broker_inbox.c */
+typedef struct BrokerInbox BrokerInbox;
+
+extern BrokerInbox *broker_inbox_open(natsConnection *nc, const char *prefix, int capacity, char *error);
+extern const char *broker_inbox_subject(const BrokerInbox *inbox);
+extern natsStatus broker_inbox_take(BrokerInbox *inbox, natsMsg **msg, int64_t timeout_ms);
+extern void broker_inbox_close(BrokerInbox *inbox);
 
 /* broker_side.c */
 extern bool broker_side_open(BrokerSide *side);

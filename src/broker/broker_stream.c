@@ -96,6 +96,7 @@ broker_stream_ask_next(BrokerSide *side, const char *filter, uint64_t after, uin
 	const char *subjects = filter[0] == '\0' ? ">" : filter;
 	OutboxBuffer json = {0};
 	natsMsg *answer = NULL;
+	natsStatus status = NATS_NO_MEMORY;
 	AckReply refusal;
 
 	outbox_buffer_put_text(&json, "{\"seq\":");
@@ -105,7 +106,7 @@ broker_stream_ask_next(BrokerSide *side, const char *filter, uint64_t after, uin
 	outbox_buffer_put(&json, "}", sizeof("}"));
 	broker_text(side->error, "out of memory");
 	if (!json.no_memory)
-		(void) broker_side_ask(side, "STREAM.MSG.GET.", config->stream, json.data, config->connect_timeout_ms, &answer);
+		status = broker_side_ask(side, "STREAM.MSG.GET.", config->stream, json.data, config->connect_timeout_ms, &answer);
 	free(json.data);
 	*next = answer == NULL ? 0 : outbox_stored_message_sequence(broker_payload(answer), (size_t) natsMsg_GetDataLength(answer));
 	if (!broker_side_read_refusal(side, answer, &refusal) || *next > 0)
@@ -114,7 +115,8 @@ broker_stream_ask_next(BrokerSide *side, const char *filter, uint64_t after, uin
 	broker_side_describe(side, text, "read to the end of", &refusal, "");
 	if (refusal.error_code == JSNoMessageFoundErr)
 		return BROKER_SIGHT_ABSENT;
-	if (side->denied)
+	/* Nobody responds if the account imports only other parts of the API. */
+	if (side->denied || status == NATS_NO_RESPONDERS)
 		return BROKER_SIGHT_NO_API;
 	return *next > 0 ? BROKER_SIGHT_SEEN : BROKER_SIGHT_NONE;
 }

@@ -163,7 +163,7 @@ broker_consume_may_be_gone(const BrokerConsumer *consumer, uint64_t after, uint6
 
 /*
  * A consumer has delivered no message with this filter after one sequence, up to another. Returns whether the stream's
- * leader has none either. For a user who may not ask, the consumer's word counts.
+ * leader has none either. For a user who cannot ask, the consumer's word counts. A denial costs a timeout, so it is remembered.
  */
 bool
 broker_consume_leader_has_none(BrokerConsumer *consumer, const char *filter, uint64_t after, uint64_t last, char *error)
@@ -172,13 +172,14 @@ broker_consume_leader_has_none(BrokerConsumer *consumer, const char *filter, uin
 	BrokerSight sight;
 	uint64_t next;
 
-	if (consumer->stream.facts.replicas <= 1 || after >= last)
+	if (consumer->stream.facts.replicas <= 1 || after >= last || consumer->cannot_get_messages)
 		return true;
 	consumer->was_denied = false;
 	consumer->may_be_denied = true;
 	sight = broker_stream_ask_next(&side, filter, after, &next, error);
 	consumer->may_be_denied = false;
-	return sight == BROKER_SIGHT_ABSENT || (sight == BROKER_SIGHT_SEEN && next > last) || consumer->was_denied;
+	consumer->cannot_get_messages = consumer->was_denied || sight == BROKER_SIGHT_NO_API;
+	return sight == BROKER_SIGHT_ABSENT || (sight == BROKER_SIGHT_SEEN && next > last) || consumer->cannot_get_messages;
 }
 
 /* A consumer that does not exist counts as deleted. */

@@ -93,7 +93,8 @@ ask_usage(BrokerConsumer *consumer, Usage *usage, char *error)
 	if (info->Config->AckWait / 1000 > usage->ack_wait_us)
 		usage->ack_wait_us = info->Config->AckWait / 1000;
 	usage->requests = info->NumWaiting;
-	usage->unacknowledged = info->NumAckPending;
+	/* Nobody works on the message of a probe. */
+	usage->unacknowledged = broker_consume_is_probe(info) ? 0 : info->NumAckPending;
 	usage->last_active_ns = info->Delivered.Last;
 	if (usage->is_of_subscription)
 		broker_text(usage->user, "another database (%s)", info->Config->Description + strlen(BROKER_DESCRIPTION_PREFIX));

@@ -23,6 +23,8 @@ struct BrokerConsumer
 	/* the thread's */
 	char refusal[BROKER_TEXT_SIZE]; /* why a server that let us in was of no use */
 	natsSubscription *sub;
+	BrokerInbox *probe_inbox; /* NULL until a probe is read; it is closed with the connection */
+	bool cannot_get_messages; /* STREAM.MSG.GET is denied, or not imported */
 	int64_t		start_at_us;	/* of config.start_new */
 	BrokerStream stream;		/* as its leader described it last */
 	int64_t		progress_at_us;	/* when the server is to be told that we are at work */

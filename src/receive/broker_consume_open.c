@@ -380,7 +380,8 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 	bool		kept;
 
 	follow_earlier_stream(consumer, info);
-	if (!retains && consumer->config.mark.sequence > 0 && behind)
+	/* A probe that was left behind vouches for nothing, however far it has read. */
+	if (!retains && consumer->config.mark.sequence > 0 && (behind || broker_consume_is_probe(info)))
 		return broker_consume_delete(consumer, consumer->config.durable, error) && begin_consumer(consumer, error);
 	/* A consumer that has not delivered what the owner has handled was restored, and its stream may give these sequences to other messages. */
 	if (consumer->config.delivery > 0 && is_like_ours(consumer, info) && position_of(info, true) < consumer->config.position)
@@ -597,6 +598,10 @@ broker_consume_close(BrokerConsumer *consumer)
 	broker_hang_up(nc);
 	natsSubscription_Destroy(consumer->sub);
 	consumer->sub = NULL;
+	if (consumer->probe_inbox != NULL)
+		broker_inbox_close(consumer->probe_inbox);
+	consumer->probe_inbox = NULL;
+	consumer->cannot_get_messages = false;
 }
 
 /* Everything that comes before the first message. */

@@ -92,17 +92,25 @@ read_first_message(BrokerConsumer *consumer, Probe *probe, char *error)
 	natsMsg *answer = NULL;
 	const char *code = "";
 	natsStatus status;
+	const char *inbox;
 	bool is_answer;
 
+	if (consumer->probe_inbox == NULL)
+		consumer->probe_inbox = broker_inbox_open(consumer->nc, consumer->settings->config.inbox_prefix, 1, error);
+	if (consumer->probe_inbox == NULL)
+		return false;
+	inbox = broker_inbox_subject(consumer->probe_inbox);
 	snprintf(subject, sizeof(subject), "%s.CONSUMER.MSG.NEXT.%s.%s", consumer->settings->api, consumer->settings->config.stream, durable);
 	snprintf(json, sizeof(json), "{\"batch\":1,\"expires\":%lld}", (long long) consumer->bounds.Wait * 1000000);
-	status = natsConnection_RequestString(&answer, consumer->nc, subject, json, 2 * consumer->bounds.Wait);
+	status = natsConnection_PublishRequestString(consumer->nc, subject, inbox, json);
+	if (status == NATS_OK)
+		status = broker_inbox_take(consumer->probe_inbox, &answer, 2 * consumer->bounds.Wait);
 	if (status != NATS_OK)
 		return broker_consume_complain(error, "read consumer", durable, status, 0);
 	if (natsMsg_GetReply(answer) == NULL)
 		is_answer = natsMsgHeader_Get(answer, "Status", &code) == NATS_OK && strcmp(code, "408") == 0;
 	else
-		is_answer = outbox_delivery_read(natsMsg_GetSubject(answer), natsMsg_GetReply(answer), "", &delivery) && delivery.number == 1;
+		is_answer = outbox_delivery_read(natsMsg_GetSubject(answer), natsMsg_GetReply(answer), inbox, &delivery) && delivery.number == 1;
 	probe->sequence = delivery.sequence;
 	probe->stored_ns = delivery.stored_ns;
 	free(delivery.reply);

@@ -123,14 +123,19 @@ look_for_holes(BrokerConsumer *consumer)
 }
 
 /*
- * Returns whether the consumer has come to this sequence, or the stream has removed all up to it. In a cluster, that
- * nothing is pending proves neither: the count is from the copy of the consumer's leader, which may lag.
+ * Returns whether the consumer has come to this sequence, or the stream has removed the rest up to it. In a cluster, that
+ * nothing is pending proves neither: the count is from the copy of the consumer's leader, which may lag. A user who
+ * cannot ask the stream's leader learns of a deleted end from the next message.
  */
 static bool
-has_passed(const BrokerConsumer *consumer, const jsConsumerInfo *info, uint64_t sequence)
+has_passed(BrokerConsumer *consumer, const jsConsumerInfo *info, uint64_t sequence)
 {
-	return consumer->stream.facts.replicas <= 1 || info->Delivered.Stream >= sequence ||
-		(uint64_t) consumer->stream.extent.first_sequence > sequence;
+	char error[BROKER_TEXT_SIZE];
+
+	if (consumer->stream.facts.replicas <= 1 || info->Delivered.Stream >= sequence || (uint64_t) consumer->stream.extent.first_sequence > sequence)
+		return true;
+	return broker_consume_leader_has_none(consumer, consumer->config.filter, info->Delivered.Stream, sequence, error) &&
+		!consumer->cannot_get_messages;
 }
 
 /* Returns how many messages wait for the consumer. Without a filter, the stream's leader knows of those that a replica lacks. */
@@ -189,6 +194,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
 	bool contiguous = consumer->status.contiguous;
 	uint64_t drained = 0;
+	bool is_idle;
 
 	if (sight == BROKER_SIGHT_ABSENT)
 		broker_consume_end(consumer, "the durable consumer was deleted");
@@ -211,12 +217,17 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.ack_confirmed |= info->AckFloor.Consumer > 0 && info->AckFloor.Stream > consumer->status.position;
 	note_backlog(consumer, info);
+	is_idle = !exhausted && info->NumPending == 0 && info->Delivered.Consumer == consumer->last_delivery;
+	pthread_mutex_unlock(&consumer->lock);
 	/* The server's count can lag behind the stream, so a loss is declared only of what the previous look saw. */
-	if (!exhausted && info->NumPending == 0 && info->Delivered.Consumer == consumer->last_delivery && consumer->last_at_look > 0 &&
+	if (is_idle && consumer->last_at_look > 0 &&
 		(!contiguous || broker_consume_may_be_gone(consumer, consumer->accounted, consumer->last_at_look)) &&
 		has_passed(consumer, info, contiguous ? consumer->last_at_look : consumer->config.awaited))
+	{
+		pthread_mutex_lock(&consumer->lock);
 		drained = consumer->status.drained_up_to = contiguous ? consumer->last_at_look : last;
-	pthread_mutex_unlock(&consumer->lock);
+		pthread_mutex_unlock(&consumer->lock);
+	}
 	jsConsumerInfo_Destroy(info);
 	if (drained > consumer->accounted)
 		consumer->accounted = drained;

@@ -133,7 +133,8 @@ leader_has_no_next(BrokerScan *scan)
 	uint64_t next;
 	BrokerSight sight = broker_stream_ask_next(&scan->side, "", (uint64_t) scan->sequence, &next, scan->result.text);
 
-	return sight == BROKER_SIGHT_ABSENT || sight == BROKER_SIGHT_NO_API;
+	/* That nobody responds can also be an outage, which must not end an erasure. */
+	return sight == BROKER_SIGHT_ABSENT || (sight == BROKER_SIGHT_NO_API && (scan->erasure == NULL || scan->side.denied));
 }
 
 /*

@@ -8,8 +8,6 @@
 #include "broker/broker_internal.h"
 #include "scan/broker_scan.h"
 
-typedef struct BrokerInbox BrokerInbox;
-
 /* The owner and the thread each hold it. All that isn't atomic or constant is the thread's. */
 struct BrokerScan
 {
@@ -48,12 +46,6 @@ typedef enum BrokerPull
 	BROKER_PULL_BROKEN, /* another consumer may do better; the result's text says why */
 	BROKER_PULL_FAILED /* the result says why */
 } BrokerPull;
-
-/* broker_scan_inbox.c */
-extern BrokerInbox *broker_inbox_open(natsConnection *nc, const char *prefix, int capacity, char *error);
-extern const char *broker_inbox_subject(const BrokerInbox *inbox);
-extern natsStatus broker_inbox_take(BrokerInbox *inbox, natsMsg **msg, int64_t timeout_ms);
-extern void broker_inbox_close(BrokerInbox *inbox);
 
 /* broker_scan_pull.c */
 extern BrokerPull broker_scan_pull(BrokerScan *scan, int64_t up_to);

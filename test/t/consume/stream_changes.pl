@@ -3,6 +3,8 @@
 use strict;
 use warnings;
 
+use IO::Socket::INET;
+use OutboxStreams qw(ask);
 use OutboxSubscribe;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -32,6 +34,41 @@ sub restore
 	return $nats->restart;
 }
 
+# The stream loses its second message, which was handled. Then the code publishes two new ones.
+sub restored_case
+{
+	my ($nats, $code, $name) = @_;
+
+	$nats->api('STREAM.CREATE.S', '{"name": "S", "subjects": ["s.>"]}');
+	publish('s.kept');
+	back_up($nats);
+	publish('s.lost');
+	subscribe();
+	shows('position = 2', 'two messages are handled');
+	pause();
+	restore($nats);
+	$code->();
+	resume();
+	shows('position = 3 AND doubts = 1', "a restore is noticed, although $name");
+	is(subjects(), 'kept lost later later', 'and no new message is skipped');
+	return end_case();
+}
+
+# This is what a crash leaves after the subscription has read the first message that is newer than its record.
+sub leave_probe
+{
+	my ($nats) = @_;
+
+	$nats->api('CONSUMER.DURABLE.CREATE.S.d', <<'JSON');
+{"stream_name": "S", "config": {"durable_name": "d", "description": "outbox: finds out where to begin",
+	"ack_policy": "explicit", "deliver_policy": "by_start_sequence", "opt_start_seq": 2}}
+JSON
+	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1:' . $nats->port) or die "could not connect: $!";
+
+	print {$socket} "CONNECT {}\r\nSUB probe 1\r\nPUB \$JS.API.CONSUMER.MSG.NEXT.S.d probe 1\r\n1\r\n";
+	return ok(wait_until(20, sub { ask($nats, 'CONSUMER.INFO.S.d')->{num_ack_pending} }), 'the probe has delivered a message');
+}
+
 prepare_handler($node);
 foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 {
@@ -59,6 +96,11 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 		shows('position = 5 AND doubts = 1 AND missed = 0', "$retention: a deleted consumer alone raises no doubt");
 		end_case();
 	}
+
+	# The library takes a message with this header for the server's "no responders", if it comes without its payload.
+	restored_case($nats, sub { publish_messages(['s.later', "Status: 503\r\n", '1'], ['s.later', '', '1']) },
+		'the first new message has the header "Status: 503"');
+	restored_case($nats, sub { publish('s.later', 's.later'); leave_probe($nats) }, 'a probe was left behind');
 
 	# An old server cannot tell where a time falls if the messages after it are deleted.
 	begin_case('"retention": "limits"');

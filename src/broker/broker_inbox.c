@@ -1,5 +1,5 @@
 /*
- * broker_scan_inbox.c
+ * broker_inbox.c
  *	  A subscription whose messages a thread takes one by one, with their headers untouched.
  *
  * The library's synchronous subscription won't do. It parses the headers of every
@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "scan/broker_scan_internal.h"
+#include "broker/broker_internal.h"
 
 /* A waiting thread checks so often whether the connection has ended. */
 #define LOOK_US 50000
