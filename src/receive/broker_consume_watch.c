@@ -132,7 +132,8 @@ has_passed(BrokerConsumer *consumer, const jsConsumerInfo *info, uint64_t sequen
 {
 	char error[BROKER_TEXT_SIZE];
 
-	if (consumer->stream.facts.replicas <= 1 || info->Delivered.Stream >= sequence || (uint64_t) consumer->stream.extent.first_sequence > sequence)
+	if (consumer->stream.facts.replicas <= 1 || info->Delivered.Stream >= sequence || consumer->status.drained_up_to >= sequence ||
+		(uint64_t) consumer->stream.extent.first_sequence > sequence)
 		return true;
 	return broker_consume_leader_has_none(consumer, consumer->config.filter, info->Delivered.Stream, sequence, error) &&
 		!consumer->cannot_get_messages;
