@@ -33,8 +33,6 @@ my %HELD_BY = (
 	  [ 'test/t/consume/health_of_permissions.pl' => q{reason('warning', 'subscription_denied'} ],
 	'an earlier message of its aggregate has failed' =>
 	  [ 'sql/install/consume/policies.sql' => q{'an earlier message of its aggregate has failed'} ],
-	'the handler neither committed nor gave the message back' =>
-	  [ 'test/t/queue/handling.pl' => q{'the other waits for its end'} ],
 	'outbox relay: the watermark had passed' =>
 	  [ 'sql/install/relay/audit.sql' => q{'outbox relay: the watermark had passed the event} ],
 	'"no_ack"' => [ 'src/broker/broker_stream.c' => 'has \"no_ack\" set' ],
