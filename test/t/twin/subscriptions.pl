@@ -80,6 +80,8 @@ sub view_of
 
 	foreach my $finding (@health)
 	{
+		# Only a message that waits in the table has its event named. The moment of a crash decides which ones do.
+		$finding->{text} =~ s/at sequence (\d+)\K \(event <id \1>\)//;
 		$finding->{text} =~ s/another attempt: \K\d+; last error: SQLSTATE \w+ (.*?) at sequence \d+/<failures> $1/;
 		$finding->{text} =~ s/discard_parked\('\w+', 'd', \K\d+/<id>/;
 	}
