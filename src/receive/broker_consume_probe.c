@@ -116,7 +116,7 @@ read_first_message(BrokerConsumer *consumer, Probe *probe, char *error)
 	free(delivery.reply);
 	natsMsg_Destroy(answer);
 	if (!is_answer)
-		broker_text(error, "could not read consumer \"%s\": it is not available, has moved, or has another reader", durable);
+		broker_text(error, "could not read consumer \"%s\": it is not available, has moved, or is in use", durable);
 	return is_answer;
 }
 
